@@ -12,24 +12,24 @@
 
 use thiserror::Error;
 
-/// Bytes from outside that are not what they should be.
+/// Input bytes that are malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("malformed {what}")]
 pub struct Malformed {
-    /// What was expected there.
+    /// The field that was expected.
     pub what: &'static str,
 }
 
 impl Malformed {
-    /// The error that says what was expected.
+    /// An error that names the expected field.
     pub(crate) const fn new(what: &'static str) -> Self {
         Self { what }
     }
 }
 
-/// The bits of the first field that are the number of arguments.
+/// The bits of the first field that hold the number of arguments.
 const COUNT: u32 = 0x00FF_FFFF;
-/// Those of the database.
+/// The position of the database bits.
 const DATABASE_SHIFT: u32 = 24;
 const DATABASE: u32 = 0xF << DATABASE_SHIFT;
 /// The bit for a client that speaks RESP2.
@@ -61,7 +61,7 @@ impl<'a> Args<'a> {
         Ok(Self { bytes })
     }
 
-    /// Bytes that were checked, or will be before anybody looks at an argument.
+    /// Wraps bytes that were validated, or will be before any argument is read.
     pub(crate) fn unchecked(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
@@ -78,8 +78,8 @@ impl<'a> Args<'a> {
         ((u32_at(self.bytes, 0) & DATABASE) >> DATABASE_SHIFT) as u8
     }
 
-    /// Whether the reply goes to a client that speaks RESP2. It is said only of commands whose
-    /// replies have another structure there
+    /// Whether the reply goes to a RESP2 client. Set only for commands whose replies have a
+    /// different structure in RESP2
     /// ([`Spec::replies_by_protocol`](crate::command::Spec::replies_by_protocol)).
     pub fn is_resp2(&self) -> bool {
         u32_at(self.bytes, 0) & RESP2 != 0
@@ -109,7 +109,7 @@ impl<'a> Args<'a> {
         Some(&rest[4..4 + len])
     }
 
-    /// The argument behind the name, as [`Args::get`] gives it.
+    /// The first argument after the name; equal to [`Args::get`] with index 1.
     #[inline]
     pub(crate) fn first(&self) -> Option<&'a [u8]> {
         if self.len() < 2 {
@@ -124,14 +124,14 @@ impl<'a> Args<'a> {
         ArgsIter { rest: &self.bytes[4..], left: self.len() }
     }
 
-    /// Key and value, if this is a `SET` without options: most of all writes are.
+    /// Key and value, if this is a `SET` without options, as most writes are.
     #[inline]
     pub(crate) fn plain_set(self) -> Option<[&'a [u8]; 2]> {
         /// Three arguments, the first one of three bytes.
         const BEGINS: [u8; 8] = [3, 0, 0, 0, 3, 0, 0, 0];
         const NAME: u32 = u32::from_le_bytes(*b"set\0");
         let (begins, rest) = self.bytes.split_first_chunk()?;
-        // Both cases of a letter alike, and what comes behind the name left out.
+        // Ignore the case of the letters, and mask out the byte after the name.
         if *begins != BEGINS || (u32_at(rest, 0) | 0x0020_2020) & 0x00ff_ffff != NAME {
             return None;
         }
@@ -223,18 +223,18 @@ impl ArgsBuf {
         buf
     }
 
-    /// Names the database that the command is for, below 16.
+    /// Sets the command's database, which must be below 16.
     pub fn set_database(&mut self, database: u8) {
         let bits = u32::from(database) << DATABASE_SHIFT & DATABASE;
         self.set_bits(DATABASE, bits);
     }
 
-    /// Says that the reply goes to a client that speaks RESP2.
+    /// Marks the command as coming from a RESP2 client.
     pub fn set_resp2(&mut self) {
         self.set_bits(RESP2, RESP2);
     }
 
-    /// Takes over database and protocol of another command.
+    /// Copies the database and protocol of another command.
     #[must_use]
     pub fn with_context_of(mut self, other: Args<'_>) -> Self {
         let context = DATABASE | RESP2;
@@ -248,13 +248,13 @@ impl ArgsBuf {
         }
     }
 
-    /// Becomes a command without a name, in the same memory.
+    /// Removes the name and all arguments, and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.extend_from_slice(&[0; 4]);
     }
 
-    /// Gives back memory that is not used.
+    /// Releases unused memory.
     pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
@@ -270,8 +270,8 @@ impl ArgsBuf {
         }
     }
 
-    /// Becomes a command of these arguments, in the same memory if there is enough. Panics if one
-    /// of them is 4 GiB or longer.
+    /// Replaces the command with these arguments, reusing the allocation. Panics if an argument is
+    /// 4 GiB or longer.
     pub fn set<'a>(&mut self, args: impl ExactSizeIterator<Item = &'a [u8]>) {
         self.bytes.clear();
         self.bytes.extend_from_slice(&length_field(args.len()));
@@ -281,13 +281,13 @@ impl ArgsBuf {
         }
     }
 
-    /// Becomes a copy of `args`, in the same memory if there is enough.
+    /// Replaces the command with a copy of `args`, reusing the allocation.
     pub fn copy_from(&mut self, args: Args<'_>) {
         self.bytes.clear();
         self.bytes.extend_from_slice(args.bytes);
     }
 
-    /// Bytes of memory that it has, used or not.
+    /// Allocated bytes, used or not.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
@@ -303,7 +303,7 @@ impl ArgsBuf {
     }
 }
 
-/// Takes fixed-width integers and byte strings off the front of bytes from outside.
+/// Reads fixed-width integers and byte strings from the front of untrusted bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -315,12 +315,12 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// Whether everything was taken.
+    /// Whether all bytes were read.
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Number of bytes not yet taken.
+    /// Number of bytes not yet read.
     pub(crate) fn left(&self) -> usize {
         self.rest.len()
     }
@@ -362,18 +362,18 @@ impl<'a> Reader<'a> {
         self.array(what).map(u64::from_le_bytes)
     }
 
-    /// Refuses bytes that were not taken.
+    /// Fails if unread bytes remain.
     pub(crate) fn end(&self, what: &'static str) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed::new(what)) }
     }
 }
 
-/// A length as it is encoded.
+/// Encodes a length.
 fn length_field(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("requests are limited far below 4 GiB (P15)").to_le_bytes()
 }
 
-/// The integer at `at`. Panics if the bytes end before it does.
+/// The integer at `at`. Panics if the bytes end inside the integer.
 #[inline]
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let field = bytes[at..].first_chunk().expect("validated bytes hold the whole field");

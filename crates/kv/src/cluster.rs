@@ -1,16 +1,15 @@
-//! What meta, shard 0, has besides what every shard has: the cluster map.
+//! The cluster map, which only the meta shard (shard 0) stores.
 //!
-//! A change is an entry of its own, with the whole next map. It counts only if its version is the
-//! next one: of two changes that were made of the same map the second does nothing.
+//! A change is a separate entry that holds the whole new map. The change applies only if its
+//! version is the next one: of two changes based on the same map, the second does nothing.
 //!
 //! | bytes | field of such an entry |
 //! |---|---|
-//! | 1 | format, 2: no format of [`crate::entry`] |
+//! | 1 | format, 2: distinct from the format of [`crate::entry`] |
 //! | … | the map ([`ClusterMap::encode`]) |
 //!
-//! Until the first change there is no map here; the founding record implies one. So the log, the
-//! snapshots and the state hash of a cluster of feature level 0 are as they were before there was
-//! a map.
+//! Until the first change the machine stores no map; the founding record implies one. So at feature
+//! level 0, the map does not appear in the log, the snapshots or the state hash.
 
 use flotilla_shard::ClusterMap;
 
@@ -19,26 +18,26 @@ use crate::machine::Machine;
 /// The first byte of an entry with a map.
 const FORMAT: u8 = 2;
 
-/// The payload of an entry that makes this the cluster map.
+/// The payload of an entry that installs this cluster map.
 pub fn map_entry(map: &ClusterMap) -> Vec<u8> {
     let mut entry = vec![FORMAT];
     entry.extend(map.encode());
     entry
 }
 
-/// The encoded map in an entry, if that is what it has.
+/// The encoded map in an entry, if the entry is a map change.
 #[inline]
 pub fn map_in(entry: &[u8]) -> Option<&[u8]> {
     entry.split_first().filter(|(format, _)| **format == FORMAT).map(|(_, map)| map)
 }
 
 impl Machine {
-    /// The cluster map, if it was changed since the founding and this is meta's machine.
+    /// The cluster map, if this is the meta shard and the map has changed since the founding.
     pub fn cluster_map(&self) -> Option<&ClusterMap> {
         self.cluster_map.as_deref()
     }
 
-    /// Takes the map of an entry, if it is the next one.
+    /// Installs the map of an entry, if its version is the next one.
     #[cold]
     pub(crate) fn take_map(&mut self, encoded: &[u8]) {
         let map = ClusterMap::decode(encoded).expect("a cluster uses maps that all its nodes know");

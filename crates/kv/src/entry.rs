@@ -1,14 +1,16 @@
-//! The payload of a Raft entry: one turn's commands of a shard.
+//! The payload of a Raft entry: a batch of commands for one shard.
 //!
-//! An entry is a header and chunks. A chunk is what one origin sends in one turn, and it goes from
-//! the origin's frame into the log byte for byte. All integers are little-endian.
+//! An entry consists of a header and chunks. A chunk is the batch of requests that one origin sends
+//! in one event-loop turn; the leader copies it from the origin's frame into the log byte for byte.
+//! A position is a command's sequence number. A position is unsettled until the origin has received
+//! its reply or given up. All integers are little-endian.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
 //! | 1 | format, 1 |
 //! | 2 | version of the command table (P12) |
-//! | 8 | stamp, Unix milliseconds (P9) |
-//! | 8 + 8 | index and state hash of a checkpoint of the leader; or 0, and what is said below |
+//! | 8 | timestamp, Unix milliseconds (P9) |
+//! | 8 + 8 | index and state hash of a checkpoint of the leader; or 0 and a clock offset (below) |
 //! | 4 | number of chunks |
 //! | per chunk: 4 + … | its length, the chunk |
 //!
@@ -17,18 +19,19 @@
 //! | 4 + 8 + 8 + 2 | origin: node, incarnation, boot nonce, lane (P7) |
 //! | 8 | epoch of the stream |
 //! | 8 | acked: replies up to this position may be forgotten |
-//! | 8 | floor: the origin's lowest unsettled position anywhere |
+//! | 8 | floor: the origin's low-water mark, its lowest unsettled position over all shards |
 //! | 4 | number of unsettled positions; 2^32 − 1: no list, the epoch has begun before |
 //! | 8 each | these positions, ascending |
 //! | 4 | number of commands |
-//! | per command: 8 + 2 + 4 + 1 | position, slot (0xFFFF: the whole shard), generation, 1 if it is joined to the next one and twice the number of its sender |
+//! | per command: 8 + 2 + 4 + 1 | position, slot (0xFFFF: the whole shard), generation, flags |
 //! | 4 + … | length of the arguments, the arguments ([`Args`]) |
 //!
-//! An entry without chunks is a *tick*: it only moves the clock.
+//! Bit 0 of a command's flags joins it to the next command; bits 1 to 7 are its sender's number. An
+//! entry without chunks is a *clock entry* (tick): it only advances the clock.
 //!
-//! Where the index of the checkpoint is 0, the word behind it is 0 too, or one more than the number
-//! of milliseconds by which the shard's clock is ahead of the wall clock from this entry on (P9).
-//! Such an entry is rare: clocks were set back.
+//! If the checkpoint index is 0, the next field is either 0 or the new clock offset plus one. The
+//! offset is the number of milliseconds by which the shard's clock is ahead of the wall clock from
+//! this entry on (P9). Such entries are rare: they appear after wall clocks were set back.
 
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
@@ -42,34 +45,34 @@ const FORMAT: u8 = 1;
 const NO_LIST: u32 = u32::MAX;
 const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
-/// Where a chunk has the number of its unsettled positions.
+/// Offset of the number of unsettled positions in a chunk.
 const UNSETTLED_AT: usize = 46;
 /// Bytes of a command before its arguments.
 const COMMAND_HEAD: usize = 19;
 
-/// Who sends a stream of commands to a shard: one lane of one node, in one of its boots (P7).
+/// The sender of a stream of commands to a shard: one lane of one node, in one boot (P7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The node's id.
     pub node: u32,
     /// The node's durable boot counter.
     pub incarnation: u64,
-    /// Random per boot: tells two boots apart that wrongly have the same incarnation.
+    /// Random per boot: distinguishes two boots that wrongly have the same incarnation.
     pub nonce: u64,
     /// The lane of that node.
     pub lane: u16,
 }
 
-/// What a chunk says of its stream.
+/// The header of a chunk: the state of the origin's stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkHead {
-    /// Whose stream it is.
+    /// The origin that sends the stream.
     pub origin: Origin,
     /// Rises with every new connection, leader or retry.
     pub epoch: u64,
     /// Replies up to this position have arrived and may be forgotten.
     pub acked: u64,
-    /// The lowest position that the origin has not settled, over all shards.
+    /// The low-water mark: the origin's lowest unsettled position over all shards.
     pub floor: u64,
     /// In the first chunk of an epoch: all positions not settled in this shard, ascending.
     pub unsettled: Option<Vec<u64>>,
@@ -78,13 +81,13 @@ pub struct ChunkHead {
 /// One command of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkCommand<'a> {
-    /// Its position in the numbering of its origin.
+    /// The command's sequence number (position) at its origin.
     pub seq: u64,
     /// The slot of its keys, or [`WHOLE_SHARD`].
     pub slot: u16,
     /// The slot's ownership generation as the origin knows it.
     pub generation: u32,
-    /// Whether it must be in one entry with the command after it (P8).
+    /// Whether this command must be in the same entry as the next command (P8).
     pub joined: bool,
     /// Name and arguments.
     pub args: Args<'a>,
@@ -100,12 +103,12 @@ pub struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// A chunk without commands. Panics if the unsettled positions don't ascend.
+    /// Starts an empty chunk. Panics if the unsettled positions don't ascend.
     pub fn begin(head: &ChunkHead) -> Self {
         Self::with_room(head, 0, 0)
     }
 
-    /// The same, with room for so many commands, whose arguments have so many bytes.
+    /// Like `begin`, with capacity for `commands` commands and `args_bytes` bytes of arguments.
     pub fn with_room(head: &ChunkHead, commands: usize, args_bytes: usize) -> Self {
         let listed = head.unsettled.as_ref().map_or(0, Vec::len);
         let head_bytes = UNSETTLED_AT + 8 * (listed + 1);
@@ -128,14 +131,15 @@ impl ChunkWriter {
         Self { bytes, count_at, count: 0, last: None }
     }
 
-    /// Adds a command. Panics if its position is not above that of the command before, or if the
-    /// slot is none.
+    /// Adds a command. Panics if its position is not above the previous command's, or if the slot
+    /// is invalid.
     pub fn push(&mut self, seq: u64, slot: u16, generation: u32, joined: bool, args: Args<'_>) {
         self.push_of(0, seq, slot, generation, joined, args);
     }
 
-    /// The same for one of an origin's connections, by a number below 128: where a command has to
-    /// wait, later ones of its connection wait behind it (P16). Several may have the same number.
+    /// Like `push`, with the number (below 128) of the origin's connection that sent the command.
+    /// If a command waits for locks, later commands with the same number wait behind it (P16).
+    /// Several connections may share a number.
     #[inline]
     pub fn push_of(
         &mut self,
@@ -171,7 +175,7 @@ impl ChunkWriter {
         self.count as usize
     }
 
-    /// The chunk. Panics if its last command is joined with one that is not there.
+    /// Returns the encoded chunk. Panics if the last command is joined to a next one.
     pub fn finish(mut self) -> Vec<u8> {
         assert!(!self.ends_joined(), "the last command is joined with none");
         self.bytes[self.count_at..self.count_at + 4].copy_from_slice(&self.count.to_le_bytes());
@@ -219,7 +223,7 @@ impl<'a> Chunk<'a> {
         Ok(Self { bytes, commands_at, count })
     }
 
-    /// A chunk that was checked before.
+    /// Wraps a chunk that was validated earlier.
     pub(crate) fn validated(bytes: &'a [u8]) -> Self {
         let unsettled = u32_at(bytes, UNSETTLED_AT);
         let listed = if unsettled == NO_LIST { 0 } else { unsettled as usize };
@@ -227,7 +231,7 @@ impl<'a> Chunk<'a> {
         Self { bytes, commands_at: count_at + 4, count: u32_at(bytes, count_at) }
     }
 
-    /// What it says of its stream.
+    /// The chunk's header.
     pub fn head(&self) -> ChunkHead {
         read_head(&mut Reader::new(self.bytes)).expect("a chunk is validated when parsed")
     }
@@ -237,7 +241,7 @@ impl<'a> Chunk<'a> {
         self.sent().map(|(command, _)| command)
     }
 
-    /// The same with the numbers of their senders.
+    /// The commands in order, each with its sender's number.
     pub(crate) fn sent(
         &self,
     ) -> impl ExactSizeIterator<Item = (ChunkCommand<'a>, u8)> + Clone + use<'a> {
@@ -265,13 +269,13 @@ pub struct EntryWriter {
 }
 
 impl EntryWriter {
-    /// An entry without chunks, stamped in Unix milliseconds. `check` is index and state hash of
-    /// the leader's latest checkpoint.
+    /// Starts an empty entry with a timestamp in Unix milliseconds. `check` is the index and state
+    /// hash of the leader's latest checkpoint.
     pub fn new(version: u16, stamp_ms: u64, check: Option<(u64, u64)>) -> Self {
         Self::with_room(version, stamp_ms, check, (0, 0))
     }
 
-    /// The same, with room for so many chunks, which have so many bytes together.
+    /// Like `new`, with capacity for `chunks` chunks of `chunk_bytes` bytes in total.
     pub fn with_room(
         version: u16,
         stamp_ms: u64,
@@ -290,8 +294,8 @@ impl EntryWriter {
         Self { bytes, count: 0 }
     }
 
-    /// Says that the shard's clock is ahead of the wall clock by so much from this entry on, in the
-    /// place of the checkpoint.
+    /// Sets the offset of the shard's clock from the wall clock, valid from this entry on. The
+    /// offset replaces the checkpoint.
     pub fn set_ahead_ms(&mut self, ahead_ms: u64) {
         let fields = [0, ahead_ms.saturating_add(1)].map(u64::to_le_bytes);
         self.bytes[CHECK_AT..COUNT_AT].copy_from_slice(fields.as_flattened());
@@ -304,7 +308,7 @@ impl EntryWriter {
         self.count += 1;
     }
 
-    /// Whether it has no chunk yet.
+    /// Whether the entry has no chunk yet.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -321,12 +325,12 @@ impl EntryWriter {
 pub struct EntryView<'a> {
     /// Version of the command table that its leader used.
     pub version: u16,
-    /// When it was proposed, in Unix milliseconds by the shard's clock.
+    /// When the leader proposed the entry, in Unix milliseconds on the shard's clock.
     pub stamp_ms: u64,
     /// Index and state hash of a checkpoint of its leader.
     pub check: Option<(u64, u64)>,
-    /// By how many milliseconds the shard's clock is ahead of the wall clock from here on, if that
-    /// changes.
+    /// The new offset of the shard's clock from the wall clock, in milliseconds, if this entry
+    /// changes the offset.
     pub ahead_ms: Option<u64>,
     chunks: &'a [u8],
     count: u32,
@@ -344,8 +348,8 @@ impl<'a> EntryView<'a> {
         Ok(view)
     }
 
-    /// An entry as a leader has made it, of chunks that it has checked: here only what stands
-    /// before them is. Whoever looks at a chunk that is none panics.
+    /// Parses an entry that a leader built from validated chunks. Checks only the header; accessing
+    /// a malformed chunk panics.
     pub(crate) fn of_leader(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         if reader.u8("format of an entry")? != FORMAT {
@@ -371,7 +375,7 @@ impl<'a> EntryView<'a> {
         })
     }
 
-    /// Number of chunks; 0 for a tick.
+    /// Number of chunks; 0 for a clock entry.
     pub fn count(&self) -> usize {
         self.count as usize
     }
@@ -413,10 +417,10 @@ fn read_unsettled(reader: &mut Reader<'_>, count: u32) -> Result<Vec<u64>, Malfo
     Ok(unsettled)
 }
 
-/// A command whose arguments are still to be checked, if the chunk was not.
+/// Reads a command and its sender's number without validating the arguments.
 #[inline]
 fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), Malformed> {
-    // One check for all fields.
+    // One bounds check for all fields.
     let what = "head of a command";
     let mut head = Reader::new(reader.take(COMMAND_HEAD, what)?);
     let (seq, slot, generation) = (head.u64(what)?, head.u16(what)?, head.u32(what)?);
@@ -434,13 +438,13 @@ fn read_chunk<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
     reader.take(len as usize, "chunk")
 }
 
-/// Whether the slot that a command names is that of its keys, if it has any. A command that is not
-/// known, or lacks arguments, is answered with an error when it is applied.
+/// Whether the command's keys, if any, belong to `slot`. A command that is unknown or lacks
+/// arguments passes here, and gets an error reply when it is applied.
 fn is_of_slot(args: Args<'_>, slot: u16) -> bool {
     let Some(spec) = args.name().and_then(find).filter(|spec| spec.has_keys()) else { return true };
     match spec.one_slot(args) {
         Ok(Some(keys)) => keys == Slot(slot),
-        // Keys in several slots of one shard: a command that is not cut goes by its first key.
+        // Keys in several slots of one shard: an unsplit command is routed by its first key.
         Ok(None) => {
             let first = spec.keys(args).ok().and_then(|mut keys| keys.next());
             spec.combine.is_none() && first.is_some_and(|(_, key)| slot_of(key) == Slot(slot))
@@ -510,7 +514,7 @@ mod tests {
             let ping = ArgsBuf::from_slices(&[b"PING"]);
             writer.push(1, 5, 0, false, ping.as_args());
             let mut bytes = writer.finish();
-            // The writer would refuse what is wrong here.
+            // Patch the bytes directly: the writer would reject this invalid input.
             bytes.truncate(bytes.len() - ping.as_args().bytes().len() - 4);
             let args = ArgsBuf::from_slices(words).into_bytes();
             bytes.extend_from_slice(&length(args.len()).to_le_bytes());

@@ -1,15 +1,15 @@
 //! Executing commands on a replica's tables.
 //!
-//! [`write()`] runs what comes out of the log, [`read()`] what was admitted at a read index. Both
-//! take the function from the command table and append one reply, as RESP3 bytes; whoever has a
-//! RESP2 client downgrades it.
+//! [`write()`] executes commands from the log, [`read()`] executes reads at a read index. Both take
+//! the function from the command table and append one reply as RESP3 bytes; the caller converts the
+//! reply for a RESP2 client.
 //!
 //! Execution can't fail: an error is a reply, the same on every replica (P12). A function either
-//! changes the tables or gives a `Failure`, never both. Time is the entry's stamp alone (P9):
-//! relative expiries are computed from it, and what it has passed is absent.
+//! changes the tables or returns a `Failure`, never both. The only time source is the entry's
+//! timestamp (P9): relative expiries count from it, and keys that expired by then are absent.
 //!
-//! Functions look values up by the methods of `Lookup`, one for each kind of value, and change
-//! collections by `Writing::edit`: both answer `WRONGTYPE` where the key has another kind.
+//! Functions read values through the methods of `Lookup`, one per value type, and change
+//! collections through `Writing::edit`. Both answer `WRONGTYPE` if the key holds another type.
 
 #![expect(
     clippy::unnecessary_wraps,
@@ -72,17 +72,17 @@ use random::Random;
 
 /// The longest string that a command may build up in place, in bytes (P15).
 ///
-/// What arrives whole in a request is checked where requests are read.
+/// The request parser checks the length of values that arrive whole in a request.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
-/// The longest reply of a command that names several keys, bytes: it may name one key many times.
+/// The longest reply of a multi-key command, in bytes; such a command may name one key many times.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
 
-/// Elements that one command may go through at most: more would hold up everybody for longer than a
-/// quarter of an election timeout.
+/// Maximum number of elements that one command may process: more would block all other work for
+/// longer than a quarter of an election timeout.
 pub(crate) const WORK_MAX: usize = 1_000_000;
 
-/// What is answered in place of a longer reply, in RESP.
+/// The RESP error that replaces a reply above the limit.
 pub const REPLY_TOO_LONG: &[u8] =
     b"-ERR the reply would be longer than 64 MiB: ask for fewer keys at once\r\n";
 
@@ -94,14 +94,14 @@ pub(crate) type WriteFn = fn(&mut Writing<'_>, &mut Vec<u8>) -> Result<(), Failu
 
 /// Executes a command from the log and appends its reply to `out`.
 ///
-/// The key of a write of one is in the scope's slot: [`Chunk::parse`](crate::Chunk::parse) has seen
-/// to that for all replicas. A read among them is executed too: what a command is does not depend
-/// on how it came.
+/// The key of a single-key write is in the scope's slot: [`Chunk::parse`](crate::Chunk::parse) has
+/// checked that for all replicas. A read in the log is executed too: the meaning of a command does
+/// not depend on its path.
 pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     write_hashed(keyspace, scope, args, None, out);
 }
 
-/// The same where the hash of the first argument may be known.
+/// Like `write`, with the hash of the first argument if it is known.
 #[inline]
 pub(crate) fn write_hashed(
     keyspace: &mut Keyspace,
@@ -121,7 +121,7 @@ pub(crate) fn write_hashed(
     write_quietly(keyspace, scope, args, out);
 }
 
-/// Executes a command of which nobody is told.
+/// Executes a command without emitting keyspace events.
 fn write_quietly(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     let done = match admit(scope, args) {
@@ -155,7 +155,7 @@ pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Ve
     conclude(done, start, out);
 }
 
-/// Whether the reply of a command from the log can be as long as a value; all others are short.
+/// Whether the reply of a logged command can be as long as a value; all other replies are short.
 #[cold]
 pub(crate) fn may_reply_at_length(args: Args<'_>) -> bool {
     let Some(spec) = args.name().and_then(find) else { return false };
@@ -166,19 +166,19 @@ pub(crate) fn may_reply_at_length(args: Args<'_>) -> bool {
         (_, "set") => has(b"get"),
         (_, "sort") => spec.keys(args).is_ok_and(|keys| keys.count() == 1),
         (_, "rename" | "renamenx") => false,
-        // What is removed and read is answered with.
+        // A command that reads and removes data replies with that data.
         _ => ["access", "delete"].iter().all(|flag| spec.key_flags.contains(flag)),
     }
 }
 
-/// Finds the command and checks what the node should have checked: it may be of another version.
+/// Finds the command and repeats the node's checks, since the node may run another version.
 #[inline]
 fn admit(scope: &Scope<'_>, args: Args<'_>) -> Option<&'static Spec> {
     let spec = entry_of(args)?;
     (spec.allows(args.len()) && spec.has_keys() == scope.slot.is_some()).then_some(spec)
 }
 
-/// Why a command is not admitted.
+/// The error for a command that was not admitted.
 #[cold]
 fn refusal(args: Args<'_>) -> Failure {
     let rejected = |why: Rejected<'_>| Failure::Rejected(why.text());
@@ -208,8 +208,8 @@ fn run_read(
     run(&Reading { keyspace, scope, args, spec, seed, has_several_slots }, out)
 }
 
-/// Whether the keys of a command are in several slots, all of this shard. That of the first key is
-/// the one that the command was sent for.
+/// Whether a command's keys are in several slots, all owned by this shard. The first key must be in
+/// the slot to which the command was sent.
 #[inline]
 fn several_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool, Failure> {
     if spec.has_one_key() || !spec.has_keys() {
@@ -236,7 +236,7 @@ fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool,
     Ok(has_several)
 }
 
-/// Replaces whatever a failed command wrote by its error.
+/// Replaces the partial output of a failed command with its error.
 #[inline]
 fn conclude(done: Result<(), Failure>, start: usize, out: &mut Vec<u8>) {
     if let Err(failure) = done {
@@ -250,19 +250,19 @@ fn fail(failure: Failure, start: usize, out: &mut Vec<u8>) {
     failure.write_to(out);
 }
 
-/// What a reading function works on.
+/// The context of a read command.
 pub(crate) struct Reading<'a> {
     keyspace: &'a Keyspace,
     scope: &'a Scope<'a>,
     args: Args<'a>,
     spec: &'static Spec,
-    /// From which random choices are drawn: the same on all replicas for a read in the log.
+    /// The seed of random choices: equal on all replicas for a read in the log.
     seed: u64,
     has_several_slots: bool,
 }
 
 impl<'a> Reading<'a> {
-    /// The argument of this number, which the arity promises.
+    /// The argument at `index`, which the arity check guarantees.
     fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
     }
@@ -274,7 +274,7 @@ impl<'a> Reading<'a> {
         self.args
     }
 
-    /// What the cluster keeps in this shard.
+    /// The cluster-wide documents that this shard stores.
     pub(crate) fn documents(&self) -> Option<&'a Documents> {
         self.keyspace.documents.as_deref()
     }
@@ -287,16 +287,15 @@ impl Reading<'_> {
     }
 }
 
-/// Looking values up. Each method but the first gives an error if the key has a value of another
-/// kind.
+/// Value lookups. Each typed method returns an error if the key holds a value of another type.
 pub(crate) trait Lookup {
-    /// Where values are.
+    /// The keyspace that holds the values.
     fn keyspace(&self) -> &Keyspace;
 
     /// The time at which the command is executed.
     fn now_ms(&self) -> u64;
 
-    /// The table that a key is in, if it is there.
+    /// The table that holds the key, or would hold it.
     fn table_of(&self, key: &[u8]) -> TableId;
 
     /// The key's value and expiry, if it is there and has not expired.
@@ -320,7 +319,7 @@ pub(crate) trait Lookup {
         self.collection(key, |value| Hash::of(self.keyspace().hasher(), value, self.now_ms()))
     }
 
-    /// A list, by positions.
+    /// A list, indexed by position.
     fn list(&self, key: &[u8]) -> Result<Option<Rows<'_, 1>>, Failure> {
         self.collection(key, values::list::rows_of)
     }
@@ -340,7 +339,7 @@ pub(crate) trait Lookup {
         self.collection(key, values::stream::stream_of)
     }
 
-    /// The collection that `of` takes a value for.
+    /// The key's value, converted to a collection by `of`.
     fn collection<'a, T>(
         &'a self,
         key: &[u8],
@@ -389,7 +388,7 @@ impl Lookup for Writing<'_> {
     }
 }
 
-/// What a writing function works on.
+/// The context of a write command.
 pub(crate) struct Writing<'a> {
     keyspace: &'a mut Keyspace,
     scope: &'a Scope<'a>,
@@ -399,7 +398,7 @@ pub(crate) struct Writing<'a> {
 }
 
 impl<'a> Writing<'a> {
-    /// The argument of this number, which the arity promises.
+    /// The argument at `index`, which the arity check guarantees.
     fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
     }
@@ -419,7 +418,7 @@ impl<'a> Writing<'a> {
         self.keyspace
     }
 
-    /// Changes the collection in a key, an empty one if there is none. One that ends empty goes.
+    /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
     fn edit<T: Collection, R>(
         &mut self,
         key: &[u8],
@@ -429,7 +428,7 @@ impl<'a> Writing<'a> {
         self.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
     }
 
-    /// The same for a hash, without the fields that have expired.
+    /// Edits a hash, after purging its expired fields.
     fn edit_hash<R>(
         &mut self,
         key: &[u8],
@@ -442,7 +441,7 @@ impl<'a> Writing<'a> {
         })
     }
 
-    /// Puts a collection in a key, in place of whatever is there. An empty one only removes it.
+    /// Stores a collection at a key, replacing any value. An empty collection only removes the key.
     fn store<T: Collection>(&mut self, key: &[u8], made: T) {
         self.remove(key);
         if made.is_empty() {
@@ -455,7 +454,7 @@ impl<'a> Writing<'a> {
         }
     }
 
-    /// Sets a string; one whose expiry has passed already is only removed.
+    /// Sets a string, or removes the key if the expiry has already passed.
     fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
@@ -469,12 +468,12 @@ impl<'a> Writing<'a> {
         Random::new(self.keyspace.next_seed())
     }
 
-    /// Removes a key; whether it was there.
+    /// Removes a key; returns whether it existed.
     fn remove(&mut self, key: &[u8]) -> bool {
         self.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
     }
 
-    /// Sets or removes the expiry of a key; one that has passed removes the key.
+    /// Sets or clears the expiry of a key; an expiry in the past removes the key.
     fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
@@ -488,20 +487,20 @@ thread_local! {
     static WORK: Cell<u64> = const { Cell::new(0) };
 }
 
-/// So many bytes of a string are as much work as an element of a collection.
+/// This many bytes of a string count as the same work as one element of a collection.
 const BYTES_PER_ELEMENT: usize = 1_024;
 
-/// Counts elements that a command looks at, beyond those of its reply.
+/// Counts elements that a command examines, beyond those in its reply.
 pub(crate) fn note_work(elements: usize) {
     WORK.set(WORK.get() + elements as u64);
 }
 
-/// The elements that commands have looked at in this thread, since the last call.
+/// Returns and resets the number of elements that commands have examined on this thread.
 pub(crate) fn take_work() -> u64 {
     WORK.take()
 }
 
-/// Refuses to go through more elements than [`WORK_MAX`].
+/// Counts the work, and fails if `elements` exceeds [`WORK_MAX`].
 fn check_work(elements: usize) -> Result<(), Failure> {
     note_work(elements);
     if elements > WORK_MAX { Err(Failure::TooMuchWork) } else { Ok(()) }
@@ -519,7 +518,7 @@ fn write_all<'a>(
     })
 }
 
-/// Appends the null that stands for an array, which RESP2 writes in another way.
+/// Appends a null array, which RESP2 encodes differently from a null.
 fn null_array(args: Args<'_>, out: &mut Vec<u8>) {
     if args.is_resp2() {
         out.extend_from_slice(b"*-1\r\n");

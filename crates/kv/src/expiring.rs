@@ -1,5 +1,5 @@
-//! What has expired by a leader's clock and not by the applied one: before a leader answers a read
-//! of that it must commit a tick (P9).
+//! Keys that have expired by the leader's clock but not by the applied clock. The leader must
+//! commit a clock entry before it answers a read of such a key (P9).
 
 use flotilla_shard::slot_of;
 
@@ -7,13 +7,13 @@ use crate::args::Args;
 use crate::command::entry_of;
 use crate::keyspace::Keyspace;
 
-/// The keys of a shard that expire after the applied clock and not after a leader's.
+/// The keys of a shard that expire after the applied clock and no later than the leader's clock.
 #[derive(Debug)]
 pub struct Expiring<'a> {
     keyspace: &'a Keyspace,
     /// The applied clock and the leader's, Unix milliseconds.
     clocks_ms: (u64, u64),
-    /// Whether there are any, once that is known: it takes a look at each slot with keys that wait
+    /// Whether any such key exists, computed lazily: the check visits each slot with keys that wait
     /// to be purged.
     any: Option<bool>,
 }
@@ -24,7 +24,7 @@ impl<'a> Expiring<'a> {
         Self { keyspace, clocks_ms, any: (!due).then_some(false) }
     }
 
-    /// Whether a read touches one of them. A command without keys touches all keys.
+    /// Whether a read touches one of these keys. A command without keys touches all keys.
     pub fn is_read_by(&mut self, args: Args<'_>) -> bool {
         if self.any == Some(false) {
             return false;

@@ -1,12 +1,12 @@
-//! The replicated machine of a shard: commands, per-slot tables, values, sessions, expiry.
+//! The replicated state machine of a shard: commands, per-slot tables, values, sessions, expiry.
 //!
-//! What one shard's replicas agree on is a list of entries, and this crate is what turns that list
-//! into state and replies. It is a pure state machine: no IO, no clock, no thread, no randomness.
-//! Two machines with the same hash seed that apply the same entries hold the same state and give
-//! the same replies, byte for byte; [`Machine::state_hash`] says so in 64 bits.
+//! The replicas of a shard agree on a log of entries, and this crate turns that log into state and
+//! replies. The state machine is pure: no IO, no clock, no thread, no randomness. Two machines with
+//! the same hash seed that apply the same entries hold the same state and give the same replies,
+//! byte for byte; [`Machine::state_hash`] summarizes the state in 64 bits.
 //!
-//! It is the only crate that knows what a command means. It does not know Raft, sockets or files,
-//! nor who is connected: an [`entry`] comes in, [`Answers`] go out.
+//! Only this crate knows the semantics of commands. It knows nothing of Raft, sockets, files or
+//! connections: an [`entry`] comes in, [`Answers`] go out.
 //!
 //! ```
 //! use flotilla_kv::{Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Slot};
@@ -30,24 +30,24 @@
 //!
 //! # The parts
 //! - [`args`]: one encoding of a command for the wire, the log and apply.
-//! - [`mod@entry`]: the payload of a Raft entry, one turn's commands of a shard.
-//! - [`command`], [`execute`]: the table of commands, and what they do.
-//! - [`keyspace`]: the tables of the slots, with expiry, SCAN and the cut that a snapshot walks.
-//! - [`session`]: exactly-once (P7).
-//! - [`snapshot`]: a machine as bytes and back (P11).
-//! - [`cluster`], [`documents`]: what shard 0 has besides: the cluster map, functions and users.
+//! - [`mod@entry`]: the payload of a Raft entry, a batch of commands for one shard.
+//! - [`command`], [`execute`]: the command table and the commands' implementations.
+//! - [`keyspace`]: the per-slot hash tables, with expiry, SCAN and copy on write for snapshots.
+//! - [`session`]: exactly-once execution (P7).
+//! - [`snapshot`]: serializing and restoring a machine (P11).
+//! - [`cluster`], [`documents`]: the extra state of shard 0: the cluster map, functions and users.
 //! - [`scripts`]: Lua scripts and functions, which every replica runs.
-//! - [`machine`]: all of it together.
+//! - [`machine`]: the state machine that combines these parts.
 //!
 //! # Invariants
-//! - applied index and stamp never go back.
+//! - The applied index and the entry timestamp never decrease.
 //! - Replies, purge order and snapshot bytes never depend on the layout of a table (P12).
-//! - One call does bounded work: at most [`machine::PURGED_PER_ENTRY`] keys, and two for each
-//!   command, are purged and [`machine::FREED_PER_ENTRY`] are freed by an entry; a table holds at
-//!   most 1,000 keys.
+//! - One call does bounded work: an entry purges at most [`machine::PURGED_PER_ENTRY`] keys, plus
+//!   two per command, and frees at most [`machine::FREED_PER_ENTRY`]; a table holds at most 1,000
+//!   keys.
 //!
 //! # Left out
-//! Slot moves (P14) are not here yet; generations of slots are kept and checked.
+//! Slot migration (P14) is not implemented; slot generations are stored and checked.
 
 pub mod args;
 pub mod cluster;

@@ -1,14 +1,14 @@
-//! The machine of one shard: applies entries, answers reads, and knows its own hash.
+//! The state machine of one shard: applies entries, answers reads, and computes the state hash.
 //!
-//! [`Machine::apply`] is a pure function of the state and the entry. It first moves the clock to
-//! the entry's stamp (P9), purges a bounded number of expired keys and frees a bounded number of
-//! removed ones; then it takes each chunk's commands in order through their origin's session (P7)
-//! and the ownership of their slot, and executes what is left. It can't fail, with one exception:
-//! an entry that names another state hash for a checkpoint than the machine recorded tells that the
-//! replicas have diverged.
+//! [`Machine::apply`] is a pure function of the state and the entry. It first advances the clock to
+//! the entry's timestamp (P9), purges a bounded number of expired keys and frees a bounded number
+//! of removed keys. Then it checks each chunk's commands, in order, against their origin's session
+//! (P7) and against slot ownership, and executes the commands that pass. Applying fails in one case
+//! only: the entry carries a checkpoint hash that differs from the hash this machine recorded, so
+//! the replicas have diverged.
 //!
-//! Invariants: `applied_index` and `clock_ms` never go back; a command is executed only if its
-//! shard owns the slot by the generation that the command names.
+//! Invariants: `applied_index` and `clock_ms` never decrease; a command is executed only if the
+//! shard owns the slot at the generation that the command names.
 
 mod groups;
 mod scripts;
@@ -37,19 +37,19 @@ use crate::words::{chain, of_bytes, of_words};
 use groups::Told;
 pub(crate) use scripts::{Attempt, eval};
 
-/// Most expired keys that one entry purges, and two more for each of its commands.
+/// Maximum number of expired keys that one entry purges, plus two per command of the entry.
 pub const PURGED_PER_ENTRY: usize = 128;
 
-/// Most removed keys that one entry frees.
+/// Maximum number of removed keys that one entry frees.
 pub const FREED_PER_ENTRY: usize = 1_024;
 
 /// The state hash is recorded after each entry whose index is a multiple of this.
 pub const CHECKPOINT_INTERVAL: u64 = 1_024;
 
-/// Checkpoints that are kept, so that an entry in flight for long still finds the one it names.
+/// Number of checkpoints kept, so that a long-delayed entry still finds the checkpoint it names.
 const CHECKPOINTS_KEPT: usize = 4;
 
-/// So many commands of a chunk are worth a look ahead at their keys.
+/// Minimum number of commands in a chunk for which prefetching their keys pays off.
 const MANY: usize = 4;
 
 /// The replicated state of a shard.
@@ -62,11 +62,12 @@ pub struct Machine {
     pub(crate) applied_index: u64,
     pub(crate) checkpoints: VecDeque<(u64, u64)>,
     pub(crate) walk: Option<Walk>,
-    /// Of meta's machine, once it was changed.
+    /// The cluster map; only in the meta shard, and only after the map's first change.
     pub(crate) cluster_map: Option<Box<ClusterMap>>,
 }
 
-/// This replica's state is not its leader's: one of them is wrong, and this one must halt (P13).
+/// This replica's state differs from the leader's. One of the two is wrong, and this replica must
+/// halt (P13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("state diverged: at index {index} the hash is {own:016x} here and {theirs:016x} there")]
 pub struct Diverged {
@@ -78,34 +79,34 @@ pub struct Diverged {
     pub theirs: u64,
 }
 
-/// What became of the commands of applied entries.
+/// The outcomes and replies of the commands of applied entries.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     answers: Vec<Answer>,
     bytes: Vec<u8>,
 }
 
-/// What became of one command.
+/// The outcome of one command, with the command's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Who sent it.
+    /// The origin that sent the command.
     pub origin: Origin,
     /// The epoch of the attempt.
     pub epoch: u64,
-    /// Its position.
+    /// The command's sequence number.
     pub seq: u64,
-    /// What became of it.
+    /// The command's outcome.
     pub outcome: Outcome,
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Executed, now or by an earlier attempt; [`Answers::reply`] has the RESP3 bytes.
     Reply(Range<usize>),
     /// Not executed by this attempt, and never will be.
     Void,
-    /// Not executed: the slot is not this shard's, or not by the generation named.
+    /// Not executed: the shard does not own the slot at the generation that the command names.
     NotOwner,
     /// Not executed: the origin's node must take an incarnation above this one.
     Refused {
@@ -114,18 +115,18 @@ pub enum Outcome {
     },
 }
 
-/// What became of a read.
+/// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
     /// The reply was written.
     Done,
-    /// Nothing was written: the slot is not this shard's, or not by the generation named.
+    /// No reply was written: the shard does not own the slot at the generation named.
     NotOwner,
 }
 
 impl Machine {
-    /// An empty machine that owns these slots (both ends of a range included), each by generation
-    /// 0. The seed is the cluster's, from its founding record.
+    /// Creates an empty machine that owns these inclusive slot ranges, all at generation 0.
+    /// The seed comes from the cluster's founding record.
     pub fn new(hash_seed: u64, owned: &[(Slot, Slot)]) -> Self {
         let owned = SlotSet::from_ranges(owned);
         Self {
@@ -140,16 +141,17 @@ impl Machine {
         }
     }
 
-    /// Applies the entry at `index` and adds what became of its commands to `answers`. An empty
-    /// payload is an entry of Raft's own (a no-op, a configuration): it counts, and does nothing.
+    /// Applies the entry at `index` and adds its commands' outcomes to `answers`. An empty payload
+    /// is one of Raft's own entries (a no-op, a configuration) and only advances the applied index.
     ///
     /// # Errors
     /// [`Diverged`]: nothing was applied, and the machine must not be used further.
     ///
     /// # Panics
-    /// If the entry is malformed (its leader has checked what others put into it, and checksums
-    /// went with it since) or of an unknown command table, if its index was applied, or if its
-    /// stamp lies before the last one. Then the machine must not be used further.
+    /// If the entry is malformed (the leader has validated the chunks of other nodes, and checksums
+    /// have protected the entry since), if its command table version is unknown, if its index was
+    /// already applied, or if its timestamp is below the previous one. After a panic the machine
+    /// must not be used further.
     pub fn apply(
         &mut self,
         index: u64,
@@ -159,8 +161,8 @@ impl Machine {
         self.apply_for(index, entry, |_| true, answers)
     }
 
-    /// The same, but adds what became of the commands of those origins only that `is_there` names:
-    /// nobody else is told here.
+    /// Like `apply`, but adds outcomes only for the origins that `is_there` accepts: this replica
+    /// answers no other origin.
     pub fn apply_for(
         &mut self,
         index: u64,
@@ -199,9 +201,9 @@ impl Machine {
                 let sessions = &self.sessions;
                 self.keyspace.forget_aborted(|id| sessions.is_over(id));
             }
-            // Each of them may have set a key that expires: more go than come.
+            // Each command may have set an expiring key: purge faster than such keys arrive.
             self.keyspace.purge(view.stamp_ms, 2 * executed);
-            // And may have made a page of slots that another one removed.
+            // Each command may also have allocated a page of slots that another one removed.
             self.keyspace.free(4 * executed);
         }
         self.applied_index = index;
@@ -214,22 +216,23 @@ impl Machine {
         Ok(())
     }
 
-    /// Has the memory at hand that entries of few commands will need which are applied next; others
-    /// see to that themselves. Changes nothing. Panics if [`Machine::apply`] would at one of them.
+    /// Prefetches the keys of the small entries that are applied next; larger entries prefetch
+    /// their own keys. Changes no state. Panics if [`Machine::apply`] would panic on one of the
+    /// entries.
     pub fn look_ahead<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let entries = entries.map_while(|entry| EntryView::of_leader(entry).ok());
         let short = entries.filter(|entry| entry.count() == 1);
         _ = self.keyspace.read_ahead(short.flat_map(of_short_chunks));
     }
 
-    /// The same for reads that are answered next, by their slots: [`LOOKED_AT`] of them at best.
+    /// Prefetches the keys of the next reads, given with their slots: up to [`LOOKED_AT`] reads.
     pub fn look_ahead_of<'a>(&self, reads: impl Iterator<Item = (u16, Args<'a>)>) {
         _ = self.keyspace.read_ahead(reads);
     }
 
-    /// Answers a read at the applied state, as RESP3 bytes added to `out`. `now_ms` is the shard's
-    /// clock as its leader reads it, and only counts for how long keys have yet to live (P9); what
-    /// has expired is decided by the applied clock.
+    /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the
+    /// leader's reading of the shard's clock and affects only the remaining TTLs (P9); the applied
+    /// clock decides which keys have expired.
     pub fn read(
         &self,
         args: Args<'_>,
@@ -246,62 +249,61 @@ impl Machine {
         ReadOutcome::Done
     }
 
-    /// What expires after the applied clock and not after `clock_ms`: before a leader answers a
-    /// read of that it must commit a tick (P9).
+    /// The keys that expire after the applied clock and no later than `clock_ms`. The leader must
+    /// commit a clock entry before it answers a read of such a key (P9).
     pub fn expiring_by(&self, clock_ms: u64) -> Expiring<'_> {
         Expiring::new(&self.keyspace, (self.clock_ms, clock_ms))
     }
 
-    /// The transactions over several shards that this one has a part in, and that have not ended.
+    /// The unfinished cross-shard transactions in which this shard participates.
     pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
         let held = self.keyspace.line().into_iter().flat_map(Line::held);
         held.chain(self.keyspace.outcomes.committed())
     }
 
-    /// Whether there are any.
+    /// Whether the shard participates in any unfinished cross-shard transaction.
     pub fn has_open_transactions(&self) -> bool {
         self.keyspace.line().is_some() || self.keyspace.outcomes.has_committed()
     }
 
-    /// Lets go of all keys, which [`Machine::free`] frees: another table takes this one's place.
+    /// Removes all keys, for when another machine replaces this one. [`Machine::free`] frees them.
     pub fn clear(&mut self) {
         self.cancel_snapshot();
         self.keyspace.clear_all();
     }
 
-    /// Whether keys that are no longer part of the state wait to be freed.
+    /// Whether removed keys are waiting to be freed.
     pub fn has_garbage(&self) -> bool {
         self.keyspace.has_garbage()
     }
 
-    /// Frees about `at_most` keys that are no longer part of the state; says whether all are. To
-    /// be called in turns with nothing else to do.
+    /// Frees about `at_most` removed keys; returns whether all are freed. Call this in idle turns.
     pub fn free(&mut self, at_most: usize) -> bool {
         self.keyspace.free(at_most)
     }
 
-    /// Bytes that entries have made and not carried, since the last call: work that their length
-    /// does not show.
+    /// Returns and resets the bytes that entries generated beyond their payload: work that the
+    /// length of an entry does not show.
     pub fn take_padded(&mut self) -> usize {
         std::mem::take(&mut self.keyspace.padded)
     }
 
-    /// The stamp of the last applied entry, in milliseconds of the shard's clock: those since 1970,
-    /// and [`Machine::ahead_ms`].
+    /// The timestamp of the last applied entry, on the shard's clock: Unix milliseconds plus
+    /// [`Machine::ahead_ms`].
     pub fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
 
-    /// By how much the shard's clock is ahead of the wall clock, in milliseconds: wall clocks were
-    /// set back, and the shard's goes on (P9).
+    /// Milliseconds by which the shard's clock is ahead of the wall clock: the shard's clock keeps
+    /// running when wall clocks are set back (P9).
     pub fn ahead_ms(&self) -> u64 {
         self.keyspace.ahead_ms
     }
 
-    /// When the next key expires, by the shard's clock; in the past if keys wait to be purged. The
-    /// leader commits a tick then.
+    /// When the next key expires, on the shard's clock; in the past if keys wait to be purged. The
+    /// leader commits a clock entry at that time.
     ///
-    /// Scripts that were put off to the next entry are due at once.
+    /// Scripts that were deferred to the next entry are due at once.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let is_put_off = self.keyspace.line().is_some_and(Line::has_put_off);
         if is_put_off { Some(0) } else { self.keyspace.next_expiry_ms() }
@@ -312,12 +314,12 @@ impl Machine {
         self.keyspace.len()
     }
 
-    /// How many keys reads have looked up here, and how many of them were there.
+    /// Number of key lookups by reads on this replica, and number of hits.
     pub fn lookups(&self) -> (u64, u64) {
         self.keyspace.lookups()
     }
 
-    /// How many keys were removed here since they had expired. It is no part of its state.
+    /// Number of keys that this replica removed because they expired. Not replicated state.
     pub fn expired(&self) -> u64 {
         self.keyspace.expired
     }
@@ -327,7 +329,7 @@ impl Machine {
         self.keyspace.expiring()
     }
 
-    /// The databases above 0 that have keys: number, keys, and those of them that expire.
+    /// The non-empty databases above 0, each as (number, keys, expiring keys).
     pub fn other_databases(&self) -> Vec<(u8, u64, u64)> {
         let counted =
             (1..DATABASES).map(|database| (database, self.keyspace.database_len(database)));
@@ -340,7 +342,7 @@ impl Machine {
         self.keyspace.slot_len(slot)
     }
 
-    /// Bytes of keys and values, with what a table needs for each.
+    /// Bytes of keys and values, including the per-key table overhead.
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes()
     }
@@ -370,8 +372,8 @@ impl Machine {
         self.sessions.min_incarnation(node)
     }
 
-    /// A word that stands for the whole replicated state: equal on replicas at the same index.
-    /// Takes time in proportion to the number of commands that sessions remember, not of keys.
+    /// A hash of the whole replicated state: equal on all replicas at the same index. The cost
+    /// grows with the number of replies cached in sessions, not with the number of keys.
     pub fn state_hash(&self) -> u64 {
         let hash = self.state_hash_with(self.keyspace.digest(), self.keyspace.len());
         match self.keyspace.ahead_ms {
@@ -380,7 +382,7 @@ impl Machine {
         }
     }
 
-    /// The same, had it these keys, by their digest and number, and were its clock not ahead.
+    /// The state hash for keys with this digest and count, ignoring the clock offset.
     pub(crate) fn state_hash_with(&self, keys_digest: u64, keys: u64) -> u64 {
         let owned = self.ownership.digest();
         let keys = match self.keyspace.exchanged_databases() {
@@ -405,7 +407,8 @@ impl Machine {
         self.checkpoints.back().copied()
     }
 
-    /// Compares a checkpoint of the leader's with the own one of that index, if it is kept.
+    /// Compares the leader's checkpoint with the local one at the same index, if that is still
+    /// kept.
     fn compare(&self, check: Option<(u64, u64)>) -> Result<(), Diverged> {
         let Some((index, theirs)) = check else { return Ok(()) };
         match self.checkpoints.iter().find(|&&(at, _)| at == index) {
@@ -414,7 +417,7 @@ impl Machine {
         }
     }
 
-    /// Moves the clock, and lets go of what is due.
+    /// Advances the clock, expires watches and keys, and frees removed keys.
     fn advance(&mut self, stamp_ms: u64) {
         assert!(stamp_ms >= self.clock_ms, "stamps never go back");
         self.clock_ms = stamp_ms;
@@ -423,7 +426,7 @@ impl Machine {
         self.keyspace.free(FREED_PER_ENTRY);
     }
 
-    /// Gives how many commands were looked at, which is the same everywhere.
+    /// Applies a chunk. Returns the number of commands processed, which is equal on all replicas.
     fn apply_chunk(
         &mut self,
         chunk: &Chunk<'_>,
@@ -474,17 +477,17 @@ impl Machine {
     }
 }
 
-/// The commands of chunks that have too few of them for a look ahead of their own, by their slots.
+/// The commands, with their slots, of the chunks that are too small to prefetch on their own.
 fn of_short_chunks(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)> {
     let chunks = entry.chunks().filter(|chunk| chunk.count() < MANY);
     chunks.flat_map(|chunk| chunk.commands()).map(|command| (command.slot, command.args))
 }
 
-/// The reply of a command that was not executed for want of room.
+/// The reply to a command that was not executed because the session's reply cache is full.
 const UNSETTLED_TEXT: &str = "ERR the command was not executed: replies of 64 MiB to this node's \
      earlier commands are not taken yet; send fewer at once";
 
-/// What the commands of one chunk are executed on.
+/// The state on which the commands of one chunk are executed.
 struct Execution<'a> {
     keyspace: &'a mut Keyspace,
     ownership: &'a Ownership,
@@ -493,7 +496,7 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// A command that is not done has this reply, also when it comes again.
+    /// Records and writes `reply` without executing the command; a retry gets the same reply.
     #[cold]
     fn leave_out(
         &mut self,
@@ -513,15 +516,15 @@ impl Execution<'_> {
         Outcome::Reply(start..out.len())
     }
 
-    /// Whether a command is not executed, since replies before its own fill their room.
+    /// Whether a command must be rejected because earlier replies fill the session's reply cache.
     #[inline]
     fn lacks_room_to_reply(&self, command: &ChunkCommand<'_>) -> bool {
         self.stream.reply_bytes() >= UNSETTLED_REPLY_BYTES_MAX
             && execute::may_reply_at_length(command.args)
     }
 
-    /// Executes a command once, and writes its reply to the end of `out`. The hash is that of the
-    /// first argument, if it is known.
+    /// Executes a command at most once and appends its reply to `out`. `hash` is the hash of the
+    /// first argument, if known.
     #[inline]
     fn execute(
         &mut self,
@@ -550,7 +553,7 @@ impl Execution<'_> {
     }
 }
 
-/// Where and when a command is executed, if the shard owns its slot by the generation it names.
+/// The command's scope, if the shard owns the slot at the generation that the command names.
 fn scope_of(ownership: &Ownership, slot: u16, generation: u32, now_ms: u64) -> Option<Scope<'_>> {
     let whole = slot == WHOLE_SHARD;
     if !whole && !ownership.admits(Slot(slot), generation) {
@@ -574,7 +577,7 @@ impl Answers {
         }
     }
 
-    /// The bytes of all replies: each is the range of them that its outcome names.
+    /// The bytes of all replies; each outcome names the range of its reply.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -584,12 +587,12 @@ impl Answers {
         self.answers.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no answers.
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()
     }
 
-    /// Forgets all of them and keeps the memory, up to a bound.
+    /// Removes all answers and keeps the allocation, up to a limit.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
         self.answers.clear();

@@ -9,12 +9,12 @@ use crate::words::{of_bytes, of_words};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// What the execution of a command knows besides its arguments.
+/// The context of a command's execution, besides its arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
-    /// The slot of all its keys; `None` means the whole shard.
+    /// The slot of all the command's keys; `None` means the whole shard.
     pub slot: Option<Slot>,
-    /// The applied clock, in Unix milliseconds: it alone decides what has expired (P9).
+    /// The applied clock, in Unix milliseconds. Only this clock decides which keys expired (P9).
     pub now_ms: u64,
     /// The clock that TTL replies are counted from, in Unix milliseconds; never below `now_ms`.
     pub ttl_clock_ms: u64,
@@ -35,7 +35,7 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// No slot.
+    /// An empty set.
     pub fn new() -> Self {
         Self::default()
     }
@@ -58,12 +58,12 @@ impl SlotSet {
         self.words[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64);
     }
 
-    /// Takes a slot out. Panics if there is no such slot.
+    /// Removes a slot. Panics if there is no such slot.
     pub fn remove(&mut self, slot: Slot) {
         self.words[usize::from(slot.0) / 64] &= !(1 << (slot.0 % 64));
     }
 
-    /// Whether the slot is in the set; a number that is no slot is not.
+    /// Whether the slot is in the set; `false` for an invalid slot number.
     pub fn contains(&self, slot: Slot) -> bool {
         let word = self.words.get(usize::from(slot.0) / 64);
         word.is_some_and(|word| word & (1 << (slot.0 % 64)) != 0)
@@ -140,17 +140,17 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// Whether the shard owns `slot`, and by the generation that a command names.
+    /// Whether the shard owns `slot` at the generation that a command names.
     pub(crate) fn admits(&self, slot: Slot, generation: u32) -> bool {
         self.owned.contains(slot) && self.generation(slot) == generation
     }
 
-    /// How often `slot` has moved, as far as this shard took part.
+    /// How often `slot` has moved, counting the moves that involved this shard.
     pub(crate) fn generation(&self, slot: Slot) -> u32 {
         self.generations.get(&slot.0).copied().unwrap_or(0)
     }
 
-    /// A word that stands for all of it.
+    /// A hash of the owned slots and their generations.
     pub(crate) fn digest(&self) -> u64 {
         let mut bytes = [0; WORDS * 8];
         for (bytes, word) in bytes.chunks_exact_mut(8).zip(self.owned.words.iter()) {

@@ -1,24 +1,26 @@
-//! Exactly once: what a shard remembers of each origin's stream (P7).
+//! Exactly-once execution: the session that a shard keeps for each origin's stream (P7).
 //!
-//! An origin numbers its commands, and resends under the same number what it has no answer for.
-//! The shard keeps the reply of each number until the origin has acked it, or has begun a new epoch
-//! without naming it as unsettled. So a command is executed at most once, however often it comes.
+//! An origin gives each command a sequence number (its position), and resends unanswered commands
+//! under the same number. The shard caches the reply for each number until the origin acks it, or
+//! begins a new epoch without listing the number as unsettled (still awaiting a reply). So a
+//! command is executed at most once, however often it arrives.
 //!
-//! | a chunk says | what becomes of its commands |
+//! | the chunk carries | outcome of its commands |
 //! |---|---|
 //! | an incarnation below the lowest one allowed | refused |
-//! | the present incarnation with another boot nonce | refused |
+//! | the current incarnation with another boot nonce | refused |
 //! | a higher incarnation | the node's sessions are dropped, then as below |
 //! | an older epoch, or a new one without the list of unsettled positions | void |
 //! | a new epoch | only records of unsettled positions stay, then as below |
-//! | a position that has a record | answered from it |
+//! | a position that has a record | answered from the record |
 //! | a position that was acked | void |
 //! | any other position | executed and recorded, if the shard owns the slot |
 //!
-//! Void means: not executed by this attempt, and never will be. Nothing here expires by time.
+//! Void means: not executed by this attempt, and never will be. Sessions never time out.
 //!
-//! Invariants: `min_incarnation`, and within an incarnation `epoch`, `acked` and `floor`, never go
-//! back; every record is above `acked`; `reply_bytes` is the sum over the records.
+//! Invariants: `min_incarnation`, and within an incarnation `epoch`, `acked` and `floor` (the
+//! low-water mark), never decrease; every record is above `acked`; `reply_bytes` is the sum over
+//! the records.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,8 +32,8 @@ use crate::entry::{ChunkHead, Origin};
 use crate::transactions::TransactionId;
 use crate::words::{of_bytes, of_words};
 
-/// Most bytes of replies that an origin may have unsettled in one shard; a single command may
-/// exceed it alone.
+/// Maximum bytes of unacknowledged replies per origin and shard; a single command may exceed the
+/// limit on its own.
 pub const UNSETTLED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// A reply up to this length needs no allocation of its own.
@@ -43,7 +45,7 @@ pub(crate) struct Sessions {
     nodes: BTreeMap<u32, NodeSession>,
 }
 
-/// What is known of a node's boots, and the streams of its lanes.
+/// A node's current incarnation, and the streams of its lanes.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSession {
     pub(crate) min_incarnation: u64,
@@ -58,7 +60,7 @@ pub(crate) struct Stream {
     pub(crate) epoch: u64,
     pub(crate) acked: u64,
     pub(crate) floor: u64,
-    /// By position, ascending: nearly all come at the end and go at the front.
+    /// Sorted by position; nearly all records are added at the back and removed from the front.
     records: VecDeque<(u64, Record)>,
     reply_bytes: usize,
 }
@@ -68,45 +70,45 @@ pub(crate) struct Stream {
 pub(crate) struct Record {
     pub(crate) slot: u16,
     pub(crate) reply: Reply,
-    /// Stands for the bytes of the reply.
+    /// A hash of the reply.
     word: u64,
 }
 
-/// The bytes of a reply; a clone shares long ones.
+/// The bytes of a reply; clones share the bytes of a long reply.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
-    /// `+OK`: that of nearly every write.
+    /// `+OK`, the reply of nearly every write.
     Ok,
-    /// One that needs no allocation.
+    /// A reply stored inline, without an allocation.
     Short { len: u8, bytes: [u8; SHORT_MAX] },
-    /// Any other.
+    /// Any other reply.
     Long(Arc<[u8]>),
 }
 
-/// What a chunk may do.
+/// The session's decision on a chunk.
 #[derive(Debug)]
 pub(crate) enum Admission<'a> {
-    /// Its commands go on here.
+    /// The chunk's commands proceed on this stream.
     Stream(&'a mut Stream),
-    /// None of its commands is executed.
+    /// None of the chunk's commands is executed.
     Void,
     /// The node must take an incarnation above this one.
     Refused { min_incarnation: u64 },
 }
 
-/// What a position may do.
+/// The status of a position in a stream.
 #[derive(Debug)]
 pub(crate) enum Position<'a> {
-    /// It was executed, with this reply.
+    /// Already executed, with this reply.
     Recorded(&'a [u8]),
-    /// It was acked: its attempt is not executed.
+    /// Already acked: this attempt is not executed.
     Void,
-    /// It was not executed and may be now; its record's place will be this one.
+    /// Not executed yet, and may be executed now; its record belongs at this index.
     New(usize),
 }
 
 impl Sessions {
-    /// Takes note of what a chunk says of its stream, and decides on its commands.
+    /// Updates the session from a chunk's header, and decides whether the commands may run.
     pub(crate) fn admit(&mut self, head: &ChunkHead) -> Admission<'_> {
         let origin = &head.origin;
         let node = self.nodes.entry(origin.node).or_insert_with(|| NodeSession::new(origin));
@@ -127,15 +129,15 @@ impl Sessions {
         self.nodes.get(&node).map(|node| node.min_incarnation)
     }
 
-    /// The stream of an origin, unless a later boot of its node has come.
+    /// The stream of an origin, unless a later boot of its node has replaced the origin.
     pub(crate) fn stream_mut(&mut self, origin: &Origin) -> Option<&mut Stream> {
         let node = self.nodes.get_mut(&origin.node)?;
         let is_present = (node.incarnation, node.nonce) == (origin.incarnation, origin.nonce);
         node.streams.get_mut(&origin.lane).filter(|_| is_present)
     }
 
-    /// Whether a transaction's node has settled all that it ever asked for it. Of a boot that has
-    /// not written here nothing is known.
+    /// Whether the transaction's node has settled all requests of this transaction. `false` if that
+    /// boot of the node has not written to this shard.
     pub(crate) fn is_over(&self, id: TransactionId) -> bool {
         self.nodes.get(&id.node).is_some_and(|node| match node.incarnation.cmp(&id.incarnation) {
             Ordering::Less => false,
@@ -144,7 +146,7 @@ impl Sessions {
         })
     }
 
-    /// A word that stands for all of it.
+    /// A hash of all sessions.
     pub(crate) fn digest(&self) -> u64 {
         self.nodes.iter().fold(0, |sum, (&id, node)| {
             let boots = of_words(node.min_incarnation, node.incarnation, node.nonce);
@@ -163,12 +165,12 @@ impl Sessions {
         &self.nodes
     }
 
-    /// Puts a node in, as a snapshot has it; says whether it was not there.
+    /// Inserts a node's session from a snapshot; returns whether the node was new.
     pub(crate) fn restore_node(&mut self, id: u32, node: NodeSession) -> bool {
         self.nodes.insert(id, node).is_none()
     }
 
-    /// The node that a snapshot is restoring.
+    /// A node's session, for restoring a snapshot.
     pub(crate) fn node_mut(&mut self, id: u32) -> Option<&mut NodeSession> {
         self.nodes.get_mut(&id)
     }
@@ -191,7 +193,7 @@ impl Stream {
         Self { epoch, acked, floor, ..Self::default() }
     }
 
-    /// Takes over what a chunk says; says whether its commands belong to the present epoch.
+    /// Applies a chunk's header; returns whether the chunk belongs to the current epoch.
     fn follow(&mut self, head: &ChunkHead) -> bool {
         if head.epoch < self.epoch {
             return false;
@@ -205,7 +207,7 @@ impl Stream {
         self.floor = self.floor.max(head.floor);
         let acked = self.records.partition_point(|(seq, _)| *seq <= self.acked);
         if acked == self.records.len() {
-            // Mostly nothing is left, and nobody has to add up what goes.
+            // Usually all records are acked, so there is no need to sum their lengths.
             self.reply_bytes = 0;
             self.records.clear();
         } else {
@@ -216,7 +218,7 @@ impl Stream {
         true
     }
 
-    /// What a position may do.
+    /// The status of a position.
     #[inline]
     pub(crate) fn position(&self, seq: u64) -> Position<'_> {
         match self.place(seq) {
@@ -226,12 +228,12 @@ impl Stream {
         }
     }
 
-    /// Bytes of the replies that are kept.
+    /// Bytes of the cached replies.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
 
-    /// Keeps the reply of an executed command. Panics if the position has one or was acked.
+    /// Caches the reply of an executed command. Panics if the position has a record or was acked.
     pub(crate) fn record(&mut self, seq: u64, slot: u16, reply: &[u8]) {
         let Position::New(place) = self.position(seq) else {
             panic!("a position is executed once, and not after it was acked")
@@ -239,7 +241,7 @@ impl Stream {
         self.record_at(place, seq, slot, reply);
     }
 
-    /// The same at the place that [`Stream::position`] has just given.
+    /// Like `record`, at the index that [`Stream::position`] has just returned.
     #[inline]
     pub(crate) fn record_at(&mut self, place: usize, seq: u64, slot: u16, reply: &[u8]) {
         self.reply_bytes += reply.len();
@@ -265,7 +267,7 @@ impl Stream {
         self.place(seq).is_ok()
     }
 
-    /// Where the record of a position stands, or else would.
+    /// The index of a position's record, or else the index at which to insert it.
     #[inline]
     fn place(&self, seq: u64) -> Result<usize, usize> {
         match self.records.back() {
@@ -279,8 +281,8 @@ impl Stream {
         self.records.binary_search_by_key(&seq, |record| record.0)
     }
 
-    /// A word that stands for the records. It is computed where it is asked for, which is seldom:
-    /// most records are gone by then.
+    /// A hash of the records, computed on demand: it is rarely needed, and most records are gone by
+    /// then.
     fn digest(&self) -> u64 {
         let words = self.records.iter();
         let words = words.map(|(seq, record)| of_words(*seq, record.slot.into(), record.word));
@@ -309,7 +311,7 @@ impl Record {
         Self { slot, reply: Reply::new(reply), word: of_bytes(reply) }
     }
 
-    /// That of nearly every write.
+    /// The record of a `+OK`, the reply of nearly every write.
     #[inline]
     fn of_ok(slot: u16) -> Self {
         const WORD: u64 = of_bytes(encode::OK);
@@ -329,7 +331,7 @@ impl Reply {
         }
     }
 
-    /// How many bytes they are.
+    /// Length of the reply in bytes.
     fn len(&self) -> usize {
         self.bytes().len()
     }

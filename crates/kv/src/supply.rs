@@ -1,4 +1,4 @@
-//! What there is in keys for commands that wait for something.
+//! Support for blocking commands: whether a key can serve blocked clients.
 
 use flotilla_shard::slot_of;
 
@@ -9,64 +9,64 @@ use crate::keyspace::{AwaitedKey, AwaitedNews, KeyEvent};
 use crate::machine::Machine;
 use crate::values::{Rows, SortedSet, list};
 
-/// What a key has for a command that waits.
+/// The state of a key, from the view of a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
-    /// Nothing.
+    /// The key has nothing to serve.
     Nothing,
-    /// So many clients can be served from it.
+    /// The key can serve this many clients.
     For(usize),
-    /// A value of another kind: at once that is an error, and later it is waited on. Also a stream
-    /// that has nothing for this command, while it may have something for others.
+    /// A value of another type: an error on the first attempt, while a blocked client keeps
+    /// waiting. Also a stream that has nothing for this command, but may have entries for others.
     WrongKind,
 }
 
-/// The keys that a command waits for, in the order in which it looks at them: not those that it
-/// only writes to.
+/// The keys that a command waits for, in the order in which it checks them. Excludes destination
+/// keys.
 pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let count = if spec.other_key_flags.is_empty() { usize::MAX } else { 1 };
     spec.keys(args).into_iter().flatten().map(|(_, key)| key).take(count)
 }
 
-/// Waiting for keys of this shard, for the node that leads it. None of it is part of the state.
+/// Tracking of awaited keys, for the shard's leader. None of this is replicated state.
 impl Machine {
-    /// The name of a key of this shard; `None` if it is not in this shard.
+    /// The identifier of a key; `None` if this shard does not own the key.
     pub fn awaited_key(&self, database: u8, key: &[u8]) -> Option<AwaitedKey> {
         let slot = slot_of(key);
         self.owns(slot).then(|| self.keyspace.awaited_key(slot, database, key))
     }
 
-    /// Changes of a key are told from now on, or no more.
+    /// Starts or stops reporting changes of a key.
     pub fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
         self.keyspace.set_awaited(key, is_awaited);
     }
 
-    /// What has happened to awaited keys since this was asked last.
+    /// Takes the changes to awaited keys since the last call.
     pub fn take_awaited_news(&mut self) -> Option<AwaitedNews> {
         self.keyspace.take_awaited_news()
     }
 
-    /// Whether there is any such news.
+    /// Whether changes to awaited keys or keyspace events are pending.
     pub fn has_awaited_news(&self) -> bool {
         self.keyspace.has_awaited_news()
     }
 
-    /// Whether what happens to keys is told.
+    /// Whether keyspace events are recorded.
     pub fn has_listeners(&self) -> bool {
         self.keyspace.has_listeners()
     }
 
-    /// What happens to keys is told from now on, or no more.
+    /// Starts or stops recording keyspace events.
     pub fn set_listeners(&mut self, any: bool) {
         self.keyspace.set_listeners(any);
     }
 
-    /// What has happened to keys since this was asked last.
+    /// Takes the keyspace events since the last call.
     pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
         self.keyspace.take_events()
     }
 
-    /// What a key has for a command that waits for it.
+    /// Whether a key can serve this blocked command.
     pub fn supply(&self, args: Args<'_>, key: &[u8]) -> Supply {
         let Some(spec) = entry_of(args) else { return Supply::Nothing };
         let at = self.keyspace.table(slot_of(key), args.database());

@@ -1,17 +1,17 @@
-//! Words that stand for bytes: what digests are made of, and how a name is found at once.
+//! 64-bit hash functions, for digests and for the lookup of command names.
 
-/// A word that stands for some bytes.
+/// Hashes a byte string.
 pub(crate) const fn of_bytes(bytes: &[u8]) -> u64 {
     chain(0, bytes)
 }
 
-/// A word that stands for three words in this order.
+/// Hashes three integers; their order matters.
 pub(crate) const fn of_words(a: u64, b: u64, c: u64) -> u64 {
     fold(fold(a ^ ROOTS[0], b ^ ROOTS[1]) ^ ROOTS[2], c ^ ROOTS[3])
 }
 
-/// A word that stands for another word and some bytes: sixteen at a time, as in wyhash, the last
-/// ones with the length. Those may have been in the step before too.
+/// Hashes a byte string, seeded with `start`: sixteen bytes per step, as in wyhash. The last step
+/// mixes in the length, and its bytes may overlap those of the step before.
 #[inline]
 pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
     let (mut word, mut rest) = (start ^ ROOTS[0], bytes);
@@ -30,8 +30,8 @@ pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
     fold(a ^ word, b ^ ROOTS[2] ^ length)
 }
 
-/// The first eight bytes and the last eight, or four, or all of even fewer: nothing is left out of
-/// up to sixteen bytes, and some may be in both words.
+/// The first and last eight bytes, or four, or all bytes of a shorter input. The two integers cover
+/// every byte of an input of up to sixteen bytes, and may overlap.
 #[inline]
 pub(crate) const fn ends(bytes: &[u8]) -> (u64, u64) {
     if let (Some(first), Some(last)) = (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
@@ -53,11 +53,11 @@ const fn halves(sixteen: [u8; 16]) -> (u64, u64) {
     (both as u64, (both >> 64) as u64)
 }
 
-/// Numbers without a pattern: what stands behind the point in the square roots of 2, 3, 5 and 7.
+/// Mixing constants: the fractional bits of the square roots of 2, 3, 5 and 7.
 pub(crate) const ROOTS: [u64; 4] =
     [0x6a09_e667_f3bc_c908, 0xbb67_ae85_84ca_a73b, 0x3c6e_f372_fe94_f82b, 0xa54f_f53a_5f1d_36f1];
 
-/// Both halves of the product as one word, to which every bit of both factors counts.
+/// XORs the halves of the 128-bit product, so every bit of both factors affects the result.
 const fn fold(a: u64, b: u64) -> u64 {
     let product = (a as u128) * (b as u128);
     product as u64 ^ (product >> 64) as u64
@@ -69,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// Every byte counts, where it stands, and how many there are.
+    /// The hash depends on every byte, on its position, and on the length.
     #[test]
     fn what_differs_in_anything_has_another_word() {
         let mut words = BTreeSet::new();

@@ -1,8 +1,8 @@
-//! Commands that are joined, and what becomes of them while keys are locked (P16).
+//! Groups of joined commands, and their execution while keys are locked (P16).
 //!
-//! Nearly all commands go on their own and come here only while a transaction over several shards
-//! holds keys. Then each asks first whether somebody stands in its way, and if so waits in the line
-//! with all that is joined to it.
+//! Nearly all commands stand alone and come here only while a cross-shard transaction holds locks.
+//! Each command then checks for a lock conflict first. On a conflict, the command waits in the lock
+//! queue together with the commands joined to it.
 
 use std::collections::BTreeSet;
 
@@ -22,13 +22,13 @@ use crate::transactions::{Held, Moment, Place, State, Wants};
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-/// Commands that are done together.
+/// Joined commands, which are executed together.
 pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
 
-/// The slot of no key: by it and a number the connections of nodes stand in the line.
+/// A pseudo slot without keys: with a sender number, it names a connection in the lock queue.
 const SENDERS: u16 = WHOLE_SHARD;
 
-/// The receivers of the replies to the commands of a chunk.
+/// Collects the outcomes of a chunk's commands, if this replica answers the chunk's origin.
 pub(super) struct Told<'a> {
     pub(super) answers: &'a mut Answers,
     pub(super) head: &'a ChunkHead,
@@ -54,7 +54,7 @@ impl<'a> Told<'a> {
 }
 
 impl Execution<'_> {
-    /// Executes a command and those that are joined to it, unless they have to wait.
+    /// Executes a command and the commands joined to it, unless they have to wait for locks.
     #[inline(never)]
     pub(super) fn execute_joined<'a>(
         &mut self,
@@ -83,7 +83,7 @@ impl Execution<'_> {
         };
         let id = execute::transaction::begun_by(group[0].args);
         if let Some(place) = id.and_then(|id| self.keyspace.line()?.place_of(id)) {
-            // The transaction holds its keys here already, and sends more commands for them.
+            // The transaction already holds its locks here and sends more commands for these keys.
             let held = self.keyspace.line_mut().remove(place);
             let wants = held.map_or(wants, |held| held.wants);
             return self.go(&group, (place, wants), None, told);
@@ -104,8 +104,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Executes joined commands whose turn it is; if they hold their keys they take this place.
-    /// Those that have not waited come from a `sender`.
+    /// Executes a group that has reached its turn. A group that takes locks holds them at `place`
+    /// in the lock queue. `sender` is set only for a group that has not waited.
     fn go(
         &mut self,
         group: &Group<'_>,
@@ -128,7 +128,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Executes joined commands, up to one that says that all others are in vain.
+    /// Executes a group; once a command aborts the transaction, the rest get null replies.
     fn execute_all(&mut self, group: &Group<'_>, told: &mut Told<'_>) {
         let mut is_in_vain = false;
         for command in group {
@@ -143,7 +143,7 @@ impl Execution<'_> {
         }
     }
 
-    /// None of these commands is executed; the first one has this reply.
+    /// Rejects a group: the first command gets `reply`, the others null.
     pub(super) fn refuse(
         &mut self,
         group: &Group<'_>,
@@ -158,7 +158,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Locks the keys of commands and answers these, but changes nothing yet.
+    /// Prepares a transaction: locks the group's keys and computes its replies, but changes no
+    /// data.
     fn hold(
         &mut self,
         group: &Group<'_>,
@@ -198,7 +199,7 @@ impl Execution<'_> {
         self.take_place(&done, (hold, moment), (place, wants), told);
     }
 
-    /// The keys of these commands are locked until their transaction ends.
+    /// Locks the group's keys until its transaction ends.
     fn take_place(
         &mut self,
         group: &Group<'_>,
@@ -211,7 +212,7 @@ impl Execution<'_> {
         self.keyspace.line_mut().add(place, Place { wants, state, group });
     }
 
-    /// Answers commands that only delete, without a trial: however long the values are.
+    /// Computes the replies of a delete-only group without a dry run, so value sizes don't matter.
     fn count_deleted(&mut self, group: &Group<'_>, told: &mut Told<'_>) {
         let mut deleted = BTreeSet::new();
         for (number, command) in group.iter().enumerate() {
@@ -232,8 +233,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends a transaction that holds keys, or waits for them, and does what it holds them for if it
-    /// is committed.
+    /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
     fn finish(&mut self, finish: Finish) {
         let Some(number) = self.keyspace.line().and_then(|line| line.place_of(finish.id)) else {
             return;
@@ -260,7 +260,7 @@ impl Execution<'_> {
 }
 
 impl Machine {
-    /// Has all go on who waited for keys that are free now.
+    /// Resumes all groups that waited for keys that are now unlocked.
     pub(super) fn let_go(&mut self, is_there: &impl Fn(Origin) -> bool, answers: &mut Answers) {
         while let Some((number, place)) = self.keyspace.next_in_line() {
             let chunk = Chunk::validated(&place.group);
@@ -284,8 +284,8 @@ impl Machine {
         self.keyspace.end_line();
     }
 
-    /// Whether a read of this sender, a node and one of its connections, has to wait for somebody
-    /// who stands in the line ahead of place `before`.
+    /// Whether a read from this sender (a node and one of its connections) conflicts with an entry
+    /// of the lock queue ahead of position `before`.
     pub fn is_in_the_way(&self, from: (u32, u8), args: Args<'_>, slot: u16, before: u64) -> bool {
         let Some(line) = self.keyspace.line() else { return false };
         let read = ChunkCommand { seq: 0, slot, generation: 0, joined: false, args };
@@ -293,19 +293,19 @@ impl Machine {
         line.is_in_the_way(&wants, before)
     }
 
-    /// The place behind all who stand in the line for locked keys, if anybody does.
+    /// The position at the end of the lock queue; `None` if the queue is empty.
     pub fn end_of_line(&self) -> Option<u64> {
         self.keyspace.line().map(|_| self.keyspace.next_place())
     }
 }
 
-/// What a transaction is told that would have to wait.
+/// The reply to a transaction that would have to wait for locks but asked not to wait.
 const BUSY: &[u8] = b"BUSY its keys are locked";
 
-/// Nodes don't ask for it: they run such scripts themselves.
+/// Nodes never send such a request: a node runs the scripts of a cross-shard transaction itself.
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";
 
-/// Bytes of strings that a trial copies, at most.
+/// Maximum bytes of strings that a dry run copies.
 const TRIED_BYTES_MAX: usize = 256 << 20;
 const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
@@ -315,8 +315,8 @@ fn is_delete(args: Args<'_>) -> bool {
     entry_of(args).is_some_and(|spec| matches!(spec.name, "del" | "unlink"))
 }
 
-/// What commands need for themselves: their keys, and that nothing waits that their connection has
-/// sent before.
+/// The locks that a group needs: its keys, and its connection, so that the group waits behind the
+/// connection's earlier commands.
 fn wants_of(
     keyspace: &Keyspace,
     (node, sender): (u32, u8),
@@ -352,7 +352,7 @@ fn wants_of(
     wants
 }
 
-/// Joined commands as a chunk of their own.
+/// Encodes a group as a chunk of its own.
 pub(super) fn bytes_of(head: &ChunkHead, sender: u8, group: &Group<'_>) -> Vec<u8> {
     let mut chunk = ChunkWriter::begin(&ChunkHead { unsettled: None, ..head.clone() });
     for (at, ChunkCommand { seq, slot, generation, args, .. }) in group.iter().enumerate() {

@@ -1,11 +1,11 @@
-//! Scripts of a shard's clients: commands of its log, which every replica runs (P16).
+//! Client scripts that run in a shard: they are log commands, and every replica runs them (P16).
 //!
-//! The keys that a script names are free when it runs. If it uses others of this shard they have to
-//! be free too, and else it waits for them. If it needs keys of other shards, or its text, nothing
-//! has happened: all that is joined to it is undone, and the reply says what it needs.
+//! A script runs only when its declared keys are unlocked. If the script uses other keys of this
+//! shard that are locked, it waits for them too. If the script needs keys of other shards, or the
+//! shard lacks its source, the whole group is rolled back and the reply says what is missing.
 //!
-//! What scripts do in one entry is bounded: beyond, they wait for the next one, and so does all
-//! that stands behind them.
+//! The script work per entry is bounded. Scripts beyond the bound wait for the next entry, and so
+//! do the commands queued behind them.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -27,38 +27,38 @@ use crate::scripts::{
 use crate::session::Position;
 use crate::transactions::{Place, State, Wants};
 
-/// Scripts begin in an entry until they have done so much together, in instructions.
+/// An entry starts no further script once its scripts have run this many instructions in total.
 const ENTRY_WORK_MAX: u64 = INSTRUCTIONS_MAX;
 
-/// The feature level from which on there are scripts: a leader may not know yet that the cluster
-/// has reached it.
+/// The feature level that introduced scripts. A leader may not know yet that the cluster has
+/// reached this level.
 const LEVEL: u8 = 1;
 
-/// A script finds the keys of other slots absent, and asks for them.
+/// All slots: a script sees the keys of other shards as absent, and requests them.
 static EVERY_SLOT: LazyLock<SlotSet> =
     LazyLock::new(|| SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]));
 
-/// What is known of scripts while they are tried.
+/// The state of one attempt to run a group with scripts.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    /// Whether anything may be missing at all: keys of other shards, or such as others hold.
+    /// Whether the attempt can fail at all: on keys of other shards, or on locked keys.
     may_fail: bool,
-    /// Their place in the line for locked keys.
+    /// The group's position in the lock queue.
     place: u64,
-    /// The keys that they name, and others that they have to wait for.
+    /// The declared keys, and the other keys that the group has to wait for.
     wants: Wants,
-    /// Whether they have to wait.
+    /// Whether the group has to wait for locks.
     must_wait: bool,
-    /// Whether they need all keys, or their text.
+    /// Whether the scripts need all keys, or their source.
     needs: ScriptNeeds,
-    /// Whether they use keys of other shards.
+    /// Whether the scripts use keys of other shards.
     is_spread: bool,
-    /// All keys that they use and don't name.
+    /// All keys that the scripts use without declaring them.
     others: BTreeSet<(u8, Vec<u8>)>,
 }
 
 impl Attempt {
-    /// Whether what was done so far is in vain.
+    /// Whether the attempt must be rolled back.
     fn has_failed(&self) -> bool {
         self.must_wait || self.is_spread || !self.needs.is_empty()
     }
@@ -105,15 +105,15 @@ impl ScriptAccess for Access<'_> {
             attempt.must_wait = true;
             return false;
         }
-        // Nothing can be missing from now on.
+        // The attempt can no longer fail.
         attempt.may_fail = false;
         keyspace.keep_attempt();
         true
     }
 }
 
-/// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`, as one of the commands that
-/// are tried now.
+/// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`: runs a script as part of the
+/// current attempt.
 pub(crate) fn eval(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
     let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
@@ -138,14 +138,14 @@ pub(crate) fn eval(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 impl Execution<'_> {
-    /// Whether commands that are joined have to wait for the next entry: there is a script among
-    /// them, and this entry has done enough.
+    /// Whether a group must wait for the next entry: the group contains a script, and this entry
+    /// has used up its script budget.
     pub(super) fn is_put_off(&self, group: &Group<'_>) -> bool {
         self.keyspace.script_work >= ENTRY_WORK_MAX && has_scripts(group)
     }
 
-    /// Executes joined commands with scripts among them: all of them, or none. Who has just come
-    /// and needs locked keys waits for them; `sender` is its connection.
+    /// Executes a group with scripts atomically. A newly arrived group that needs locked keys waits
+    /// for them; `sender` is the connection of such a group.
     pub(super) fn try_scripts(
         &mut self,
         group: &Group<'_>,
@@ -188,14 +188,14 @@ impl Execution<'_> {
             self.keyspace.line_mut().add(place, Place { wants, state, group });
             return;
         }
-        // Its node asks for them in another way.
+        // The origin's node gets these keys in another way.
         needs.all |= wants.whole && must_wait;
         needs.keys.extend(others);
         self.refuse(group, |out| needs.write_to(out), told);
     }
 
-    /// Executes commands without remembering their replies: gives where each ends, or nothing if a
-    /// script lacks something.
+    /// Executes a group without recording the replies in the session. Returns the end offset of
+    /// each reply, or `None` if a script lacks keys or its source.
     fn execute_unrecorded(
         &mut self,
         group: &Group<'_>,
@@ -204,7 +204,7 @@ impl Execution<'_> {
         let is_known = |script: ScriptCall<'_>| {
             script.text.is_some() || self.keyspace.scripts.has(&script.sha1)
         };
-        // Before anything is done that can't be undone.
+        // Check before any step that can't be undone.
         let mut scripts = group.iter().filter_map(|command| ScriptCall::of(command.args));
         let lacks_text = !scripts.all(is_known);
         if lacks_text && let Some(attempt) = &mut self.keyspace.attempt {
@@ -231,7 +231,7 @@ impl Execution<'_> {
         Some(ends)
     }
 
-    /// Remembers the replies of commands that were executed, and tells them.
+    /// Records the replies of executed commands in the session and reports them.
     fn record_all(
         &mut self,
         group: &Group<'_>,
@@ -252,7 +252,7 @@ impl Execution<'_> {
     }
 }
 
-/// Whether there is a script among commands that are joined.
+/// Whether a group contains a script.
 pub(super) fn has_scripts(group: &Group<'_>) -> bool {
     group.iter().any(|command| is_script(command.args))
 }
