@@ -1,16 +1,15 @@
-//! The keys of a shard: a table per slot and database, the order of expiry, SCAN, and the cut of a
-//! snapshot.
+//! The keys of a shard: a table per slot and database, the expiry index, SCAN, and the cut (the
+//! copy-on-write view that a snapshot writes).
 //!
-//! Whatever changes goes through [`Keyspace::set`], `Keyspace::edit` for collections,
+//! Every change goes through [`Keyspace::set`], `Keyspace::edit` for collections,
 //! [`Keyspace::append`], `Keyspace::overwrite`, [`Keyspace::set_expiry`], [`Keyspace::remove`],
-//! [`Keyspace::purge`] and the two `clear`s, and these keep the sums (number of keys, bytes,
-//! digest), the order of expiry and a cut that is being walked. A key whose expiry has come counts
-//! as absent from then on, whether or not it was purged.
+//! [`Keyspace::purge`] or the two `clear`s. These methods maintain the totals (number of keys,
+//! bytes, digest), the expiry index and any cut in progress. An expired key counts as absent,
+//! whether or not it was purged.
 //!
-//! Invariants: `totals` is the sum over the slots; `earliest` has, for each slot with an expiring
-//! key, the earliest expiry; a slot's keys are what they were at every index from the later of its
-//! own mark and `all_changed_at` on; nothing that can be asked depends on the layout of a table
-//! (P12).
+//! Invariants: `totals` is the sum over the slots; `earliest` holds the earliest expiry of each
+//! slot that has an expiring key; a slot's keys have not changed since the later of its own change
+//! index and `all_changed_at`; no query result depends on the layout of a table (P12).
 
 mod ahead;
 mod arena;
@@ -63,7 +62,7 @@ use crate::values::hash::first_expiry_ms;
 use crate::values::{Collection, Form, Hash, HashEdit, Kind, Large, Value, packed};
 use crate::words::of_words;
 
-/// Fields of one hash that are removed at once, at most, when they expire.
+/// Maximum number of expired fields that one purge step removes from a hash.
 const FIELDS_PER_PURGE: usize = 100;
 
 /// The keys of a shard, by slot.
@@ -73,88 +72,89 @@ pub struct Keyspace {
     hasher: KeyHasher,
     slots: Slots,
     earliest: BTreeSet<(u64, TableId)>,
-    /// The number that the tables of each database have; `SWAPDB` exchanges two.
+    /// Maps each database to its table number; `SWAPDB` swaps two entries.
     databases: [u8; DATABASES as usize],
-    /// Sums over the tables of the databases above 0, by the number of their tables.
+    /// Totals of the databases above 0, by table number.
     others: Vec<Totals>,
     totals: Totals,
     graveyard: Graveyard,
     cut: Option<Box<Cut>>,
-    /// Whoever is to know of changes, if anybody is.
+    /// The observers of changes, if there are any.
     observers: Option<Box<Observers>>,
-    /// The transactions that have locked keys here, and all that wait for these keys.
+    /// The lock queue: transactions that hold locks here, and commands that wait for these locks.
     line: Option<Box<Line>>,
-    /// The transactions over several shards that this shard has committed or aborted.
+    /// The cross-shard transactions that this shard has committed or aborted.
     pub(crate) outcomes: Outcomes,
-    /// Those that the cluster keeps in meta.
+    /// The cluster-wide documents; only in the meta shard.
     pub(crate) documents: Option<Box<Documents>>,
-    /// The entry that is being applied: the mark of what changes.
+    /// Index of the entry being applied; changed tables record this index.
     index: u64,
-    /// From which random choices are drawn: an entry, and how many commands of it have drawn.
+    /// The seed of random choices: the entry's index, and how many of its commands have drawn one.
     seed: (u64, u64),
-    /// Reads that were in no entry.
+    /// Number of reads outside the log.
     reads: Cell<u64>,
-    /// How many keys were looked up by commands that only read, and how many of them were there.
+    /// Number of key lookups by read-only commands, and number of hits.
     lookups: Cell<(u64, u64)>,
-    /// How many keys were purged. It is no part of the state.
+    /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
-    /// All slots together were changed last by the entry at this index.
+    /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
-    /// The last command has found that its transaction is not to be done.
+    /// Whether the last command has aborted its transaction.
     pub(crate) is_in_vain: bool,
-    /// Bytes that were made and that no command carried, since somebody asked.
+    /// Bytes generated beyond the commands' payload, since the counter was last taken.
     pub(crate) padded: usize,
-    /// The scripts that the shard knows.
+    /// The shard's script cache.
     pub(crate) scripts: Known,
-    /// The cluster's feature level: later commands don't exist for scripts.
+    /// The cluster's feature level: scripts can't call commands of later levels.
     pub(crate) level: u8,
-    /// What the scripts of this entry have done, in instructions.
+    /// Instructions that the scripts of the current entry have run.
     pub(crate) script_work: u64,
-    /// The scripts that are tried now, if any are.
+    /// The current attempt to run scripts, if any.
     pub(crate) attempt: Option<Box<Attempt>>,
-    /// Expiries are kept in the shard's time. By so much that is ahead of the wall clock, in
-    /// milliseconds (P9).
+    /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
+    /// in the shard's time.
     pub(crate) ahead_ms: u64,
 }
 
-/// The string in a key, as [`Keyspace::get`] found it.
+/// The string value of a key, as [`Keyspace::get`] returns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     /// The value.
     pub value: &'a [u8],
-    /// When it expires, in Unix milliseconds.
+    /// When the key expires, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
 }
 
-/// A key's value of any kind.
+/// A key's value, of any type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
     /// The value.
     pub(crate) value: Value<'a>,
-    /// When it expires, in Unix milliseconds.
+    /// When the key expires, in Unix milliseconds.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
 impl Entry<'_> {
-    /// When it expires, or the first field of a hash does.
+    /// When the key expires, or the first field of its hash if that is earlier.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.expires_at_ms.into_iter().chain(first_expiry_ms(self.value)).min()
     }
 
-    /// The memory that the item takes, which is found under this key: as [`Keyspace::bytes`] counts
-    /// it, and its place in the order of expiry.
+    /// The memory of this item under `key`: the bytes that [`Keyspace::bytes`] counts, plus the
+    /// item's entry in the expiry index.
     pub(crate) fn memory_bytes(&self, key: &[u8]) -> u64 {
         let expiry = if self.expires_at_ms.is_some() { EXPIRY_COST_BYTES } else { 0 };
         key.len() as u64 + self.value.bytes() + ITEM_BYTES + expiry
     }
 }
 
-/// The key has a value of another kind than the command is for.
+/// The key holds a value of another type than the command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrongKind;
 
 impl Keyspace {
-    /// No keys. All replicas of all shards of a cluster use one seed, from its founding record.
+    /// Creates an empty keyspace. All replicas of all shards use the seed from the cluster's
+    /// founding record.
     pub fn new(hash_seed: u64) -> Self {
         Self {
             hash_seed,
@@ -186,55 +186,55 @@ impl Keyspace {
         }
     }
 
-    /// What changes from now on is changed by the entry at `index`.
+    /// Attributes all following changes to the entry at `index`.
     pub(crate) fn begin_entry(&mut self, index: u64) {
         (self.index, self.seed) = (index, (index, 0));
         self.script_work = 0;
     }
 
-    /// A script has done so much, in instructions.
+    /// Accounts for `work` instructions that a script has run.
     pub(crate) fn note_script(&mut self, work: u64) {
         self.script_work += work;
         self.padded += work as usize;
     }
 
-    /// Has the random choices from now on follow from this number.
+    /// Seeds the following random choices with this number.
     pub fn choose_by(&mut self, number: u64) {
         self.seed = (number, 0);
     }
 
-    /// A number for the random choices of the next command of this entry: the same on all replicas.
+    /// The random seed for the next command of this entry: equal on all replicas.
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed.1 += 1;
         of_words(self.hash_seed, self.seed.0, self.seed.1)
     }
 
-    /// A command that only reads has looked a key up.
+    /// Counts a key lookup by a read-only command.
     #[inline]
     pub(crate) fn note_lookup(&self, was_there: bool) {
         let (all, found) = self.lookups.get();
         self.lookups.set((all + 1, found + u64::from(was_there)));
     }
 
-    /// How many keys were looked up by commands that only read since this replica's table was
-    /// made, and how many of them were there. It is no part of its state.
+    /// Number of key lookups by read-only commands since this keyspace was created, and number of
+    /// hits. Not replicated state.
     pub fn lookups(&self) -> (u64, u64) {
         self.lookups.get()
     }
 
-    /// A number for those of a read that is in no entry.
+    /// The random seed for a read outside the log.
     pub(crate) fn seed_of_read(&self) -> u64 {
         let number = self.reads.get();
         self.reads.set(number.wrapping_add(1));
         of_words(self.hash_seed, number, u64::MAX)
     }
 
-    /// All there is is as it was at `index`, and what was before is not known.
+    /// Marks the current contents as the state at `index`, with no known history before it.
     pub(crate) fn begin_at(&mut self, index: u64) {
         (self.index, self.all_changed_at) = (index, index);
     }
 
-    /// The slots whose keys are the same at every index from `index` on, empty ones too.
+    /// The slots, empty ones included, whose keys have not changed since `index`.
     pub(crate) fn unchanged_since(&self, index: u64) -> SlotSet {
         if self.all_changed_at > index {
             return SlotSet::new();
@@ -257,7 +257,7 @@ impl Keyspace {
         self.set_hashed(at.into(), self.hasher.hash(key), key, value, expires_at_ms);
     }
 
-    /// The same for a key of which the hash is known.
+    /// Like `set`, for a key whose hash is known.
     #[inline]
     pub(crate) fn set_hashed(
         &mut self,
@@ -277,7 +277,7 @@ impl Keyspace {
             && self.observers.is_none()
             && at.database() == 0
         {
-            // Most of all writes: nothing but these two sums changes.
+            // Fast path for most writes: only the byte total and the digest change.
             let key = (hash, key, bucket);
             let (bytes, digest) = table.replace_string(&self.hasher, key, value, None);
             table.note_change(self.index);
@@ -314,7 +314,7 @@ impl Keyspace {
         self.change(at, |change| change.set_item(hash, key, item));
     }
 
-    /// Sets a key to a value of any kind. A tree is not copied: both share it until one is changed.
+    /// Sets a key to a value of any type. A tree is shared, copy on write.
     pub(crate) fn set_value(
         &mut self,
         at: TableId,
@@ -331,9 +331,9 @@ impl Keyspace {
         }
     }
 
-    /// The only door to a collection: opens the one in a key, an empty one if the key is absent or
-    /// expired at `now_ms`, and lets `edit` change it. A collection that ends empty goes with its
-    /// key; otherwise the expiry stays.
+    /// The only way to change a collection: opens the collection at a key and passes it to `edit`.
+    /// Starts with an empty collection if the key is absent or expired at `now_ms`. If the
+    /// collection ends empty, the key is removed; otherwise the key keeps its expiry.
     pub(crate) fn edit<T: Collection, R>(
         &mut self,
         at: TableId,
@@ -368,8 +368,8 @@ impl Keyspace {
         Ok(result)
     }
 
-    /// Adds `tail` to the end of a key's value and gives the new length. A key that is absent or
-    /// expired at `now_ms` is created; otherwise its expiry stays.
+    /// Appends `tail` to a key's value and returns the new length. A key that is absent or expired
+    /// at `now_ms` is created; otherwise the key keeps its expiry.
     pub fn append(
         &mut self,
         at: impl Into<TableId>,
@@ -386,9 +386,8 @@ impl Keyspace {
         self.change(at, |change| change.append(hash, key, tail))
     }
 
-    /// Overwrites a part of a key's value where it stands, if it is there and long. Where that
-    /// can't be done it says so and changes nothing: a short value, or one that a cut still needs,
-    /// has to be set anew.
+    /// Overwrites part of an existing long value in place. Returns `false` and changes nothing if
+    /// the value is short or a cut still needs it; the caller must then set the whole value.
     pub(crate) fn overwrite(
         &mut self,
         at: TableId,
@@ -400,7 +399,7 @@ impl Keyspace {
         self.change(at, |change| change.overwrite(hash, key, offset, part))
     }
 
-    /// Changes when a key expires; says whether the key is there at `now_ms`.
+    /// Changes a key's expiry; returns whether the key exists at `now_ms`.
     pub fn set_expiry(
         &mut self,
         at: impl Into<TableId>,
@@ -417,7 +416,7 @@ impl Keyspace {
         true
     }
 
-    /// Removes a key; says whether it was there and not expired at `now_ms`.
+    /// Removes a key; returns whether it existed and was not expired at `now_ms`.
     pub fn remove(&mut self, at: impl Into<TableId>, key: &[u8], now_ms: u64) -> bool {
         let (at, hash) = (at.into(), self.hasher.hash(key));
         let Some(item) = self.slots.get(at).and_then(|table| table.find(hash, key)) else {
@@ -428,7 +427,7 @@ impl Keyspace {
         was_there
     }
 
-    /// Removes all keys of a slot. Their memory goes later, by [`Keyspace::free`].
+    /// Removes all keys of a slot. [`Keyspace::free`] frees their memory later.
     pub fn clear_slot(&mut self, slot: Slot) {
         self.touch_all_in(|at| at.slot() == slot, &[]);
         for database in 0..self.slots.databases() {
@@ -442,17 +441,17 @@ impl Keyspace {
         }
     }
 
-    /// Removes all keys. Their memory goes later, by [`Keyspace::free`].
+    /// Removes all keys. [`Keyspace::free`] frees their memory later.
     pub fn clear_all(&mut self) {
         (0..self.slots.databases()).for_each(|database| self.clear_tables_of(database));
     }
 
-    /// Removes all keys of a database. Their memory goes later, by [`Keyspace::free`].
+    /// Removes all keys of a database. [`Keyspace::free`] frees their memory later.
     pub(crate) fn clear_database(&mut self, database: u8) {
         self.clear_tables_of(self.databases[usize::from(database)]);
     }
 
-    /// The same for the database whose tables have this number.
+    /// Removes all keys of the database with this table number.
     fn clear_tables_of(&mut self, database: u8) {
         if database >= self.slots.databases() {
             return;
@@ -485,7 +484,7 @@ impl Keyspace {
         TableId::new(slot.0, self.databases[usize::from(database)])
     }
 
-    /// The database whose tables have this number.
+    /// The database with this table number.
     pub(crate) fn database_of(&self, tables: u8) -> u8 {
         let found = self.databases.iter().position(|&other| other == tables);
         found.map_or(tables, |database| database as u8)
@@ -501,7 +500,7 @@ impl Keyspace {
         if let Some(observers) = &mut self.observers {
             observers.exchange();
             let watches = &mut observers.watches;
-            // Of those that are left there is no key: it may come to the database of that name.
+            // The remaining watches are on absent keys: each follows its database.
             let keys = watches.keys_in(|at| tables.contains(&at.database())).into_iter();
             let moved = keys.map(|(at, hash)| {
                 let other = if at.database() == tables[0] { tables[1] } else { tables[0] };
@@ -512,21 +511,21 @@ impl Keyspace {
         self.databases.swap(one.into(), other.into());
     }
 
-    /// The numbers that the tables of each database have, if two were exchanged.
+    /// The table number of each database, if `SWAPDB` has changed the mapping.
     pub(crate) fn exchanged_databases(&self) -> Option<[u8; DATABASES as usize]> {
         (!self.databases.is_sorted()).then_some(self.databases)
     }
 
-    /// Gives each database its tables, as a snapshot has them; `None` if it is no order.
+    /// Restores the databases' table numbers from a snapshot; `None` if they are no permutation.
     pub(crate) fn restore_databases(&mut self, databases: [u8; DATABASES as usize]) -> Option<()> {
         let is_order = (0..DATABASES).all(|database| databases.contains(&database));
         is_order.then(|| self.databases = databases)
     }
 
-    /// Removes up to `at_most` keys that are expired at `now_ms`, the earliest first, and gives
-    /// their number. The order is by expiry, slot, hash, key. A hash of which fields have expired
-    /// counts as a key, and loses up to `FIELDS_PER_PURGE` of them.
-    /// Keys that are locked stay, and those behind them until the next time.
+    /// Removes up to `at_most` keys that are expired at `now_ms`, and returns their number. The
+    /// order is by expiry, slot, hash, key. A hash with expired fields counts as one key, and loses
+    /// up to `FIELDS_PER_PURGE` fields. The purge stops at a locked key; that key and the later
+    /// ones stay until the next call.
     pub fn purge(&mut self, now_ms: u64, at_most: usize) -> usize {
         for purged in 0..at_most {
             let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
@@ -546,17 +545,17 @@ impl Keyspace {
         at_most
     }
 
-    /// Whether keys that are no longer part of the state wait to be freed.
+    /// Whether removed keys are waiting to be freed.
     pub(crate) fn has_garbage(&self) -> bool {
         !self.graveyard.is_empty()
     }
 
-    /// Frees about `at_most` keys that are no longer part of the state; says whether all are.
+    /// Frees about `at_most` removed keys; returns whether all are freed.
     pub fn free(&mut self, at_most: usize) -> bool {
         self.graveyard.free(at_most)
     }
 
-    /// The string in a key, if there is one and it has not expired at `now_ms`.
+    /// The string value of a key, if the key holds a string and is not expired at `now_ms`.
     pub fn get(&self, at: impl Into<TableId>, key: &[u8], now_ms: u64) -> Option<Found<'_>> {
         let Entry { value, expires_at_ms } = self.find(at.into(), key, now_ms)?;
         let Value::String(value) = value else { return None };
@@ -579,7 +578,7 @@ impl Keyspace {
         Some(Entry { value, expires_at_ms: item.expires_at_ms() })
     }
 
-    /// Hashes keys, and fields and members.
+    /// The hasher for keys, fields and members.
     pub(crate) fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
@@ -605,7 +604,7 @@ impl Keyspace {
         tables.filter_map(|at| self.slots.get(at)).map(|table| table.len() as u64).sum()
     }
 
-    /// Numbers of keys of a database, and of those that expire.
+    /// Number of keys in a database, and number of expiring keys.
     pub(crate) fn database_len(&self, database: u8) -> (u64, u64) {
         let totals = match self.databases[usize::from(database)] {
             0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
@@ -614,8 +613,8 @@ impl Keyspace {
         (totals.keys, totals.expiring)
     }
 
-    /// Bytes of keys and values, with what a table needs for each; what waits to be freed is not
-    /// counted.
+    /// Bytes of keys and values, including the per-key table overhead. Excludes memory that waits
+    /// to be freed.
     pub fn bytes(&self) -> u64 {
         self.totals.bytes
     }
@@ -643,7 +642,7 @@ impl Keyspace {
         self.hash_seed
     }
 
-    /// A client watches a key from now on. One that has expired is gone by then.
+    /// Starts a client's watch on a key. An expired key is removed first.
     pub(crate) fn watch(&mut self, watcher: Watcher, at: TableId, key: &[u8], now_ms: u64) {
         if self.find(at, key, now_ms).is_none() {
             self.remove(at, key, now_ms);
@@ -652,7 +651,7 @@ impl Keyspace {
         self.observers.get_or_insert_default().watches.add(watcher, Some((at, hash)), now_ms);
     }
 
-    /// Ends what a client watches; says whether it did, and no key was touched or has expired.
+    /// Ends a client's watch; returns whether the watch existed and no key was touched or expired.
     pub(crate) fn unwatch(&mut self, watcher: Watcher, now_ms: u64) -> bool {
         let Some(observers) = &mut self.observers else { return false };
         let keys = observers.watches.remove(watcher);
@@ -660,18 +659,18 @@ impl Keyspace {
         keys.is_some_and(|keys| !keys.iter().any(|key| self.has_expired(key, now_ms)))
     }
 
-    /// Whether a watched key has expired that was not purged yet.
+    /// Whether a watched key has expired but was not purged yet.
     fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
         let of_hash = self.slots.get(at).map(|table| table.with_hash(&self.hasher, hash));
         of_hash.into_iter().flatten().any(|item| item.is_expired(now_ms))
     }
 
-    /// The keys that are watched, if any is.
+    /// The watches, if there are any.
     pub(crate) fn watches(&self) -> Option<&Watches> {
         self.observers.as_ref().map(|it| &it.watches).filter(|watches| !watches.is_empty())
     }
 
-    /// Has the watches of a snapshot, once all its keys are there.
+    /// Restores the watches of a snapshot, after all its keys are restored.
     pub(crate) fn restore_watches(&mut self, watches: Watches) {
         if !watches.is_empty() {
             self.observers.get_or_insert_default().watches = watches;
@@ -686,8 +685,8 @@ impl Keyspace {
         }
     }
 
-    /// All keys of some tables go: those that are there are touched, or in the same slot of one of
-    /// these databases.
+    /// Notifies observers before the tables that `is_in` selects lose all keys. Touches each
+    /// observed key that exists in its table, or in the same slot of one of `databases`.
     fn touch_all_in(&mut self, is_in: impl Fn(TableId) -> bool, databases: &[u8]) {
         let Some(observers) = &mut self.observers else { return };
         for (at, hash) in observers.keys_in(is_in) {
@@ -699,7 +698,7 @@ impl Keyspace {
         }
     }
 
-    /// Changes one table and keeps sums and order of expiry.
+    /// Changes one table, and updates the totals and the expiry index.
     fn change<R>(&mut self, at: TableId, change: impl FnOnce(Change<'_>) -> R) -> R {
         let table = self.slots.obtain(at);
         let (before, earliest) = (table.totals(), table.earliest_expiry());
@@ -728,7 +727,7 @@ impl Keyspace {
 }
 
 impl Keyspace {
-    /// The tables of a database above 0 have changed.
+    /// Updates the totals after a change in a database above 0.
     #[cold]
     fn note_other(&mut self, database: u8, before: Totals, after: Totals) {
         let (before, after) = (before.in_database(database), after.in_database(database));
@@ -741,8 +740,8 @@ impl Keyspace {
     }
 }
 
-/// An expiry as it is kept: at the epoch itself it becomes 1, which is as long past, since a field
-/// of 0 means never.
+/// An expiry in its stored form. A stored 0 means never, so time 0 becomes 1, which is also long
+/// past.
 fn past_epoch(expires_at_ms: Option<u64>) -> Option<u64> {
     expires_at_ms.map(|at| at.max(1))
 }

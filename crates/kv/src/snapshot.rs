@@ -1,10 +1,10 @@
-//! A machine as bytes and back, while it goes on (P11).
+//! Snapshots: serializing a machine while it keeps applying entries, and restoring it (P11).
 //!
-//! [`Machine::start_snapshot`] fixes the state at the applied index. [`Machine::walk_snapshot`],
-//! called once a turn, writes a bounded part of it; what is applied in between does not show.
-//! [`Restorer`] builds a machine from the whole, and [`Audit`] reads it through without one. The
-//! bytes depend on the state alone: replicas at the same index write the same, however their tables
-//! came about.
+//! [`Machine::start_snapshot`] freezes a copy-on-write view of the state at the applied index.
+//! [`Machine::walk_snapshot`], called once per turn, writes a bounded part of that view; entries
+//! applied in between do not affect it. [`Restorer`] builds a machine from a snapshot, and
+//! [`Audit`] verifies a snapshot without building one. The bytes depend only on the state: replicas
+//! at the same index write the same bytes, whatever the history of their tables.
 //!
 //! A snapshot is a sequence of pieces, in this order, and each call writes whole pieces. All
 //! integers are little-endian.
@@ -14,44 +14,45 @@
 //! | 1 | 1 + 8 + 8 + 8 | head: format, hash seed, applied index, clock in Unix milliseconds |
 //! | 2 | 2 + 2 | slots owned: first, last |
 //! | 3 | 2 + 4 | slot, its generation if not 0 |
-//! | 4 | 8 + 8 | checkpoint: index, state hash; or 0, and how far the clock is ahead |
+//! | 4 | 8 + 8 | checkpoint: index, state hash; or 0 and the clock offset |
 //! | 5 | 4 + 8 + 8 + 8 | node: id, lowest incarnation allowed, incarnation, boot nonce |
-//! | 6 | 2 + 8 + 8 + 8 | stream of that node: lane, epoch, acked, floor |
+//! | 6 | 2 + 8 + 8 + 8 | stream of that node: lane, epoch, acked, floor (low-water mark) |
 //! | 7 | 8 + 2 + 4 | record of that stream: position, slot, length of the reply; bodies follow |
 //! | 8 | 2 + 8 + 4 + 4 | key: slot, expiry or 0, length of key, of value; bodies follow |
 //! | 9 | 4 + … | body: length, next bytes of a reply or of key and value |
-//! | 10 | 8 + 8 | end: number of keys, hash of all of it |
+//! | 10 | 8 + 8 | end: number of keys, hash of the whole snapshot state |
 //! | 11 | 2 + 8 + 4 + 4 | key with a packed collection: as kind 8; bodies follow |
 //! | 12 | 2 + 8 + 4 + 1 + 8 | key with a tree: slot, expiry or 0, length of key, kind of the collection, number of entries; bodies follow: the key, then the entries |
-//! | 13 | 1 | the next key is in the database whose tables have this number, above 0 |
-//! | 14 | 16 | numbers of the tables of each database, if two were exchanged |
-//! | 15 | 4 | cluster map, in meta's only: its length; bodies follow |
+//! | 13 | 1 | table number of the next key's database, if above 0 |
+//! | 14 | 16 | table number of each database, if databases were swapped |
+//! | 15 | 4 | cluster map (meta shard only): its length; bodies follow |
 //! | 16 | 4 + 8 + 8 + 8 + 4 + 8 | a watched key: node, incarnation and number of the client, since when, the number of the key's table, the key's hash; or 2^32 − 1 and 0 where a watched key was touched |
-//! | 17 | 4 | locks and outcomes of transactions over several shards: their length; bodies follow |
-//! | 20 | 1 + 8 | kind of documents, in meta's only: kind, how often they were changed |
+//! | 17 | 4 | locks and outcomes of cross-shard transactions: their length; bodies follow |
+//! | 20 | 1 + 8 | kind of documents (meta shard only): kind, version |
 //! | 21 | 1 + 4 + 4 | document of such a kind: kind, length of the name, of name and bytes; bodies follow |
-//! | 22 | 4 | scripts that the shard knows: their length; bodies follow |
+//! | 22 | 4 | the shard's script cache: its length; bodies follow |
 //!
-//! An entry of a tree is its score as a word (8 bytes, sorted sets only), then each element: its
-//! code, the length of a text that has an allocation of its own (4 bytes), the payload. Entries are
-//! written in their order, and bodies end anywhere. A hash with fields that expire has a word
-//! before each entry: 0, and behind all fields those that expire, with their times as scores. A
-//! stream has such a word too, and entries of several sorts (`values/stream`).
+//! A tree entry consists of its score (8 bytes, sorted sets only), then each element: its code, the
+//! length if the text has a separate allocation (4 bytes), and the payload. Entries are written in
+//! order, and a body may end anywhere. In a hash with expiring fields, an 8-byte score precedes
+//! each entry: first come all fields with score 0, then the expiring fields with their expiry times
+//! as scores. A stream's entries have such a prefix too, and are of several sorts
+//! (`values/stream`).
 //!
-//! Where the shard's clock is ahead of the wall clock (P9), the first checkpoint has the index 0,
-//! and in the place of a hash one more than the milliseconds.
+//! If the shard's clock is ahead of the wall clock (P9), the first checkpoint has index 0, and its
+//! hash field holds the offset in milliseconds plus one.
 //!
-//! The hash in the end piece is computed anew from what was restored: a snapshot that was not
-//! written or carried faithfully is refused.
+//! The reader recomputes the end piece's hash from the restored state, and so rejects a snapshot
+//! that was corrupted in writing or in transit.
 //!
 //! # Parts
 //!
-//! The pieces are written in [`Part`]s. Those with keys cover neighbouring slots, and a part ends
-//! where a slot does, as soon as it has [`PART_MIN`] bytes or the next slots are left out; only
-//! slots that are larger than [`PART_MAX`] are in several. So a later snapshot may take a part of
-//! an earlier one for its own, if none of its slots has changed ([`Machine::unchanged_since`]);
-//! [`Machine::leave_out`] then spares the walk. What is restored must have the parts with keys in
-//! the order of their slots.
+//! The pieces are grouped into [`Part`]s. A part with keys covers neighbouring slots. A part ends
+//! at a slot boundary, as soon as it has [`PART_MIN`] bytes or the next slots are left out; only
+//! slots larger than [`PART_MAX`] span several parts. So snapshots can be incremental: a later
+//! snapshot may reuse a part of an earlier one if none of the part's slots has changed
+//! ([`Machine::unchanged_since`]), and [`Machine::leave_out`] then skips these slots. A restore
+//! must receive the parts with keys in slot order.
 
 mod audit;
 mod item;
@@ -76,14 +77,13 @@ use crate::scope::SlotSet;
 use crate::session::Reply;
 use crate::words::of_words;
 
-/// The least that one call of [`Machine::walk_snapshot`] may be allowed to write, in bytes.
+/// The smallest byte budget for one call of [`Machine::walk_snapshot`].
 pub const BUDGET_MIN: usize = 256;
 
-/// A part of keys ends with the first slot that brings it to so many bytes, unless others are asked
-/// for.
+/// By default, a part with keys ends after the first slot that brings it to this many bytes.
 pub const PART_MIN: usize = 32 << 10;
 
-/// A part that has so many bytes ends, be it within a slot.
+/// A part ends at this many bytes, even within a slot.
 pub const PART_MAX: usize = 256 << 10;
 
 const FORMAT: u8 = 1;
@@ -108,19 +108,19 @@ const TRANSACTIONS: u8 = 17;
 const DOCUMENTS: u8 = 20;
 const DOCUMENT: u8 = 21;
 const SCRIPTS: u8 = 22;
-/// In the place of a table, where the watch is broken.
+/// The table number that marks a broken watch.
 const NO_TABLE: u32 = u32::MAX;
 
 /// Kind and length of a body piece.
 const BODY_HEADER: usize = 5;
 
-/// Shortest body piece that is worth its header, unless no more is left.
+/// The shortest body piece that is worth its header, except at the end of a body.
 const BODY_MIN: usize = 64;
 
 /// A snapshot being written.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    /// What comes before the keys, captured whole at the start.
+    /// The pieces before the keys, all captured at the start.
     captured: VecDeque<Captured>,
     /// How much of the first captured body is written.
     written: usize,
@@ -130,17 +130,18 @@ pub(crate) struct Walk {
     part: OpenPart,
 }
 
-/// A part that is whole.
+/// A completed part of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The first and the last slot of which it has keys; `None` if it has no keys.
+    /// The first and the last slot that have keys in the part; `None` if the part has no keys.
     pub slots: Option<(Slot, Slot)>,
 }
 
-/// What a call of [`Machine::walk_snapshot`] has brought.
+/// The result of a call of [`Machine::walk_snapshot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Walked {
-    /// All that was written since the last part ended is one; the next call begins another.
+    /// The part that this call completed, if any: all bytes since the end of the previous part. The
+    /// next call starts another part.
     pub part: Option<Part>,
     /// The snapshot is complete.
     pub complete: bool,
@@ -152,17 +153,17 @@ struct OpenPart {
     min: usize,
     bytes: usize,
     slots: Option<(Slot, Slot)>,
-    /// The slot that the part before ended with.
+    /// The last slot of the previous part.
     before: Option<Slot>,
-    /// It goes on with a slot of the part before.
+    /// Whether this part continues a slot of the previous part.
     within: bool,
 }
 
-/// A piece but for the two that carry data; none is longer than this holds in place, so that
-/// capturing thousands of records allocates nothing for each.
+/// A piece without its body. Pieces of up to 32 bytes are stored inline, so that capturing
+/// thousands of records needs no allocation per record.
 type Piece = SmallVec<[u8; 32]>;
 
-/// A piece captured at the start, with the bytes that follow it, those of a reply or of a map.
+/// A piece captured at the start, with its body, such as a reply or the cluster map.
 #[derive(Debug)]
 struct Captured {
     piece: Piece,
@@ -170,7 +171,7 @@ struct Captured {
 }
 
 impl Machine {
-    /// Fixes the present state to be written, and gives its applied index.
+    /// Starts a snapshot of the current state, and returns its applied index.
     ///
     /// # Panics
     /// If a snapshot is being written.
@@ -178,7 +179,7 @@ impl Machine {
         self.start_snapshot_in_parts(PART_MIN)
     }
 
-    /// The same, in parts that end with the first slot that brings them to `part_min` bytes.
+    /// Like `start_snapshot`; each part ends after the slot that brings it to `part_min` bytes.
     ///
     /// # Panics
     /// If a snapshot is being written.
@@ -194,13 +195,13 @@ impl Machine {
         self.applied_index
     }
 
-    /// The slots whose keys are the same at every index from `index` to the applied one.
+    /// The slots whose keys have not changed between `index` and the applied index.
     pub fn unchanged_since(&self, index: u64) -> SlotSet {
         self.keyspace.unchanged_since(index)
     }
 
-    /// Leaves the keys of these slots out of the snapshot that was just started: there are parts
-    /// with them already.
+    /// Excludes the keys of these slots from the snapshot that was just started, because existing
+    /// parts already hold them.
     ///
     /// # Panics
     /// If no snapshot was started, or if keys were walked.
@@ -210,8 +211,8 @@ impl Machine {
         self.keyspace.leave_out_of_cut(slots);
     }
 
-    /// Adds the next whole pieces of the snapshot to `out`, at most `budget_bytes` of them and for
-    /// a bounded time, until a part is whole. A call may write nothing and yet get on.
+    /// Appends the snapshot's next whole pieces to `out`. Stops at `budget_bytes`, after bounded
+    /// work, or at the end of a part. A call may make progress without writing anything.
     ///
     /// # Panics
     /// If no snapshot was started, or if the budget is below [`BUDGET_MIN`].
@@ -243,7 +244,7 @@ impl Machine {
         Walked { part, complete }
     }
 
-    /// Gives a snapshot up, if one is being written.
+    /// Cancels the snapshot in progress, if any.
     pub fn cancel_snapshot(&mut self) {
         self.keyspace.end_cut();
         self.walk = None;
@@ -254,21 +255,21 @@ impl Machine {
         self.walk.is_some()
     }
 
-    /// A word that stands for all that a snapshot carries, with these keys: digest and number.
+    /// A hash of the snapshot's whole contents, given the digest and number of its keys.
     fn snapshot_hash(&self, keys_digest: u64, keys: u64) -> u64 {
         let state = self.state_hash_with(keys_digest, keys);
         let start = of_words(state, self.applied_index, 0);
         self.marks().fold(start, |sum, (index, word)| of_words(sum, index, word))
     }
 
-    /// What is written as checkpoints: by how much the clock is ahead, if it is, and those.
+    /// The checkpoint pieces: the clock offset, if there is one, then the checkpoints.
     fn marks(&self) -> impl Iterator<Item = (u64, u64)> {
         let ahead_ms = Some(self.ahead_ms()).filter(|&ahead_ms| ahead_ms > 0);
         let ahead = ahead_ms.map(|ahead_ms| (0, ahead_ms.saturating_add(1)));
         ahead.into_iter().chain(self.checkpoints.iter().copied())
     }
 
-    /// All that comes before the keys.
+    /// Captures all pieces that precede the keys.
     fn capture(&self) -> VecDeque<Captured> {
         let mut captured = VecDeque::new();
         let mut add = |kind, fields: &[&[u8]], reply: Option<&Reply>| {
@@ -337,7 +338,7 @@ impl Machine {
 }
 
 impl Walk {
-    /// Writes what was captured at the start; says whether the part ends.
+    /// Writes the pieces captured at the start; returns whether the part ends.
     fn write_captured(&mut self, pieces: &mut Pieces<'_>) -> bool {
         let start = pieces.out.len();
         while let Some(first) = self.captured.front_mut() {
@@ -364,7 +365,8 @@ impl Walk {
 }
 
 impl OpenPart {
-    /// Whether it ends before more is written of a key in `slot`, of which some `is_begun`.
+    /// Whether the part ends before more of a key in `slot` is written. `is_begun` says that the
+    /// key is partly written.
     fn ends_before(&self, slot: Slot, is_begun: bool, bytes: usize, left_out: &SlotSet) -> bool {
         let Some((_, last)) = self.slots else { return false };
         let ends_slot = !is_begun && last != slot;
@@ -372,7 +374,7 @@ impl OpenPart {
         bytes >= PART_MAX || (ends_slot && (bytes >= self.min || self.within || passes_by()))
     }
 
-    /// Writes what fits of a key.
+    /// Writes as much of a key as fits.
     fn key(
         &mut self,
         pieces: &mut Pieces<'_>,
@@ -388,7 +390,7 @@ impl OpenPart {
         now_written
     }
 
-    /// The part, if it ends and there is something in it.
+    /// Closes and returns the part, if it ends and is not empty.
     fn take_if(&mut self, ends: bool) -> Option<Part> {
         if !ends || self.bytes == 0 {
             return None;
@@ -407,7 +409,7 @@ struct Pieces<'a> {
 }
 
 impl Pieces<'_> {
-    /// Writes a piece if it fits; says whether it did.
+    /// Writes a piece if it fits; returns whether it did.
     fn whole(&mut self, piece: &[u8]) -> bool {
         let fits = self.room() >= piece.len();
         if fits {
@@ -416,8 +418,7 @@ impl Pieces<'_> {
         fits
     }
 
-    /// Writes as much of `body` behind its first `written` bytes as fits, and gives how much of it
-    /// is written then.
+    /// Writes as much of `body` after its first `written` bytes as fits, and returns the new total.
     fn body(&mut self, body: &[u8], written: usize) -> usize {
         let rest = &body[written..];
         let taken = rest.len().min(self.room().saturating_sub(BODY_HEADER));
@@ -430,8 +431,8 @@ impl Pieces<'_> {
         written + taken
     }
 
-    /// Writes what fits of a key, of which so much is written already; none of it, if not even the
-    /// piece fits that announces it. Gives how much is written then.
+    /// Writes as much of a key as fits, continuing after `written`, and returns the new progress.
+    /// Writes nothing if not even the key's header piece fits.
     fn key(&mut self, old: &Old<'_>, written: Option<Written>) -> Option<Written> {
         let Some(written) = written else {
             return self.whole(&key_piece(old)).then(|| self.key_body(old, Written::default()));
@@ -451,7 +452,7 @@ impl Pieces<'_> {
     }
 }
 
-/// The piece that announces a key.
+/// The header piece of a key.
 fn key_piece(old: &Old<'_>) -> Piece {
     let mut piece =
         if old.database > 0 { piece(DATABASE, &[&[old.database]]) } else { Piece::new() };

@@ -1,9 +1,9 @@
-//! Reads the memory that accesses will need, before they do.
+//! Prefetching: loads the memory that upcoming key lookups will need.
 //!
-//! An access reads the table of a slot, there the place of a key, and there its item. Where the
-//! next one is stands in the one before, so that it waits for each that no cache holds; and so does
-//! the access after it. Here all tables are read first, then all places, then all items: none
-//! depends on another, and the processor waits for many at once.
+//! A lookup reads the slot's table, then the key's bucket, then the item. Each address depends on
+//! the previous load, so every cache miss stalls the lookup and the lookups after it. This module
+//! reads all tables first, then all buckets, then all items. The loads of one pass are independent,
+//! so the processor overlaps their misses.
 
 use std::hint::black_box;
 use std::ops::BitXor;
@@ -14,24 +14,23 @@ use super::Keyspace;
 use super::slot_table::SlotTable;
 use crate::args::Args;
 
-/// So many commands are looked at together: more than a processor can wait for, and few enough that
-/// what is read is still in its nearest cache when it is needed.
+/// Number of commands prefetched together: more than the cache misses that a processor overlaps,
+/// and few enough that the data is still in the L1 cache when it is needed.
 pub const LOOKED_AT: usize = 32;
 
-/// A processor reads memory in lines of so many bytes.
+/// Bytes of a CPU cache line.
 const CACHE_LINE: usize = 64;
 
 impl Keyspace {
-    /// Reads the memory that the first [`LOOKED_AT`] of these commands will read, by their slots,
-    /// and gives the hash of each one's first argument. Changes nothing. Databases above 0 are not
-    /// looked at.
+    /// Prefetches the keys of the first [`LOOKED_AT`] commands, given with their slots, and returns
+    /// the hash of each command's first argument. Changes no state. Covers only database 0.
     pub(crate) fn read_ahead<'a>(
         &self,
         commands: impl Iterator<Item = (u16, Args<'a>)>,
     ) -> [u64; LOOKED_AT] {
         let (mut tables, mut hashes, mut count) = ([None; LOOKED_AT], [0; LOOKED_AT], 0);
         for ((table, hash), (slot, args)) in tables.iter_mut().zip(&mut hashes).zip(commands) {
-            // Most commands have one key, and have it there.
+            // Most commands have one key, in the first argument.
             if let Some(key) = args.first() {
                 (*table, *hash) = (self.slots.get(Slot(slot).into()), self.hasher.hash(key));
             }
@@ -43,14 +42,14 @@ impl Keyspace {
         for (item, (table, &hash)) in items.iter_mut().zip(tables.iter().zip(&hashes)) {
             *item = table.and_then(|table| table.likely_item(hash));
         }
-        // Most items end in the next line, whose place does not wait for their length.
+        // Most items end in the next cache line; loading that line need not wait for the length.
         let items = items[..count].iter().flatten();
         read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
         hashes
     }
 }
 
-/// Has these values read, which are of no use.
+/// Forces these values to be loaded, and discards them.
 fn read<T: Default + BitXor<Output = T>>(values: impl Iterator<Item = T>) {
     black_box(values.fold(T::default(), BitXor::bitxor));
 }

@@ -1,61 +1,60 @@
-//! The small items of a sub-table, one after the other in chunks of one size.
+//! The arena of a sub-table: small items, stored back to back in fixed-size chunks.
 //!
-//! An allocation per item would take more than its bytes: its own header, what the allocator
-//! rounds up, and a pointer of 16 bytes in the table instead of an offset of 4. One allocation for
-//! all of them would have to move whenever it grows, and leave places of many sizes behind, which
-//! the allocator can seldom give back.
+//! One allocation per item would add overhead: an allocator header, rounding, and a 16-byte pointer
+//! in the table instead of a 4-byte offset. One allocation for all items would move whenever it
+//! grows, and leave free blocks of many sizes that the allocator can seldom release.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | length of the key; its top bit says whether the next field but one is there |
+//! | 1 | length of the key; the top bit says whether the expiry field is present |
 //! | 1 | length of the value |
-//! | 0 or 8 | when it expires, Unix milliseconds; 0 means never |
+//! | 0 or 8 | expiry, Unix milliseconds; 0 means never |
 //! | … | key, value |
 //!
-//! An item lies in one chunk: what is left at the end of one is not used if the next item is
-//! longer. An item that has left, or was replaced by a longer one, leaves a hole. When the holes
-//! are more than a quarter, or most of what is allocated is not used, what is left is packed anew.
-//! A sub-table has at most 1,000 items, so that this is bounded work [P11], and as many bytes must
-//! have become holes before it comes again.
+//! An item never spans chunks: the tail of a chunk stays unused if the next item does not fit. An
+//! item that is removed, or replaced by a longer one, leaves a hole. The arena is compacted when
+//! holes exceed a quarter of it, or when most of the allocation is unused. A sub-table has at most
+//! 1,000 items, so compaction is bounded work [P11], and a proportional number of bytes must become
+//! holes before the next compaction.
 //!
-//! Invariants: `holes` is the length without that of the items; an item's bytes never change their
-//! offset but by [`Arena::pack`], which tells; no chunk is empty, and all but the last are full.
+//! Invariants: `holes` is the length minus the bytes of the items; only [`Arena::pack`] moves an
+//! item, and it reports the new offsets; no chunk is empty, and all but the last are full.
 
 use smallvec::SmallVec;
 
 use super::item::{ItemView, as_field, from_field};
 
-/// Most bytes of a small item's key.
+/// Maximum key length of a small item.
 const KEY_MAX: usize = 0x7F;
 
-/// Most bytes of a small item's value.
+/// Maximum value length of a small item.
 const VALUE_MAX: usize = 0xFF;
 
-/// The bit beside the key's length that says that there is a field for the expiry.
+/// The bit of the key length byte that marks an item with an expiry field.
 const EXPIRY: u8 = 0x80;
 
-/// The lengths' bytes, and those of an expiry.
+/// Bytes of the two length fields, and of an expiry.
 const HEADER: usize = 2;
 const EXPIRY_BYTES: usize = 8;
 
-/// Bytes of a chunk: a multiple of what an allocator likes, and many items.
+/// Bytes of a chunk: an allocator-friendly size that holds many items.
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// An arena does not grow beyond so many. Thousands of keys of one hash would have to come for
-/// that: a sub-table can't be split between them.
+/// Maximum number of chunks in an arena. Reaching it takes thousands of keys with one hash, since a
+/// split can't separate such keys.
 const CHUNKS_MAX: usize = 256;
 
-/// The bits that an offset has.
+/// The bits that an offset uses.
 pub(super) const OFFSET_MASK: u32 = (CHUNKS_MAX * CHUNK_BYTES) as u32 - 1;
 
-/// So many bytes more than a quarter may be holes: a few items are not worth packing.
+/// Bytes of holes allowed beyond the quarter: a few items are not worth compacting.
 const HOLES_MIN: usize = 128;
 
-/// Most sub-tables have one: it is found without another look at memory.
+/// Most sub-tables have one chunk, which is stored inline to save a memory access.
 type Chunks = SmallVec<[Vec<u8>; 1]>;
 
-/// Small items and the holes between them. The offset of one counts as if all chunks had their
-/// whole size. The order of the fields is that of [`SlotTable`](super::slot_table::SlotTable).
+/// Small items and the holes between them. Offsets count as if all chunks had their full size. The
+/// field order serves the cache layout of [`SlotTable`](super::slot_table::SlotTable).
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct Arena {
@@ -63,7 +62,7 @@ pub(super) struct Arena {
     /// Bytes of items and holes.
     length: usize,
     holes: u32,
-    /// Bytes of items that are expected in chunks to come: these need not grow in steps.
+    /// Bytes of items expected in future chunks, so that these chunks need not grow in steps.
     expected: u32,
 }
 
@@ -73,13 +72,13 @@ impl Arena {
         key_len <= KEY_MAX && value_len <= VALUE_MAX
     }
 
-    /// An arena for about so many bytes of items.
+    /// Creates an arena for about `bytes` bytes of items.
     pub(super) fn with_room(bytes: usize) -> Self {
         let chunks = Chunks::with_capacity(bytes.div_ceil(CHUNK_BYTES));
         Self { chunks, expected: as_u32(bytes), ..Self::default() }
     }
 
-    /// Adds an item and gives its offset; `None` if it is not small, or the arena is full.
+    /// Adds an item and returns its offset; `None` if the item is not small or the arena is full.
     pub(super) fn push(
         &mut self,
         key: &[u8],
@@ -101,8 +100,9 @@ impl Arena {
         Some(offset)
     }
 
-    /// Gives the item at `offset` another value and expiry where it stands, and tells how many
-    /// bytes that leaves as a hole; `None` if it lacks the room. Before that `of_old` sees it.
+    /// Replaces the value and expiry of the item at `offset` in place, after passing the old item
+    /// to `of_old`. Returns the size of the hole that remains; `None` if the new value or expiry
+    /// does not fit.
     #[inline]
     pub(super) fn overwrite<R>(
         &mut self,
@@ -120,7 +120,7 @@ impl Arena {
             let start = record_len([header[0], 0]);
             record[start..start + value.len()].copy_from_slice(value);
             record[1] = value.len() as u8;
-            // Mostly there is none, and the field is not even looked at.
+            // Usually there is no hole, and `holes` is not even loaded.
             if hole > 0 {
                 self.holes += as_u32(hole);
             }
@@ -128,13 +128,13 @@ impl Arena {
         (result, hole)
     }
 
-    /// Changes when the item at `offset` expires; says whether it has a field for that, or needs
-    /// none.
+    /// Changes the expiry of the item at `offset`; returns `false` if the item needs an expiry
+    /// field and has none.
     pub(super) fn set_expiry(&mut self, offset: u32, expires_at_ms: Option<u64>) -> bool {
         set_expiry(self.rest_mut(offset), expires_at_ms)
     }
 
-    /// Makes a hole of the item at `offset`.
+    /// Removes the item at `offset`, which leaves a hole.
     pub(super) fn remove(&mut self, offset: u32) {
         let (number, start) = place_of(offset);
         let len = record_len(header_of(self.rest(offset)));
@@ -157,8 +157,8 @@ impl Arena {
             || self.capacity() > 2 * (self.used() + HOLES_MIN)
     }
 
-    /// Leaves the holes out and corrects the offsets, which must be those of all items. Bits above
-    /// [`OFFSET_MASK`] stay as they are.
+    /// Compacts the arena and updates `offsets`, which must cover all items. Bits above
+    /// [`OFFSET_MASK`] are preserved.
     pub(super) fn pack<'a>(&mut self, offsets: impl Iterator<Item = &'a mut u32>) {
         let mut packed = Self::with_room(self.used());
         for offset in offsets {
@@ -203,8 +203,8 @@ impl Arena {
         full.len() * CHUNK_BYTES + last.capacity()
     }
 
-    /// The chunk that takes the next `len` bytes, and their offset, which count from now on;
-    /// `None` if the arena is full.
+    /// Reserves the next `len` bytes, and returns their offset and chunk; `None` if the arena is
+    /// full.
     fn chunk_for(&mut self, len: usize) -> Option<(u32, &mut Vec<u8>)> {
         let fits = self.chunks.last().is_some_and(|last| last.len() + len <= CHUNK_BYTES);
         if !fits {
@@ -239,12 +239,12 @@ impl Arena {
     }
 }
 
-/// Bytes of an arena, which has at most [`CHUNKS_MAX`] chunks.
+/// Converts a byte count of an arena, which has at most [`CHUNKS_MAX`] chunks.
 fn as_u32(bytes: usize) -> u32 {
     bytes as u32
 }
 
-/// The number of an offset's chunk, and the place in there.
+/// Splits an offset into the chunk number and the position in that chunk.
 fn place_of(offset: u32) -> (usize, usize) {
     let offset = offset as usize;
     (offset / CHUNK_BYTES, offset % CHUNK_BYTES)
@@ -254,8 +254,8 @@ fn header_of(record: &[u8]) -> [u8; HEADER] {
     *record.first_chunk().expect("an item has a header")
 }
 
-/// The item at the front of these bytes. Whether its value is a packed collection is known where
-/// its offset is.
+/// The item at the front of these bytes. The flag for a packed collection is stored with the item's
+/// offset, not here.
 #[inline]
 fn view_of(record: &[u8]) -> ItemView<'_> {
     let header = header_of(record);
@@ -268,7 +268,7 @@ fn view_of(record: &[u8]) -> ItemView<'_> {
     ItemView { expires_at_ms, key_len, body, is_packed: false, large: None }
 }
 
-/// Where the key of an item with this header begins, and how long it is.
+/// Start and length of the key of an item with this header.
 #[inline]
 fn key_place(header: [u8; HEADER]) -> (usize, usize) {
     let expiry = if header[0] & EXPIRY == 0 { 0 } else { EXPIRY_BYTES };
@@ -285,14 +285,14 @@ fn set_expiry(record: &mut [u8], expires_at_ms: Option<u64>) -> bool {
     true
 }
 
-/// How long an item with this header is.
+/// The length of an item with this header.
 fn record_len(header: [u8; HEADER]) -> usize {
     let (key_at, key_len) = key_place(header);
     key_at + key_len + usize::from(header[1])
 }
 
-/// What is allocated for `len` bytes of the chunk of that number: the first one grows in small
-/// steps, since most tables of a store with few keys have no other; the others in quarters.
+/// The capacity for `len` bytes in chunk `number`. The first chunk grows in small steps, since most
+/// tables of a small store have only that chunk; later chunks grow in quarters.
 fn capacity_for(len: usize, number: usize) -> usize {
     let step = if number == 0 { (len.next_power_of_two() / 8).max(64) } else { CHUNK_BYTES / 4 };
     len.next_multiple_of(step)

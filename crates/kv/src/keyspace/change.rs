@@ -1,4 +1,4 @@
-//! A change of one table: who observes its keys is told, and cuts and attempts keep what was there.
+//! A change to one table: notifies observers, and saves old values for the cut and the undo log.
 
 use super::cut::Cut;
 use super::graveyard::Graveyard;
@@ -10,7 +10,7 @@ use super::slots::TableId;
 use super::sub_table::{Bucket, Leaving};
 use crate::values::{Collection, Form, Hash};
 
-/// What a change of one slot works on.
+/// The state that a change to one slot needs.
 pub(super) struct Change<'a> {
     pub(super) hasher: &'a KeyHasher,
     pub(super) table: &'a mut SlotTable,
@@ -21,7 +21,7 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// A key is another one from now on: its observers are to know.
+    /// Notifies the observers that a key has changed.
     #[inline]
     pub(super) fn touch(&mut self, hash: u64) {
         if let Some(observers) = &mut self.observers {
@@ -51,7 +51,7 @@ impl Change<'_> {
         self.table.insert_item(self.hasher, hash, item);
     }
 
-    /// Changes a tree where it stands. A cut that has yet to write it keeps a clone.
+    /// Edits a tree in place. A cut that has yet to write the tree keeps a copy-on-write clone.
     pub(super) fn edit_tree<T: Collection, R>(
         mut self,
         hash: u64,
@@ -96,7 +96,7 @@ impl Change<'_> {
         result
     }
 
-    /// Gives a cut and an attempt what they need of a key that is about to be set.
+    /// Saves the old state of a key for the cut and the undo log, before the key is set.
     #[inline(never)]
     pub(super) fn keep_old(&mut self, hash: u64, key: &[u8]) {
         let at = (self.at, hash);
@@ -114,7 +114,7 @@ impl Change<'_> {
         }
     }
 
-    /// An item is about to get a longer value or another expiry.
+    /// Saves the old length and expiry before an item gets a longer value or another expiry.
     pub(super) fn note_edit(&mut self, hash: u64, key: &[u8]) {
         let Some(item) = self.table.find(hash, key) else { return };
         if let Some(cut) = &mut self.cut {
@@ -149,9 +149,9 @@ impl Change<'_> {
         self.table.set_expiry(self.hasher, hash, key, expires_at_ms);
     }
 
-    /// Removes the key that is due first; of equal ones that with the lowest hash, then key. If it
-    /// is a hash of which only some fields have expired at `now_ms`, it stays. Gives the key, and
-    /// whether it is gone.
+    /// Removes the key that expires first; ties go to the lowest hash, then the lowest key. A hash
+    /// stays if only some of its fields are expired at `now_ms`. Returns the key, and whether it
+    /// was removed.
     pub(super) fn take_out_earliest(&mut self, now_ms: u64) -> (Vec<u8>, bool) {
         let (at, hash) = self.table.earliest_expiry().expect("the slot has an expiring key");
         let of_hash = self.table.with_hash(self.hasher, hash);
@@ -167,7 +167,7 @@ impl Change<'_> {
         (key, true)
     }
 
-    /// Takes an item out of the table, to the cut and the attempt if they need it.
+    /// Removes an item from the table, and hands it to the cut and the undo log if they need it.
     pub(super) fn take_out(&mut self, hash: u64, key: &[u8]) {
         self.touch(hash);
         let at = (self.at, hash);

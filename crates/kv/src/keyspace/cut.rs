@@ -1,12 +1,14 @@
-//! A consistent picture of the keys at one moment, written down while they go on changing [P11].
+//! The cut: a copy-on-write view of the keys at one moment, which a snapshot writes while the keys
+//! keep changing [P11].
 //!
-//! The walker goes through the keys in the order of (slot, hash, key). Its `position` divides them:
-//! below it, a change needs no care. From it on, the first change of a key leaves a *shadow*: the
-//! old item, or that there was none, or that the old value is a prefix of the present one (after an
-//! append or a new expiry, so that a big value is never copied). What the walker writes of a hash
-//! is the table without shadowed keys, and the shadows' old items. A slot that is cleared before
-//! the walker came by is kept whole. A slot that somebody has written down before is left out: the
-//! walker passes by, and its changes need no care.
+//! The walker visits the keys in the order of (slot, hash, key). A change below its `position`
+//! needs no copy. From `position` on, the first change of a key saves a *shadow* (a copy-on-write
+//! entry). A shadow holds the old item, or says that the key was absent, or says that the old value
+//! is a prefix of the current one (after an append or a new expiry, so that a big value is never
+//! copied). For each hash, the walker writes the table's unshadowed keys and the shadows' old
+//! items. A slot that is cleared before the walker reaches it is kept whole. The caller can exclude
+//! slots that an earlier snapshot has written: the walker skips them, and their changes need no
+//! copy.
 //!
 //! Invariants: at any time, the written keys and [table − shadows + old items] from `position` on
 //! are the keys at the cut; shadows below `position` are gone; a kept slot gets no new shadow.
@@ -25,20 +27,20 @@ use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
 use crate::scope::SlotSet;
 use crate::values::Large;
 
-/// Keys looked at after which a call ends; the last sub-table is still listed whole.
+/// Number of keys after which one call stops; the last sub-table is still listed whole.
 const STEPS_PER_WALK: usize = KEYS_PER_TABLE;
 
 /// The old states of changed keys, by table and hash.
 pub(super) type Shadows = BTreeMap<(TableId, u64), SmallVec<[Shadow; 1]>>;
 
-/// What there was of a key at the cut, if it has changed since.
+/// A copy-on-write entry: the state at the cut of a key that has changed since.
 #[derive(Debug)]
 pub(super) enum Shadow {
-    /// Nothing.
+    /// The key did not exist.
     Absent(Box<[u8]>),
-    /// The item that is still in the table, with a shorter value or another expiry.
+    /// The item is still in the table, but had a shorter value or another expiry.
     Within { key: Box<[u8]>, value_len: usize, expires_at_ms: Option<u64> },
-    /// This item.
+    /// The old item.
     Item(Item),
 }
 
@@ -56,11 +58,11 @@ impl Shadow {
 pub(crate) struct Old<'a> {
     /// Its slot.
     pub(crate) slot: Slot,
-    /// The number that the tables of its database have.
+    /// The table number of the key's database.
     pub(crate) database: u8,
-    /// When it expires, in Unix milliseconds.
+    /// When the key expires, in Unix milliseconds.
     pub(crate) expires_at_ms: Option<u64>,
-    /// How many bytes of `body` are the key; the rest is the value.
+    /// Length of the key in `body`; the rest is the value.
     pub(crate) key_len: usize,
     /// Key and value.
     pub(crate) body: &'a [u8],
@@ -70,12 +72,12 @@ pub(crate) struct Old<'a> {
     pub(crate) large: Option<&'a Large>,
 }
 
-/// How much of a key is written.
+/// How much of an item has been written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Written {
-    /// Whole entries of a tree, of which the key counts as the first.
+    /// Complete entries of a tree; the key counts as the first entry.
     pub(crate) entries: usize,
-    /// Bytes of key and value; of a tree those of the next entry.
+    /// Bytes of key and value; for a tree, bytes of the next entry.
     pub(crate) bytes: usize,
 }
 
@@ -90,7 +92,7 @@ impl<'a> Old<'a> {
         &self.body[..self.key_len]
     }
 
-    /// Whether so much is all of it.
+    /// Whether `written` covers the whole item.
     fn is_whole(&self, written: Option<Written>) -> bool {
         written.is_some_and(|written| match self.large {
             None => written.bytes == self.body.len(),
@@ -99,7 +101,7 @@ impl<'a> Old<'a> {
     }
 }
 
-/// Where the walker is, and what it still needs of the past.
+/// The walker's position, and the old data that the walker still needs.
 #[derive(Debug)]
 pub(super) struct Cut {
     hasher: KeyHasher,
@@ -107,9 +109,9 @@ pub(super) struct Cut {
     position: (TableId, u64),
     /// The hashes of the part of the slot that is being written, the lowest last.
     pending: Vec<u64>,
-    /// The last hash of that part.
+    /// The last hash of the part that is being written.
     pending_end: Option<u64>,
-    /// The key of the present hash that is written next, and how much of it is.
+    /// The next key to write for the current hash, and how much of it is already written.
     resume: Option<(Box<[u8]>, Option<Written>)>,
     shadows: Shadows,
     kept: Slots,
@@ -118,15 +120,15 @@ pub(super) struct Cut {
 }
 
 impl Keyspace {
-    /// Fixes the present keys, to be walked by [`Keyspace::walk_cut`]. Panics if a cut is walked.
+    /// Starts a cut of the current keys for [`Keyspace::walk_cut`]. Panics if a cut is in progress.
     pub(crate) fn begin_cut(&mut self) {
         assert!(self.cut.is_none(), "one cut is walked at a time");
         self.cut = Some(Box::new(Cut::new(self.hasher)));
     }
 
-    /// Gives keys of the cut to `put`, in the order of (slot, hash, key), for a bounded time; says
-    /// whether all were given. `put` gets a key with how much of it is written already (`None`: it
-    /// has not seen the key) and gives how much is then; less than the whole ends the call.
+    /// Passes a bounded number of the cut's keys to `put`, in the order of (slot, hash, key);
+    /// returns whether the walk is complete. `put` receives a key and its progress so far (`None`
+    /// for a new key), and returns the new progress. A partly written key ends the call.
     pub(crate) fn walk_cut(
         &mut self,
         put: &mut dyn FnMut(&Old<'_>, Option<Written>) -> Option<Written>,
@@ -135,13 +137,13 @@ impl Keyspace {
         cut.walk(&self.slots, &mut self.graveyard, put)
     }
 
-    /// Leaves these slots out of the cut, of which nothing was walked yet.
+    /// Excludes these slots from the cut. The walk must not have started.
     pub(crate) fn leave_out_of_cut(&mut self, slots: &SlotSet) {
         let cut = self.cut.as_mut().expect("a cut was begun");
         cut.leave_out(slots, &self.slots, &mut self.graveyard);
     }
 
-    /// Forgets the cut, walked to its end or not.
+    /// Discards the cut, whether or not the walk is complete.
     pub(crate) fn end_cut(&mut self) {
         let Some(mut cut) = self.cut.take() else { return };
         for database in 0..cut.kept.databases() {
@@ -190,14 +192,14 @@ impl Cut {
             && matches!(self.shadow(at, hash, key), None | Some(Shadow::Within { .. }))
     }
 
-    /// A key that is not in the table will be.
+    /// Records that a key was absent, before the key is inserted.
     pub(super) fn note_absent(&mut self, at: TableId, hash: u64, key: &[u8]) {
         if self.covers(at, hash) && self.shadow(at, hash, key).is_none() {
             self.shadows.entry((at, hash)).or_default().push(Shadow::Absent(key.into()));
         }
     }
 
-    /// An item will get a longer value or another expiry.
+    /// Records an item's length and expiry, before the item gets a longer value or another expiry.
     pub(super) fn note_edit(&mut self, at: TableId, hash: u64, item: ItemView<'_>) {
         let key = item.key();
         if self.covers(at, hash) && self.shadow(at, hash, key).is_none() {
@@ -207,7 +209,7 @@ impl Cut {
         }
     }
 
-    /// Takes an item that has left the table, and that [`Cut::needs_item`].
+    /// Keeps an item that was removed from the table and for which [`Cut::needs_item`] holds.
     pub(super) fn take_old(&mut self, at: TableId, hash: u64, mut item: Item) {
         let shadows = self.shadows.entry((at, hash)).or_default();
         match shadows.iter_mut().find(|shadow| shadow.key() == item.key()) {
@@ -223,7 +225,7 @@ impl Cut {
         }
     }
 
-    /// A table that was cleared: kept if the walker has yet to come by.
+    /// Takes a cleared table, and keeps it if the walker has not passed it yet.
     pub(super) fn keep_table(&mut self, at: TableId, table: SlotTable, graveyard: &mut Graveyard) {
         let written = at < self.position.0 || self.left_out.contains(at.slot());
         if written || self.kept_tables.contains(at) {
@@ -234,7 +236,7 @@ impl Cut {
         }
     }
 
-    /// The tables of a page that was cleared.
+    /// Takes a cleared page, and keeps the tables that the walker has not passed yet.
     pub(super) fn keep_page(
         &mut self,
         database: u8,
@@ -256,7 +258,7 @@ impl Cut {
         }
     }
 
-    /// Whether the walker has yet to write what a table has of this hash.
+    /// Whether the walker has yet to write this table's keys with this hash.
     fn covers(&self, at: TableId, hash: u64) -> bool {
         (at, hash) >= self.position
             && !self.kept_tables.contains(at)
@@ -292,7 +294,7 @@ impl Cut {
         true
     }
 
-    /// Gives the keys of one hash to `put`; says whether it took them all.
+    /// Passes the keys of one hash to `put`; returns whether `put` took them all.
     fn write_hash(
         &mut self,
         live: &Slots,
@@ -319,7 +321,7 @@ impl Cut {
         self.resume.is_none()
     }
 
-    /// The keys that had this hash in the present table at the cut, ascending.
+    /// The keys with this hash in the current table, as of the cut, ascending.
     fn olds<'a>(&'a self, live: &'a Slots, hash: u64) -> SmallVec<[Old<'a>; 2]> {
         let at = self.position.0;
         let mut olds = SmallVec::new();
@@ -345,14 +347,14 @@ impl Cut {
         olds
     }
 
-    /// The table that has what is not shadowed of the present table.
+    /// The table that holds the unshadowed keys at the walker's position.
     fn source<'a>(&'a self, live: &'a Slots) -> Option<&'a SlotTable> {
         let at = self.position.0;
         if self.kept_tables.contains(at) { self.kept.get(at) } else { live.get(at) }
     }
 
-    /// Lists the hashes of the next part of the present table, or goes to the next slot. Gives how
-    /// many keys it looked at.
+    /// Lists the hashes of the next part of the current table, or moves to the next slot. Returns
+    /// the number of keys examined.
     fn collect(&mut self, live: &Slots, graveyard: &mut Graveyard) -> usize {
         let (at, from) = self.position;
         let mut end = u64::MAX;
@@ -364,7 +366,7 @@ impl Cut {
             pending.extend(hashes.filter(|&hash| hash >= from));
             end = last;
         }
-        // A slot with few keys left may have any number of shadows: they bound the part as well.
+        // A slot with few keys left may have any number of shadows, so they bound the part too.
         let mut shadows = self.shadows.range((at, from)..=(at, end)).map(|(at, _)| at.1);
         pending.extend(shadows.by_ref().take(KEYS_PER_TABLE).inspect(|_| looked_at += 1));
         if let Some(beyond) = shadows.next() {
@@ -381,8 +383,8 @@ impl Cut {
         looked_at
     }
 
-    /// Moves the position behind `hash`, which is written, and behind the part and the slot that
-    /// end there.
+    /// Advances the position past the written `hash`, and past the part and the slot if they end
+    /// there.
     fn pass(&mut self, hash: u64, live: &Slots, graveyard: &mut Graveyard) {
         let end = self.pending_end.expect("a part is being written");
         let passed = if self.pending.is_empty() { end } else { hash };
@@ -412,7 +414,7 @@ impl Cut {
         self.position = (next, 0);
     }
 
-    /// Lets go of the shadows up to this hash of the present table.
+    /// Releases the current table's shadows up to this hash.
     fn drop_shadows_to(&mut self, hash: u64, graveyard: &mut Graveyard) {
         let bound = (self.position.0, hash);
         while let Some(first) = self.shadows.first_entry().filter(|first| *first.key() <= bound) {

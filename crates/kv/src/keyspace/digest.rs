@@ -1,10 +1,9 @@
-//! The digest of the data: a sum over the items, so that it is kept up to date by each change and
-//! does not depend on any order.
+//! The digest of the data: a sum over the items, so each change updates it incrementally and the
+//! order of changes does not matter.
 //!
-//! An item adds one word for (key, expiry) and one for each block of its value. A change of the
-//! expiry or an append therefore costs no more than what it changes, however long the value is.
-//! The sum finds replicas that differ by a fault; it does not withstand someone who wants two
-//! states to look alike.
+//! An item adds one hash for (key, expiry) and one for each block of its value. So the cost of an
+//! append or an expiry change does not depend on the length of the value. The digest detects
+//! replicas that diverged through a fault; it does not resist deliberate collisions.
 
 use super::hasher::KeyHasher;
 use super::item::Flat;
@@ -12,27 +11,27 @@ use super::totals::factor;
 use crate::values::Value;
 use crate::words::{ROOTS, chain, of_words};
 
-/// Bytes of a value that add one word to the digest.
+/// Bytes of a value that add one hash to the digest.
 pub(super) const BLOCK: usize = 16 << 10;
 
-/// The digest of keys one by one, by the hash seed of their cluster.
+/// Computes the digests of single keys from the cluster's hash seed.
 #[derive(Clone, Copy, Debug)]
 pub struct ItemDigest {
     hasher: KeyHasher,
 }
 
 impl ItemDigest {
-    /// The digest of a cluster's keys.
+    /// Creates the digest function for a cluster's hash seed.
     pub fn new(hash_seed: u64) -> Self {
         Self { hasher: KeyHasher::new(hash_seed) }
     }
 
-    /// The word that a key with a string and its expiry (Unix milliseconds) adds to the sum.
+    /// The digest of a key with a string value and its expiry (Unix milliseconds).
     pub fn of(&self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> u64 {
         of_item(self.hasher.hash(key), value, expires_at_ms)
     }
 
-    /// The same for a value of any kind, by the number of the database's tables.
+    /// The digest of a key with a value of any type; `database` is the table number.
     pub(crate) fn of_value(
         &self,
         database: u8,
@@ -50,24 +49,24 @@ impl ItemDigest {
     }
 }
 
-/// The words of a value. A packed collection has others than the string of the same bytes.
+/// The digest of a value. A packed collection and a string with the same bytes differ.
 #[inline]
 pub(super) fn of_flat(key_hash: u64, value: Flat<'_>) -> u64 {
     let start = if value.is_packed { key_hash ^ ROOTS[2] } else { key_hash };
     of_value(start, value.bytes, 0)
 }
 
-/// The word of an item whose value is a string, by the hash of its key.
+/// The digest of a string item, from the hash of its key.
 pub(super) fn of_item(key_hash: u64, value: &[u8], expires_at_ms: Option<u64>) -> u64 {
     of_head(key_hash, expires_at_ms).wrapping_add(of_value(key_hash, value, 0))
 }
 
-/// The word of key and expiry.
+/// The digest of key and expiry.
 pub(crate) fn of_head(key_hash: u64, expires_at_ms: Option<u64>) -> u64 {
     of_words(key_hash, expires_at_ms.unwrap_or(0), 0)
 }
 
-/// The words of the blocks of `value` from block `first` on.
+/// The digest of the blocks of `value` from block `first` on.
 #[inline]
 pub(crate) fn of_value(key_hash: u64, value: &[u8], first: usize) -> u64 {
     if first == 0 && value.len() <= BLOCK {
@@ -90,7 +89,7 @@ fn of_blocks(key_hash: u64, value: &[u8], first: usize) -> u64 {
 mod tests {
     use super::*;
 
-    /// What is swapped between two keys, or between blocks of a value, does not cancel out.
+    /// Swapping values between two keys, or blocks within a value, changes the digest.
     #[test]
     fn a_word_belongs_to_its_key_and_its_place() {
         let keys = [1, 2].map(|key| of_words(key, 0, 0));

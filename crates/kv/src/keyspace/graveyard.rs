@@ -1,4 +1,4 @@
-//! What is no longer part of the state and waits for being freed, a bounded number at a time.
+//! The deferred-free queue: removed data waits here and is freed in bounded steps.
 
 use std::vec::IntoIter;
 
@@ -7,16 +7,16 @@ use super::item::Item;
 use super::slot_table::{Part, SlotTable};
 use super::slots::Page;
 
-/// An item that occupies more than this is freed later, by itself.
+/// An item larger than this is queued and freed later, in a step of its own.
 const BIG_BYTES: usize = 64 << 10;
 
-/// Beyond so many bytes of such items nothing waits: one entry may make and remove many.
+/// Beyond this many queued bytes, items are freed at once: one entry may create and remove many.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Freeing this many bytes counts like freeing one more item.
 const BYTES_PER_STEP: usize = 4 << 10;
 
-/// Memory on its way out.
+/// Memory that waits to be freed.
 #[derive(Default)]
 pub(super) struct Graveyard {
     items: Vec<Item>,
@@ -29,8 +29,8 @@ pub(super) struct Graveyard {
 }
 
 impl Graveyard {
-    /// Takes an item: a big one waits, unless much does already, and a small one goes at once. A
-    /// big tree always waits: commands have brought each of its entries, and to free it takes long.
+    /// Queues a big item, unless the queue is full; frees a small item at once. A big tree is
+    /// always queued: commands had to carry each of its entries, and freeing it takes long.
     pub(super) fn bury_item(&mut self, item: Item) {
         let bytes = item.allocated();
         let may_wait = self.waiting < WAITING_BYTES_MAX || item.large().is_some();
@@ -40,24 +40,24 @@ impl Graveyard {
         }
     }
 
-    /// Takes the table of a slot.
+    /// Queues the table of a slot.
     pub(super) fn bury_slot(&mut self, slot: SlotTable) {
         if !slot.is_unused() {
             self.slots.push(slot);
         }
     }
 
-    /// Takes a page of tables.
+    /// Queues a page of tables.
     pub(super) fn bury_page(&mut self, page: Box<Page>) {
         self.pages.push(page);
     }
 
-    /// Takes what a cut kept of changed keys.
+    /// Queues the copy-on-write entries of a cut.
     pub(super) fn bury_shadows(&mut self, shadows: Shadows) {
         self.shadows.push(shadows);
     }
 
-    /// Frees about `at_most` items (a big one counts for several); says whether nothing is left.
+    /// Frees about `at_most` items (a big one counts as several); returns whether all are freed.
     pub(super) fn free(&mut self, at_most: usize) -> bool {
         let mut steps = 0;
         while steps < at_most {
@@ -109,7 +109,7 @@ impl Graveyard {
         self.is_empty()
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.opened.is_none()
             && self.items.is_empty()
@@ -130,8 +130,8 @@ mod tests {
     use super::super::item::Flat;
     use super::*;
 
-    /// Commands of a few bytes, `SETRANGE` and `DEL` by turns, filled the memory of every replica
-    /// before the entry that had them was over.
+    /// Without the bound, short alternating `SETRANGE` and `DEL` commands would fill the memory of
+    /// every replica within one entry.
     #[test]
     fn what_waits_is_bounded() {
         let mut graveyard = Graveyard::default();

@@ -1,4 +1,4 @@
-//! The hash that places a key: the same on all replicas of a cluster.
+//! The hash function that places keys: the same on all replicas of a cluster.
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
 
@@ -20,7 +20,7 @@ impl KeyHasher {
         }
     }
 
-    /// The hasher that leaves only these bits of a hash, so that keys share it.
+    /// A hasher that keeps only these bits of a hash, to force collisions.
     #[cfg(test)]
     pub(crate) fn masked(self, mask: u64) -> Self {
         Self { mask, ..self }

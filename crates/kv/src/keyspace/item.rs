@@ -1,29 +1,30 @@
-//! A key with its value, and its form as one allocation of its own.
+//! Items (a key with its value and expiry), and their layout as a separate allocation.
 //!
-//! Items that are not small ([`Arena`](super::arena::Arena)) have this form in the tables, and
-//! those that a cut keeps.
+//! This layout is used for items too large for the [`Arena`](super::arena::Arena), and for items
+//! that a cut keeps.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 8 | when it expires, Unix milliseconds; 0 means never |
-//! | 4 | length of the key; its top bit says that the value is a packed collection |
+//! | 8 | expiry, Unix milliseconds; 0 means never |
+//! | 4 | length of the key; the top bit marks the value as a packed collection |
 //! | 4 | length of the value |
-//! | … | key, value, room for the value to grow |
+//! | … | key, value, spare capacity for the value |
 //!
-//! A collection that is a tree stands beside such an allocation, in which the value is empty.
+//! For a tree collection, the value in this allocation is empty and the tree is stored beside it.
 //!
-//! The room is bounded by the value's size and by 1 MiB, so that appending takes amortized time in
-//! proportion to what is appended. It is no part of the state: neither digest nor snapshot see it.
+//! The spare capacity is at most the value's size and at most 1 MiB, so an append takes amortized
+//! time proportional to the appended bytes. Spare capacity is not state: neither the digest nor a
+//! snapshot sees it.
 
 use crate::values::hash::first_expiry_ms;
 use crate::values::{Kind, Large, Value};
 
 const HEADER: usize = 16;
 
-/// The bit of the key's length that says that the value is a packed collection.
+/// The bit of the key length that marks the value as a packed collection.
 const PACKED: u32 = 1 << 31;
 
-/// Most bytes that an append leaves as room for the next one.
+/// Maximum spare capacity that an append reserves, in bytes.
 const ROOM_MAX: usize = 1 << 20;
 
 /// A value as one byte string: a string, or a packed collection.
@@ -31,7 +32,7 @@ const ROOM_MAX: usize = 1 << 20;
 pub(crate) struct Flat<'a> {
     /// The bytes.
     pub(super) bytes: &'a [u8],
-    /// Whether they are a packed collection.
+    /// Whether the bytes are a packed collection.
     pub(super) is_packed: bool,
 }
 
@@ -58,12 +59,12 @@ impl<'a> Flat<'a> {
     }
 }
 
-/// A key with its value and expiry, wherever it lies.
+/// A borrowed view of a key with its value and expiry, wherever they are stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ItemView<'a> {
-    /// When it expires, in Unix milliseconds.
+    /// When the key expires, in Unix milliseconds.
     pub(super) expires_at_ms: Option<u64>,
-    /// How many bytes of `body` are the key; the rest is the value.
+    /// Length of the key in `body`; the rest is the value.
     pub(super) key_len: usize,
     /// Key and value, one after the other.
     pub(super) body: &'a [u8],
@@ -79,17 +80,17 @@ impl<'a> ItemView<'a> {
         &self.body[..self.key_len]
     }
 
-    /// Its value as bytes; that of a tree is empty.
+    /// The value as bytes; empty for a tree.
     pub(crate) fn value(&self) -> &'a [u8] {
         &self.body[self.key_len..]
     }
 
-    /// The same with the form that it has.
+    /// The value as bytes, with its encoding.
     pub(super) fn flat(&self) -> Flat<'a> {
         Flat { bytes: self.value(), is_packed: self.is_packed }
     }
 
-    /// What the value is.
+    /// The typed value.
     pub(crate) fn content(&self) -> Value<'a> {
         let value = self.value();
         match self.large {
@@ -102,12 +103,12 @@ impl<'a> ItemView<'a> {
         }
     }
 
-    /// When it expires, in Unix milliseconds.
+    /// When the key expires, in Unix milliseconds.
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
         self.expires_at_ms
     }
 
-    /// When it expires, or the first field of a hash does.
+    /// When the key expires, or the first field of its hash if that is earlier.
     #[inline]
     pub(super) fn due_ms(&self) -> Option<u64> {
         if self.is_packed || self.large.is_some() {
@@ -116,13 +117,13 @@ impl<'a> ItemView<'a> {
         self.expires_at_ms
     }
 
-    /// Whether it counts as absent at `now_ms`.
+    /// Whether the key is expired at `now_ms`.
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }
 }
 
-/// A key with its value and expiry, in memory of its own.
+/// A key with its value and expiry, in a separate allocation.
 #[derive(Debug)]
 pub(crate) enum Item {
     /// One allocation.
@@ -134,16 +135,16 @@ pub(crate) enum Item {
 /// A key whose value is a tree.
 #[derive(Clone, Debug)]
 pub(crate) struct TreeItem {
-    /// The same allocation, with an empty value.
+    /// The allocation with header and key; its value is empty.
     head: Box<[u8]>,
-    /// The collection; none only while it is being changed.
+    /// The collection; `None` only during an edit.
     large: Option<Large>,
 }
 
 const _: () = assert!(size_of::<Item>() == 16);
 
 impl Item {
-    /// An item without room. Panics if key or value have 2 GiB.
+    /// Creates an item without spare capacity. Panics if key or value reach 2 GiB.
     pub(crate) fn new(key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) -> Self {
         let length = |bytes: &[u8]| {
             let length = u32::try_from(bytes.len()).ok().filter(|length| length & PACKED == 0);
@@ -167,7 +168,7 @@ impl Item {
         Self::Tree(Box::new(TreeItem { head, large: Some(large) }))
     }
 
-    /// What it is.
+    /// A view of the item.
     pub(crate) fn view(&self) -> ItemView<'_> {
         ItemView {
             expires_at_ms: self.expires_at_ms(),
@@ -183,7 +184,7 @@ impl Item {
         &self.bytes()[HEADER..self.value_start()]
     }
 
-    /// Its memory but for a tree.
+    /// The item's allocation, without the tree.
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
             Self::Flat(bytes) => bytes,
@@ -206,7 +207,7 @@ impl Item {
         }
     }
 
-    /// The place of the tree, from which it is taken to be changed.
+    /// The tree's field, from which an edit takes the tree.
     pub(super) fn large_mut(&mut self) -> Option<&mut Option<Large>> {
         match self {
             Self::Flat(_) => None,
@@ -214,7 +215,7 @@ impl Item {
         }
     }
 
-    /// The same item again.
+    /// A copy of the item.
     pub(super) fn copy(&self) -> Self {
         match self {
             Self::Flat(bytes) => Self::Flat(bytes.clone()),
@@ -222,7 +223,7 @@ impl Item {
         }
     }
 
-    /// The same item once more, if it is a tree: both share it until one is changed.
+    /// A copy-on-write clone, if the item is a tree.
     pub(super) fn share(&self) -> Option<Self> {
         match self {
             Self::Flat(_) => None,
@@ -230,13 +231,13 @@ impl Item {
         }
     }
 
-    /// Bytes it occupies, about.
+    /// Approximate bytes allocated.
     pub(crate) fn allocated(&self) -> usize {
         let tree = self.large().map_or(0, |large| large.sums().bytes as usize);
         self.bytes().len() + tree
     }
 
-    /// Frees a part of a tree; says whether the rest may be dropped at once.
+    /// Frees a part of a tree; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         match self.large_mut() {
             Some(Some(large)) => large.dismantle(),
@@ -244,7 +245,7 @@ impl Item {
         }
     }
 
-    /// Changes when it expires.
+    /// Sets or clears the expiry.
     pub(crate) fn set_expiry(&mut self, expires_at_ms: Option<u64>) {
         self.bytes_mut()[..8].copy_from_slice(&as_field(expires_at_ms).to_le_bytes());
     }
@@ -264,7 +265,7 @@ impl Item {
         self.set_value_len(value.len());
     }
 
-    /// The value, whose length stays.
+    /// The value, for changes that keep its length.
     pub(crate) fn value_mut(&mut self) -> &mut [u8] {
         let (start, end) = (self.value_start(), self.end());
         &mut self.bytes_mut()[start..end]
@@ -285,7 +286,7 @@ impl Item {
         self.set_value_len(needed - self.value_start());
     }
 
-    /// Cuts the value to its first `len` bytes. Panics if it is shorter.
+    /// Truncates the value to `len` bytes. Panics if the value is shorter.
     pub(crate) fn truncate(&mut self, len: usize) {
         assert!(len <= self.value_len(), "a value is cut, never stretched");
         self.set_value_len(len);
@@ -307,7 +308,7 @@ impl Item {
         HEADER + self.key_len()
     }
 
-    /// Where the value ends and the room begins.
+    /// The offset where the value ends and the spare capacity begins.
     fn end(&self) -> usize {
         self.value_start() + self.value_len()
     }
@@ -322,17 +323,17 @@ impl Item {
     }
 }
 
-/// The earlier of two times, of which each may be never.
+/// The earlier of two times; `None` means never.
 fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
-/// The field of an expiry: 0 means never, and is none.
+/// Encodes an expiry; 0 means never.
 pub(super) fn as_field(expires_at_ms: Option<u64>) -> u64 {
     expires_at_ms.unwrap_or(0)
 }
 
-/// The expiry that a field names.
+/// Decodes an expiry.
 pub(super) fn from_field(field: [u8; 8]) -> Option<u64> {
     Some(u64::from_le_bytes(field)).filter(|&at| at != 0)
 }

@@ -1,8 +1,9 @@
-//! Keys that are locked for a transaction over several shards (P16).
+//! Key locks and dry runs for cross-shard transactions (P16).
 //!
-//! Its commands are answered before it is known whether they will be done. So they are *tried*:
-//! executed, and undone in the same entry. Until the transaction ends nobody else changes its keys,
-//! and the same commands executed again at the same moment have the same replies.
+//! A participant computes the replies of a transaction's commands before the commit decision. So it
+//! does a dry run (a *trial*): it executes the commands and rolls them back in the same entry. The
+//! locks keep other commands from changing the keys until the transaction ends, so executing the
+//! commands again at the same [`Moment`] gives the same replies.
 
 use std::mem;
 
@@ -14,16 +15,16 @@ use crate::args::{Malformed, Reader};
 use crate::transactions::{Line, LockedKey, Moment, Outcomes, Place, TransactionId, Wants};
 use crate::values::{Owned, Value};
 
-/// The state that a trial of commands may change, as it was before the trial.
+/// The state that a dry run may change, saved before the dry run.
 pub(crate) struct Before {
     kept: Kept,
     observers: Option<Box<Observers>>,
 }
 
 enum Kept {
-    /// Some keys.
+    /// Copies of the locked keys.
     Keys(Vec<Item>),
-    /// All keys: the commands had a small copy to themselves.
+    /// The whole keyspace: the commands ran on a small copy.
     All(Box<Keyspace>),
 }
 
@@ -35,35 +36,35 @@ struct Item {
 }
 
 impl Keyspace {
-    /// The line for locked keys, if there is one.
+    /// The lock queue, if there is one.
     #[inline]
     pub(crate) fn line(&self) -> Option<&Line> {
         self.line.as_deref()
     }
 
-    /// The same, to be changed. There is one from now on, until [`Keyspace::end_line`].
+    /// The lock queue, created if necessary; it exists until [`Keyspace::end_line`].
     pub(crate) fn line_mut(&mut self) -> &mut Line {
         self.line.get_or_insert_default()
     }
 
-    /// The next entry has come; says whether anybody in the line has waited for that.
+    /// Wakes the groups that were deferred to this entry; returns whether there were any.
     pub(crate) fn line_put_off(&mut self) -> bool {
         self.line.as_mut().is_some_and(|line| line.begin_entry())
     }
 
-    /// Forgets a line in which nobody stands.
+    /// Drops the lock queue if it is empty.
     pub(crate) fn end_line(&mut self) {
         self.line.take_if(|line| line.is_empty());
     }
 
-    /// Takes the next one out of the line whose turn it is.
+    /// Removes and returns the next waiter that has no lock conflict.
     pub(crate) fn next_in_line(&mut self) -> Option<(u64, Place)> {
         let line = self.line.as_mut()?;
         let number = line.next_free()?;
         Some((number, line.remove(number)?))
     }
 
-    /// A transaction holds no keys any more.
+    /// Releases a transaction's locks.
     pub(crate) fn unlock(&mut self, id: TransactionId) {
         if let Some(line) = &mut self.line
             && let Some(place) = line.place_of(id).filter(|place| line.holds(*place))
@@ -72,14 +73,14 @@ impl Keyspace {
         }
     }
 
-    /// Forgets aborted transactions that are `over`, unless one still waits for its turn here.
+    /// Forgets the aborted transactions for which `is_over` holds, except those still queued here.
     pub(crate) fn forget_aborted(&mut self, is_over: impl Fn(TransactionId) -> bool) {
         let line = self.line.as_deref();
         let waits = |id| line.is_some_and(|line| line.place_of(id).is_some());
         self.outcomes.forget_aborted(|id| is_over(id) && !waits(id));
     }
 
-    /// The state of transactions over several shards as a snapshot has it, if there is any.
+    /// Encodes the state of cross-shard transactions for a snapshot; `None` if there is none.
     pub(crate) fn transactions(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         if self.line.is_some() || !self.outcomes.is_empty() {
@@ -89,7 +90,7 @@ impl Keyspace {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Takes that state over.
+    /// Restores the state of cross-shard transactions from a snapshot.
     pub(crate) fn restore_transactions(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
         let mut reader = Reader::new(bytes);
         self.line = Some(Box::new(Line::read(&mut reader)?));
@@ -98,17 +99,17 @@ impl Keyspace {
         reader.end("snapshot: bytes behind its transactions")
     }
 
-    /// The number of the next place in the line.
+    /// The next position in the lock queue.
     pub(crate) fn next_place(&self) -> u64 {
         self.line().map_or_else(|| Line::default().next(self.index), |line| line.next(self.index))
     }
 
-    /// By what a key is locked that has this slot.
+    /// The lock identifier of a key in this slot.
     pub(crate) fn locked_key(&self, slot: u16, key: &[u8]) -> LockedKey {
         (slot, self.hasher.hash(key))
     }
 
-    /// Whether the key of a table that expires first is locked.
+    /// Whether the table's earliest-expiring key is locked.
     #[cold]
     pub(super) fn is_earliest_locked(&self, at: TableId) -> bool {
         let earliest = self.slots.get(at).and_then(SlotTable::earliest_expiry);
@@ -116,28 +117,28 @@ impl Keyspace {
         earliest.is_some_and(|(_, hash)| is_held(hash))
     }
 
-    /// The keys that a client watches; `None` if one of them was touched or has expired, or if it
-    /// watches none.
+    /// The keys that a client watches; `None` if one of them was touched or has expired, or if the
+    /// client has no watch.
     pub(crate) fn untouched(&self, watcher: Watcher, now_ms: u64) -> Option<Vec<LockedKey>> {
         let keys = self.watches()?.keys_of(watcher)?;
         let is_untouched = keys.iter().all(|key| !self.has_expired(key, now_ms));
         is_untouched.then(|| keys.iter().map(|(at, hash)| (at.slot().0, *hash)).collect())
     }
 
-    /// The time and the random numbers that the next command will use.
+    /// The time and the random seed that the next command will use.
     pub(crate) fn moment(&self, now_ms: u64) -> Moment {
         Moment { now_ms, seed: self.seed, ahead_ms: self.ahead_ms }
     }
 
-    /// Has the next commands executed as at this moment; gives the present one, to go back to.
+    /// Switches execution to `moment`; returns the current moment, for switching back.
     pub(crate) fn go_to(&mut self, moment: Moment) -> Moment {
         let present = self.moment(moment.now_ms);
         (self.seed, self.ahead_ms) = (moment.seed, moment.ahead_ms);
         present
     }
 
-    /// Commands that want these keys are tried from now on. Those that empty the shard or a
-    /// database have a copy of the keys that they name, and nothing else is there.
+    /// Starts a dry run on these keys. If the commands empty the shard or a database (`empties`),
+    /// they run on a temporary keyspace that holds only copies of the keys they name.
     pub(crate) fn begin_trial(&mut self, wants: &Wants, empties: bool) -> Before {
         let keys = self.copies_of(wants);
         let observers = self.observers.take();
@@ -154,7 +155,7 @@ impl Keyspace {
         Before { kept: Kept::All(Box::new(mem::replace(self, copy))), observers }
     }
 
-    /// Bytes of the strings that a trial would copy.
+    /// Bytes of the strings that a dry run would copy.
     pub(crate) fn trial_bytes(&self, wants: &Wants) -> usize {
         let items = wants.keys.iter().flat_map(|key| self.items_at(*key));
         items
@@ -162,7 +163,7 @@ impl Keyspace {
             .sum()
     }
 
-    /// Undoes what was tried.
+    /// Rolls back a dry run.
     pub(crate) fn end_trial(&mut self, wants: &Wants, before: Before) {
         match before.kept {
             Kept::All(all) => {
@@ -182,7 +183,7 @@ impl Keyspace {
         self.observers = before.observers;
     }
 
-    /// The items that a locked key may mean, in all databases, with the table of each.
+    /// The items that a lock identifier covers, in all databases, each with its table.
     fn items_at(&self, (slot, hash): LockedKey) -> impl Iterator<Item = (TableId, ItemView<'_>)> {
         let tables = (0..DATABASES).map(move |database| TableId::new(slot, database));
         let found = tables.filter_map(|at| Some((at, self.slots.get(at)?)));
@@ -191,7 +192,7 @@ impl Keyspace {
         })
     }
 
-    /// Copies of all items that these keys may mean.
+    /// Copies of all items that these locks cover.
     fn copies_of(&self, wants: &Wants) -> Vec<Item> {
         let items = wants.keys.iter().flat_map(|key| self.items_at(*key));
         let copy = |(at, item): (TableId, ItemView<'_>)| Item {

@@ -1,4 +1,4 @@
-//! Everybody who is to know that a key has changed.
+//! Observers of key changes: watches, blocked clients, keyspace notifications and the undo log.
 
 use std::collections::BTreeSet;
 
@@ -8,42 +8,42 @@ use super::slots::TableId;
 use super::undo::Undo;
 use super::watches::{Watched, Watches};
 
-/// Watches, and keys for which the node waits that has this replica. The latter are no part of the
-/// state: other replicas don't know them.
+/// Watches, and the keys for which this replica's node has blocked clients. These awaited keys are
+/// not replicated state.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     pub(super) watches: Watches,
     awaited: BTreeSet<Watched>,
     news: AwaitedNews,
-    /// What is kept while commands may have to be undone: others are not told until then.
+    /// The undo log, while commands may still be rolled back; other observers are notified later.
     pub(super) undo: Option<Undo>,
-    /// What has happened to keys, if somebody wants to know.
+    /// Pending keyspace events, if anybody listens to them.
     pub(super) events: Option<Vec<KeyEvent>>,
-    /// The keys that the present command has changed, if that is asked.
+    /// The keys that the current command has changed, while they are being recorded.
     touched: Option<Vec<Watched>>,
 }
 
-/// Something that has happened to a key, as Redis's keyspace notifications tell it.
+/// A key event, as in Redis's keyspace notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
     /// Its database.
     pub database: u8,
     /// The key.
     pub key: Vec<u8>,
-    /// What has happened: mostly the name of a command.
+    /// The event's name, usually that of a command.
     pub event: &'static str,
 }
 
-/// What has happened to awaited keys since somebody asked.
+/// Changes to awaited keys since the last poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AwaitedNews {
-    /// These have changed.
+    /// The keys that have changed.
     pub changed: BTreeSet<AwaitedKey>,
-    /// Databases were exchanged: all keys have other names.
+    /// Databases were swapped, so all [`AwaitedKey`] identifiers are stale.
     pub are_exchanged: bool,
 }
 
-/// The name under which a replica knows a key that somebody waits for.
+/// A replica's identifier of a key for which a blocked client waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AwaitedKey(pub(super) TableId, pub(super) u64);
 
@@ -56,7 +56,7 @@ impl Observers {
             && self.events.is_none()
     }
 
-    /// A key has changed.
+    /// Notifies the observers that a key has changed.
     pub(super) fn touch(&mut self, key: Watched) {
         if let Some(touched) = &mut self.touched {
             touched.push(key);
@@ -77,19 +77,19 @@ impl Observers {
         keys
     }
 
-    /// Two databases are exchanged.
+    /// Records that two databases were swapped.
     pub(super) fn exchange(&mut self) {
         self.news.are_exchanged |= !self.awaited.is_empty();
     }
 }
 
 impl super::Keyspace {
-    /// The name of a key that somebody waits for.
+    /// The identifier of a key for which a blocked client waits.
     pub(crate) fn awaited_key(&self, slot: Slot, database: u8, key: &[u8]) -> AwaitedKey {
         AwaitedKey(self.table(slot, database), self.hasher.hash(key))
     }
 
-    /// Changes of a key are told from now on, or no more.
+    /// Starts or stops reporting changes of a key.
     pub(crate) fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
         let AwaitedKey(at, hash) = key;
         if is_awaited {
@@ -100,14 +100,14 @@ impl super::Keyspace {
         }
     }
 
-    /// What has happened to awaited keys since this was asked last.
+    /// Takes the changes to awaited keys since the last call.
     pub(crate) fn take_awaited_news(&mut self) -> Option<AwaitedNews> {
         let news = std::mem::take(&mut self.observers.as_mut()?.news);
         self.drop_idle_observers();
         (news != AwaitedNews::default()).then_some(news)
     }
 
-    /// Whether there is any such news.
+    /// Whether changes to awaited keys or keyspace events are pending.
     pub(crate) fn has_awaited_news(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| {
             let has_events = observers.events.as_ref().is_some_and(|events| !events.is_empty());
@@ -115,13 +115,13 @@ impl super::Keyspace {
         })
     }
 
-    /// Whether what happens to keys is told.
+    /// Whether keyspace events are recorded.
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.events.is_some())
     }
 
-    /// What happens to keys is told from now on, or no more.
+    /// Starts or stops recording keyspace events.
     pub(crate) fn set_listeners(&mut self, any: bool) {
         if any != self.has_listeners() {
             self.observers.get_or_insert_default().events = any.then(Vec::new);
@@ -129,13 +129,13 @@ impl super::Keyspace {
         }
     }
 
-    /// What has happened to keys since this was asked last.
+    /// Takes the keyspace events since the last call.
     pub(crate) fn take_events(&mut self) -> Vec<KeyEvent> {
         let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
         events.map(std::mem::take).unwrap_or_default()
     }
 
-    /// Something has happened to a key.
+    /// Records a keyspace event.
     pub(crate) fn tell_event(&mut self, at: TableId, key: &[u8], event: &'static str) {
         let database = self.database_of(at.database());
         if let Some(events) = self.observers.as_mut().and_then(|it| it.events.as_mut()) {
@@ -143,17 +143,17 @@ impl super::Keyspace {
         }
     }
 
-    /// Notes the keys that are changed from now on, until they are taken.
+    /// Starts recording which keys change.
     pub(crate) fn note_touched(&mut self) {
         self.observers.get_or_insert_default().touched = Some(Vec::new());
     }
 
-    /// Takes the keys that were changed, and notes no more.
+    /// Takes the changed keys and stops recording.
     pub(crate) fn take_touched(&mut self) -> Vec<Watched> {
         self.observers.as_mut().and_then(|it| it.touched.take()).unwrap_or_default()
     }
 
-    /// Most keyspaces have nobody to tell, and pay nothing for it.
+    /// Drops the observers if none is active, so that most keyspaces pay nothing for them.
     pub(super) fn drop_idle_observers(&mut self) {
         self.observers.take_if(|observers| observers.is_empty());
     }

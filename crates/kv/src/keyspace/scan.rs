@@ -1,16 +1,16 @@
 //! SCAN and KEYS: the keys in the order of slot, hash, key.
 //!
 //! A cursor is (slot, first 39 bits of a hash), and a page ends between two such prefixes. So a
-//! cursor stays meaningful however tables are split, joined and restored, on every replica alike,
-//! and a key that is there during the whole scan is visited: its place in the order never changes.
+//! cursor stays valid on every replica, however tables are split, merged and restored. A key that
+//! exists during the whole scan is visited, since its position in the order never changes.
 //!
 //! | bits | field |
 //! |---|---|
 //! | 52–39 | slot |
-//! | 38–0 | prefix of the hash from which to go on |
+//! | 38–0 | prefix of the hash at which to continue |
 //!
-//! Cursor 0 begins, and a returned 0 says that the last slot is done. The slot is in the high bits
-//! so that a cursor may also name the first slot that this shard does not own.
+//! Cursor 0 starts a scan, and a returned 0 means that the last slot is done. The slot is in the
+//! high bits so that a cursor may also name the first slot that this shard does not own.
 
 use flotilla_shard::{SLOTS, Slot};
 
@@ -21,10 +21,10 @@ use super::slot_table::{PREFIX_BITS, PREFIX_TAIL, SlotTable};
 use super::sub_table::SubTable;
 use crate::values::Value;
 
-/// Most keys that one call of [`Keyspace::scan`] aims at, whatever its caller asks for.
+/// Upper limit on the `count` of one call of [`Keyspace::scan`].
 pub const COUNT_MAX: usize = 10_000;
 
-/// The slot at which a cursor goes on; `None` if it is no cursor.
+/// The slot at which a cursor continues; `None` if the cursor is invalid.
 pub fn cursor_slot(cursor: u64) -> Option<Slot> {
     let slot = cursor >> PREFIX_BITS;
     (slot < u64::from(SLOTS)).then_some(Slot(slot as u16))
@@ -36,9 +36,9 @@ pub fn cursor_at(slot: Slot) -> u64 {
 }
 
 impl Keyspace {
-    /// Visits about `count` keys of database 0 that are not expired at `now_ms`, and gives the
-    /// cursor to go on with: 0 after the last slot, and the cursor of the first slot for which
-    /// `owned` is false when that is reached. A cursor that names no slot gives 0.
+    /// Visits about `count` keys of database 0 that are not expired at `now_ms`, and returns the
+    /// next cursor: 0 after the last slot, or the start of the first slot reached for which `owned`
+    /// is false. A cursor with an invalid slot returns 0.
     pub fn scan(
         &self,
         cursor: u64,
@@ -50,7 +50,7 @@ impl Keyspace {
         self.scan_database(0, (cursor, count), now_ms, owned, &mut |key, _| visit(key))
     }
 
-    /// The same for any database, from a cursor on about so many keys; gives the values too.
+    /// Like `scan`, for any database; also passes each value to `visit`.
     pub(crate) fn scan_database(
         &self,
         database: u8,
@@ -83,7 +83,7 @@ impl Keyspace {
         self.keys_of_database(0, now_ms, visit);
     }
 
-    /// The same for any database.
+    /// Like `keys`, for any database.
     pub(crate) fn keys_of_database(&self, database: u8, now_ms: u64, visit: &mut dyn FnMut(&[u8])) {
         let (mut from, mut unlimited) = (Slot(0).into(), usize::MAX);
         while let Some(at) = self.slots.next_used(from) {
@@ -131,8 +131,8 @@ impl Keyspace {
     }
 }
 
-/// Visits about `left` keys of a slot from the hash `from` on. Gives the hash to go on from, none
-/// if the slot is done.
+/// Visits about `left` keys of a slot from the hash `from` on. Returns the hash at which to
+/// continue, or `None` if the slot is done.
 fn scan_slot(
     table: &SlotTable,
     hasher: &KeyHasher,

@@ -1,12 +1,12 @@
-//! The table of one slot, cut into sub-tables of at most 1,000 keys.
+//! The table of one slot, split into sub-tables of at most 1,000 keys.
 //!
-//! A sub-table covers an interval of hashes and is split in the middle of it when it is full, so
-//! that resizing, scanning, capturing and freeing one are all bounded [P11]. Most slots have one
-//! sub-table only. Neighbours that have become small are joined again.
+//! A sub-table covers an interval of hashes and splits at the interval's middle when full, so
+//! resizing, scanning, snapshotting and freeing a sub-table are all bounded work [P11]. Most slots
+//! have only one sub-table. Neighbours that have become small are merged again.
 //!
 //! Invariants: every item is in the sub-table whose interval holds its hash; sub-tables begin at
-//! multiples of 2^25, so that a SCAN cursor can name each border; `expiries` has (time, hash)
-//! exactly for the items that expire, or of which fields do; `totals` are the sums over the items.
+//! multiples of 2^25, so that a SCAN cursor can name each boundary; `expiries` has (time, hash) for
+//! exactly the items that expire or have expiring fields; `totals` are the sums over the items.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::offset_of;
@@ -18,36 +18,36 @@ use super::sub_table::{Bucket, Leaving, SubTable};
 use super::totals::Totals;
 use crate::values::Large;
 
-/// Most keys of a sub-table.
+/// Maximum number of keys in a sub-table.
 pub(crate) const KEYS_PER_TABLE: usize = 1_000;
 
-/// Neighbours with together no more keys than this are joined.
+/// Neighbours with at most this many keys in total are merged.
 const JOINED_BELOW: usize = KEYS_PER_TABLE / 4;
 
-/// The bits of a hash that a SCAN cursor has no room for; sub-tables begin where they are all 0.
+/// The hash bits that a SCAN cursor does not hold; they are all 0 at the start of a sub-table.
 pub(crate) const PREFIX_TAIL: u64 = u64::MAX >> PREFIX_BITS;
 
-/// How many bits it has room for: with the 14 of a slot 53, since clients in JavaScript take a
-/// cursor for a number, and theirs are exact up to there.
+/// The number of hash bits in a SCAN cursor. With the slot's 14 bits that makes 53: JavaScript
+/// clients parse a cursor as a number, which is exact up to 53 bits.
 pub(crate) const PREFIX_BITS: u32 = 39;
 
-/// What an item costs in memory besides its bytes, on the average of small ones: its header, its
-/// place, and what of arena and table is not used.
+/// Average memory overhead of a small item: its header, its bucket, and its share of the unused
+/// space in arena and table.
 pub(super) const ITEM_BYTES: u64 = 20;
 
-/// What one that expires costs besides: the field, and two words in a tree that is mostly full.
+/// Extra overhead of an expiring item: the expiry field, and two words in a mostly full B-tree.
 pub(super) const EXPIRY_COST_BYTES: u64 = 32;
 
-/// The hash of a key, the key, and where it is if it is here.
+/// A key's hash, the key, and its bucket if the key exists.
 pub(super) type Sought<'a> = (u64, &'a [u8], Option<Bucket>);
 
-/// All keys of one slot. What most accesses need comes first, so that they wait for two lines of a
-/// cache.
+/// All keys of one slot. The hot fields come first, so that most accesses load only two cache
+/// lines.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub(crate) struct SlotTable {
     totals: Totals,
-    /// The index of the entry that changed it last.
+    /// Index of the last entry that changed this table.
     changed_at: u64,
     /// Further sub-tables by the lowest hash that each covers.
     rest: BTreeMap<u64, SubTable>,
@@ -59,8 +59,8 @@ pub(crate) struct SlotTable {
 const _: () = assert!(size_of::<SlotTable>() == 3 * 64 && offset_of!(SlotTable, first) == 64);
 
 impl SlotTable {
-    /// Sets a key, which was looked for, to a value with an expiry. Gives back what it was, if that
-    /// had memory of its own and was not overwritten.
+    /// Sets a looked-up key to a value with an expiry. Returns the old item if it had a separate
+    /// allocation that was not reused.
     #[inline]
     pub(super) fn set(
         &mut self,
@@ -80,8 +80,8 @@ impl SlotTable {
         None
     }
 
-    /// Gives a key with a short string another string: most of all writes do. What that adds to the
-    /// sums of bytes and digests is given back.
+    /// Replaces a short string with another string, as most writes do. Returns the changes to the
+    /// byte total and the digest.
     #[inline]
     pub(super) fn replace_string(
         &mut self,
@@ -107,7 +107,7 @@ impl SlotTable {
         (bytes, digest)
     }
 
-    /// Gives a key that is here another value of any kind.
+    /// Replaces the value of an existing key with a value of any type.
     #[inline(never)]
     fn replace(
         &mut self,
@@ -133,7 +133,7 @@ impl SlotTable {
         left
     }
 
-    /// Sets a key that is not here.
+    /// Inserts a new key.
     #[inline(never)]
     fn insert(
         &mut self,
@@ -153,7 +153,7 @@ impl SlotTable {
         self.account_in(hash, Weight::new(hash, key, sums, times));
     }
 
-    /// Adds an item whose key is not here.
+    /// Inserts an item with a new key.
     pub(super) fn insert_item(&mut self, hasher: &KeyHasher, hash: u64, item: Item) {
         let weight = Weight::of(hash, item.view());
         let table = self.table_mut(hash);
@@ -164,25 +164,25 @@ impl SlotTable {
         self.account_in(hash, weight);
     }
 
-    /// Where a key is: that holds until something changes.
+    /// The bucket of a key; valid until the table changes.
     #[inline]
     pub(super) fn bucket(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
         self.table(hash).find(hash, key)
     }
 
-    /// The item of a key, and where it was found: that holds until something changes.
+    /// The bucket and item of a key; the bucket is valid until the table changes.
     #[inline]
     pub(super) fn locate(&self, hash: u64, key: &[u8]) -> Option<(Bucket, ItemView<'_>)> {
         let table = self.table(hash);
         table.find(hash, key).map(|bucket| (bucket, table.view(bucket)))
     }
 
-    /// The item there, if its value is a tree.
+    /// The item in a bucket, if its value is a tree.
     pub(super) fn tree_item(&self, hash: u64, bucket: Bucket) -> Option<&Item> {
         self.table(hash).tree_item(bucket)
     }
 
-    /// Changes the tree that is the value there, and keeps the sums. Panics if there is none.
+    /// Edits the tree in a bucket and updates the totals. Panics if the value is not a tree.
     pub(super) fn change_tree<R>(
         &mut self,
         hasher: &KeyHasher,
@@ -191,7 +191,7 @@ impl SlotTable {
         change: impl FnOnce(Large) -> (Large, R),
     ) -> R {
         let table = self.table_mut(hash);
-        // Only fields of hashes expire by themselves.
+        // Of all collections, only hashes have entries with their own expiry.
         let times = |table: &SubTable| {
             let item = table.tree_item(bucket);
             let hash = item.filter(|item| matches!(item.large(), Some(Large::Hash(_))));
@@ -213,7 +213,7 @@ impl SlotTable {
         result
     }
 
-    /// Adds `tail` to the end of a key's value and gives the new length, if the key is here.
+    /// Appends `tail` to a key's value and returns the new length, if the key exists.
     pub(crate) fn append(&mut self, hash: u64, key: &[u8], tail: &[u8]) -> Option<usize> {
         let table = self.table_mut(hash);
         let bucket = table.find(hash, key)?;
@@ -227,14 +227,14 @@ impl SlotTable {
         Some(len)
     }
 
-    /// Overwrites a part of a key's value where it stands; says whether that can be done.
+    /// Overwrites part of a key's value in place; returns whether that was possible.
     pub(crate) fn overwrite(&mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
         let table = self.table_mut(hash);
         let Some(value) = table.find(hash, key).and_then(|bucket| table.long_value_mut(bucket))
         else {
             return false;
         };
-        // Only the blocks that are touched are looked at.
+        // Rehash only the affected blocks.
         let (first, end) = (offset / digest::BLOCK, offset + part.len());
         let touched = end.next_multiple_of(digest::BLOCK).min(value.len());
         let before = digest::of_value(hash, &value[..touched], first);
@@ -244,7 +244,7 @@ impl SlotTable {
         true
     }
 
-    /// Changes when a key expires, if it is here.
+    /// Changes a key's expiry, if the key exists.
     pub(crate) fn set_expiry(
         &mut self,
         hasher: &KeyHasher,
@@ -260,7 +260,7 @@ impl SlotTable {
         self.account_times(hasher, hash, before, after);
     }
 
-    /// Takes the item of a key out and gives it to `out`, if it is here.
+    /// Removes a key, if it exists, and passes its item to `out`.
     pub(crate) fn remove<R>(
         &mut self,
         hasher: &KeyHasher,
@@ -284,12 +284,12 @@ impl SlotTable {
         self.table(hash).get(hash, key)
     }
 
-    /// Reads the memory that most accesses need of the table itself, and gives back some of it.
+    /// Prefetches the table's hot fields. The result only keeps the loads from being optimized out.
     pub(super) fn read(&self) -> u64 {
         self.changed_at ^ self.first.len() as u64
     }
 
-    /// Memory that begins with the item of a key of this hash, most likely.
+    /// The memory that most likely begins with the item for this hash, for prefetching.
     #[inline]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
         self.table(hash).likely_item(hash)
@@ -314,7 +314,7 @@ impl SlotTable {
         std::iter::once(&self.first).chain(self.rest.values())
     }
 
-    /// The sub-table in which the item at a position is, and its position among the items there.
+    /// The sub-table that holds the item at `position`, and the item's position in that sub-table.
     pub(super) fn part_at(&self, mut position: usize) -> Option<(&SubTable, usize)> {
         for part in self.parts() {
             match position.checked_sub(part.len()) {
@@ -330,7 +330,7 @@ impl SlotTable {
         self.totals.keys as usize
     }
 
-    /// Whether some item expires, or a field of one does.
+    /// Whether any item or hash field has an expiry.
     pub(super) fn has_expiring(&self) -> bool {
         self.totals.expiring > 0
     }
@@ -340,17 +340,17 @@ impl SlotTable {
         self.totals
     }
 
-    /// The index of the entry that changed it last, 0 if none has.
+    /// Index of the last entry that changed this table; 0 if none has.
     pub(crate) fn changed_at(&self) -> u64 {
         self.changed_at
     }
 
-    /// The entry at `index` has changed it.
+    /// Records that the entry at `index` has changed this table.
     pub(crate) fn note_change(&mut self, index: u64) {
         self.changed_at = index;
     }
 
-    /// Whether it was never used or is as good as that.
+    /// Whether the table is empty and has no memory allocated.
     pub(crate) fn is_unused(&self) -> bool {
         self.totals.keys == 0 && self.rest.is_empty() && self.first.is_unused()
     }
@@ -366,7 +366,7 @@ impl SlotTable {
         from_ms < to_ms && self.expiries.range(range).next().is_some()
     }
 
-    /// Takes one of its parts out for being freed; the sums don't follow.
+    /// Removes one part of the table for freeing, without updating the totals.
     pub(super) fn dismantle(&mut self) -> Part {
         if !self.first.is_unused() {
             return Part::Table(std::mem::take(&mut self.first));
@@ -409,7 +409,7 @@ impl SlotTable {
         }
     }
 
-    /// Joins the sub-table that covers `hash` with its upper neighbour, or else its lower one, if
+    /// Merges the sub-table that covers `hash` with its upper neighbour, or else its lower one, if
     /// both are small.
     fn join(&mut self, hasher: &KeyHasher, hash: u64) {
         let (low, high) = self.interval(hash);
@@ -424,7 +424,7 @@ impl SlotTable {
         }
     }
 
-    /// An item of this hash has come.
+    /// Adds an inserted item to the totals and the expiry index.
     fn account_in(&mut self, hash: u64, item: Weight) {
         self.totals.keys += 1;
         self.totals.bytes += item.bytes;
@@ -432,7 +432,7 @@ impl SlotTable {
         self.note_expiry(item.due_ms, hash);
     }
 
-    /// An item of this hash has left.
+    /// Removes a deleted item from the totals and the expiry index.
     fn account_out(&mut self, hasher: &KeyHasher, hash: u64, item: Weight) {
         self.totals.keys -= 1;
         self.totals.bytes -= item.bytes;
@@ -440,7 +440,7 @@ impl SlotTable {
         self.forget_expiry(hasher, item.due_ms, hash);
     }
 
-    /// An item of this hash, which is in the table, expires or is due at another time.
+    /// Updates the digest and the expiry index after an item's expiry or due time has changed.
     #[inline(never)]
     fn account_times(&mut self, hasher: &KeyHasher, hash: u64, before: Times, after: Times) {
         if before == after {
@@ -455,14 +455,15 @@ impl SlotTable {
         }
     }
 
-    /// Gives an item its place in the order of expiry, if it has one.
+    /// Adds an item to the expiry index, if the item has a due time.
     fn note_expiry(&mut self, due_ms: Option<u64>, hash: u64) {
         let Some(at) = due_ms else { return };
         self.expiries.insert((at, hash));
         self.totals.expiring = self.expiries.len() as u64;
     }
 
-    /// Drops an item's place in the order of expiry; another key of the same hash may need it.
+    /// Removes an item from the expiry index, unless another key with the same hash shares the
+    /// entry.
     fn forget_expiry(&mut self, hasher: &KeyHasher, due_ms: Option<u64>, hash: u64) {
         let Some(at) = due_ms else { return };
         let mut others = self.with_hash(hasher, hash);
@@ -492,7 +493,7 @@ impl Times {
     }
 }
 
-/// What an item adds to the sums of its slot.
+/// An item's contribution to the totals of its slot.
 #[derive(Debug)]
 struct Weight {
     bytes: u64,
@@ -501,7 +502,7 @@ struct Weight {
 }
 
 impl Weight {
-    /// That of an item whose value has these sums.
+    /// The weight of an item whose value has these bytes and this digest.
     fn new(hash: u64, key: &[u8], (bytes, digest): (u64, u64), times: Times) -> Self {
         let digest = digest::of_head(hash, times.expires_at_ms).wrapping_add(digest);
         Self { bytes: key.len() as u64 + bytes + ITEM_BYTES, digest, due_ms: times.due_ms }
@@ -526,7 +527,7 @@ fn sums_of(hash: u64, item: ItemView<'_>) -> (u64, u64) {
 pub(super) enum Part {
     /// A sub-table.
     Table(SubTable),
-    /// One place in the order of expiry.
+    /// One entry of the expiry index.
     Expiry,
     /// All parts are gone.
     Nothing,

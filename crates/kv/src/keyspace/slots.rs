@@ -1,4 +1,4 @@
-//! The tables of all slots of all databases, in pages that exist once one of their slots was used.
+//! The tables of all slots and databases, in pages that are allocated on first use.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use flotilla_shard::{SLOTS, Slot};
 use super::slot_table::SlotTable;
 use crate::scope::SlotSet;
 
-/// Slots of a page.
+/// Number of slots in a page.
 pub(super) const PAGE_SLOTS: usize = 64;
 
 /// Number of pages of a database.
@@ -16,14 +16,14 @@ pub(super) const PAGES: usize = SLOTS as usize / PAGE_SLOTS;
 /// Number of databases.
 pub const DATABASES: u8 = 16;
 
-/// Names the table of a slot in a database. Tables are ordered by slot, then by database.
+/// Identifies the table of a slot in a database. Tables are ordered by slot, then by database.
 ///
-/// The number of the database is that of its tables, which `SWAPDB` gives to another name.
+/// The database part is a table number: `SWAPDB` remaps client-visible databases to these numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableId(u32);
 
 impl TableId {
-    /// Behind the tables of all slots.
+    /// One past the last table.
     pub(super) const END: Self = Self(SLOTS as u32 * DATABASES as u32);
 
     pub(crate) fn new(slot: u16, database: u8) -> Self {
@@ -38,12 +38,12 @@ impl TableId {
         (self.0 % u32::from(DATABASES)) as u8
     }
 
-    /// Its place among all tables.
+    /// The table's index among all tables.
     pub(crate) fn number(self) -> u32 {
         self.0
     }
 
-    /// The table with this place, if there is one.
+    /// The table with this index, if there is one.
     pub(crate) fn of_number(number: u32) -> Option<Self> {
         (number < Self::END.0).then_some(Self(number))
     }
@@ -74,9 +74,9 @@ type Pages = Box<[Option<Box<Page>>; PAGES]>;
 /// The tables of all databases.
 #[derive(Debug)]
 pub(super) struct Slots {
-    /// Those of database 0, where most have all their keys.
+    /// The pages of database 0, the only database that most applications use.
     first: Pages,
-    /// Those of the others, up to the last that was used.
+    /// The pages of the other databases, up to the highest one used.
     others: Vec<Pages>,
 }
 
@@ -137,7 +137,7 @@ impl Slots {
         &mut self.others[other]
     }
 
-    /// How many databases there are tables of.
+    /// Number of databases that have tables.
     pub(super) fn databases(&self) -> u8 {
         1 + self.others.len() as u8
     }
@@ -172,7 +172,7 @@ impl Slots {
         None
     }
 
-    /// The page of a database with this number, to be taken away or put in.
+    /// A page of a database, for removing or replacing it.
     pub(super) fn page_mut(&mut self, database: u8, page: usize) -> &mut Option<Box<Page>> {
         &mut self.pages_mut(database)[page]
     }

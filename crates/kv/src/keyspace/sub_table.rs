@@ -1,12 +1,12 @@
-//! The items of an interval of hashes: a hash table of their places, the small ones in an arena,
-//! each other in an allocation of its own.
+//! The items of one hash interval: a hash table of item references (*places*). Small items are in
+//! an arena; every other item has a separate allocation.
 //!
-//! A place is 4 bytes and has no hash: where one is needed (the table grows, is split or listed) it
-//! is computed from the key. What finds a key compares it with the keys of the places whose 7 bits
-//! in the table are the same, one in 128 by chance.
+//! A place takes 4 bytes and stores no hash: growing, splitting or listing the table recomputes the
+//! hash from the key. A lookup compares its key with the keys whose 7-bit tags in the table match,
+//! which happens by chance for one in 128.
 //!
 //! Invariants: `places` has exactly one place for each small item of `arena` and each item of
-//! `large`; where an item lies is seen by nobody.
+//! `large`; the location of an item is not observable.
 
 use hashbrown::HashTable;
 use smallvec::SmallVec;
@@ -19,7 +19,7 @@ use crate::values::Large;
 /// A table with fewer buckets is not shrunk.
 const CAPACITY_MIN: usize = 16;
 
-/// Items by the hashes of their keys. The order of the fields is that of
+/// Items by the hashes of their keys. The field order serves the cache layout of
 /// [`SlotTable`](super::slot_table::SlotTable).
 #[derive(Debug, Default)]
 #[repr(C)]
@@ -29,22 +29,22 @@ pub(super) struct SubTable {
     large: Vec<Item>,
 }
 
-/// Where an item is: its offset in the arena, with [`Place::PACKED`] if its value is a packed
-/// collection; or [`Place::LARGE`] and its number in `large`.
+/// A reference to an item: its offset in the arena, with [`Place::PACKED`] if its value is a packed
+/// collection; or [`Place::LARGE`] and its index in `large`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place(u32);
 
-/// An item that leaves its table.
+/// An item that is being removed from its table.
 #[derive(Debug)]
 pub(crate) enum Leaving<'a> {
-    /// It lies in the table's memory.
+    /// Borrowed from the table's arena.
     Small(ItemView<'a>),
-    /// It has memory of its own.
+    /// A separate allocation.
     Large(Item),
 }
 
 impl Leaving<'_> {
-    /// What it is.
+    /// A view of the item.
     pub(crate) fn view(&self) -> ItemView<'_> {
         match self {
             Self::Small(view) => *view,
@@ -52,7 +52,7 @@ impl Leaving<'_> {
         }
     }
 
-    /// The item with memory of its own.
+    /// Converts to an item with a separate allocation.
     pub(crate) fn into_item(self) -> Item {
         match self {
             Self::Small(view) => Item::new(view.key(), view.flat(), view.expires_at_ms()),
@@ -62,7 +62,7 @@ impl Leaving<'_> {
 }
 
 impl SubTable {
-    /// Adds an item whose key is not here. The caller has checked that.
+    /// Inserts an item. The caller has checked that the key is new.
     pub(super) fn insert(
         &mut self,
         hasher: &KeyHasher,
@@ -75,8 +75,7 @@ impl SubTable {
         self.add_place(hasher, hash, place);
     }
 
-    /// Gives a key with a short string another string and expiry, once `of_old` has seen what it
-    /// was.
+    /// Replaces a short string and its expiry, after passing the old item to `of_old`.
     #[inline]
     pub(super) fn replace_string<R>(
         &mut self,
@@ -100,8 +99,8 @@ impl SubTable {
         result
     }
 
-    /// Gives a key that is here another value and expiry, once `of_old` has seen what it was. That
-    /// has left if it had memory of its own and has it no more.
+    /// Replaces the value and expiry of an existing key, after passing the old item to `of_old`.
+    /// Also returns the old item if it had a separate allocation that was not reused.
     #[inline]
     pub(super) fn replace<R>(
         &mut self,
@@ -137,7 +136,7 @@ impl SubTable {
         (result, None)
     }
 
-    /// The same for a key whose item has memory of its own.
+    /// Like `replace`, for an item with a separate allocation.
     fn replace_large(
         &mut self,
         hasher: &KeyHasher,
@@ -158,7 +157,7 @@ impl SubTable {
         Some(left)
     }
 
-    /// Adds `tail` to the end of a value, and gives that.
+    /// Appends `tail` to a value, and returns the new value.
     pub(super) fn append(&mut self, bucket: Bucket, tail: &[u8]) -> &[u8] {
         self.grow(bucket, tail);
         let place = self.places.get_bucket(bucket.number).expect("no key has come or gone");
@@ -195,12 +194,12 @@ impl SubTable {
         item.filter(|item| item.large().is_some())
     }
 
-    /// The place of a tree, from which it is taken to be changed.
+    /// The tree's field, from which an edit takes the tree.
     pub(super) fn tree_mut(&mut self, bucket: Bucket) -> Option<&mut Option<Large>> {
         bucket.place.large().and_then(|number| self.large[number].large_mut())
     }
 
-    /// A value that has memory of its own, to be changed where it stands.
+    /// A value with a separate allocation, for editing in place.
     pub(super) fn long_value_mut(&mut self, bucket: Bucket) -> Option<&mut [u8]> {
         bucket.place.large().map(|number| self.large[number].value_mut())
     }
@@ -221,7 +220,7 @@ impl SubTable {
         }
     }
 
-    /// Takes the item of a key out and gives it to `out`, if it is here.
+    /// Removes a key, if it exists, and passes its item to `out`.
     pub(super) fn remove<R>(
         &mut self,
         hasher: &KeyHasher,
@@ -268,12 +267,12 @@ impl SubTable {
         other.drain(hasher, |hash, item| self.put(hasher, hash, item));
     }
 
-    /// Takes the table apart for being freed: what is left are the items with memory of their own.
+    /// Frees the table and the arena, and returns the items that have separate allocations.
     pub(super) fn into_large(self) -> std::vec::IntoIter<Item> {
         self.large.into_iter()
     }
 
-    /// Where a key is.
+    /// The bucket of a key.
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
         let Self { places, arena, large } = self;
         let mut place = Place(0);
@@ -290,13 +289,13 @@ impl SubTable {
         self.find(hash, key).map(|bucket| self.view(bucket))
     }
 
-    /// The item there.
+    /// The item in a bucket.
     pub(super) fn view(&self, bucket: Bucket) -> ItemView<'_> {
         bucket.place.view(&self.arena, &self.large)
     }
 
-    /// Memory that begins with the item of a key of this hash, most likely: the key itself is not
-    /// looked at.
+    /// The memory that most likely begins with the item for this hash, for prefetching. Does not
+    /// compare the key.
     #[inline]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
         let Self { places, arena, large } = self;
@@ -328,23 +327,23 @@ impl SubTable {
         self.places.len()
     }
 
-    /// Bytes that freeing it by [`SubTable::into_large`] frees at once.
+    /// Bytes that [`SubTable::into_large`] frees at once.
     pub(super) fn allocated(&self) -> usize {
         self.arena.allocated() + self.places.allocation_size()
     }
 
-    /// Whether it has no memory.
+    /// Whether the table has no memory allocated.
     pub(super) fn is_unused(&self) -> bool {
         self.places.capacity() == 0
     }
 
-    /// An empty one with room for so many items, and so many bytes of small ones.
+    /// Creates an empty table with capacity for `items` items and `bytes` bytes of small items.
     fn with_room((items, bytes): (usize, usize)) -> Self {
         let places = HashTable::with_capacity(items);
         Self { places, arena: Arena::with_room(bytes), large: Vec::new() }
     }
 
-    /// Stores an item, which has no place in the table yet.
+    /// Stores an item and returns its place, which is not in the hash table yet.
     fn store(&mut self, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) -> Place {
         let small = self.arena.push(key, value.bytes, expires_at_ms);
         if let Some(offset) = small {
@@ -354,14 +353,14 @@ impl SubTable {
         Place::of_large(self.large.len() - 1)
     }
 
-    /// Stores another item for a key, whose former one was removed.
+    /// Stores a new item for a key whose old item was removed.
     #[inline(never)]
     fn move_to(&mut self, bucket: Bucket, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) {
         let place = self.store(key, value, expires_at_ms);
         self.set_place(bucket, place);
     }
 
-    /// Adds an item whose key is not here. The caller has checked that.
+    /// Inserts an item. The caller has checked that the key is new.
     pub(super) fn put(&mut self, hasher: &KeyHasher, hash: u64, item: Leaving<'_>) {
         let place = match item {
             Leaving::Small(view) => self.store(view.key(), view.flat(), view.expires_at_ms),
@@ -379,7 +378,7 @@ impl SubTable {
         places.insert_unique(spread(hash), place, hash_of);
     }
 
-    /// Gives all items with their hashes away.
+    /// Passes all items with their hashes to `give`.
     fn drain(self, hasher: &KeyHasher, mut give: impl FnMut(u64, Leaving<'_>)) {
         let Self { places, arena, large } = self;
         let mut large: Vec<Option<Item>> = large.into_iter().map(Some).collect();
@@ -394,7 +393,7 @@ impl SubTable {
         }
     }
 
-    /// Takes a large item whose place is gone or will be another; the last one takes its number.
+    /// Removes a large item whose place is gone or about to change; the last item takes its index.
     fn take_large(&mut self, hasher: &KeyHasher, number: usize) -> Item {
         let taken = self.large.swap_remove(number);
         if let Some(moved) = self.large.get(number) {
@@ -419,23 +418,23 @@ impl SubTable {
     }
 }
 
-/// Where [`SubTable::find`] has found a key. It holds until something changes.
+/// The bucket in which [`SubTable::find`] found a key; valid until the table changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     number: usize,
-    /// What is in there.
+    /// The bucket's content.
     place: Place,
 }
 
 impl Bucket {
-    /// Whether its item is small, and a string.
+    /// Whether the bucket's item is a small string.
     #[inline]
     pub(super) fn has_short_string(self) -> bool {
         self.place.0 & (Place::LARGE | Place::PACKED) == 0
     }
 }
 
-/// Key and value of a small item on their way.
+/// A temporary copy of the key and value of a small item.
 type Body = SmallVec<[u8; 512]>;
 
 impl Place {
@@ -450,12 +449,12 @@ impl Place {
         Self(number as u32 | Self::LARGE)
     }
 
-    /// The number in `large`, if it is there.
+    /// The index in `large`, if the item is large.
     fn large(self) -> Option<usize> {
         (self.0 & Self::LARGE != 0).then_some((self.0 & !Self::LARGE) as usize)
     }
 
-    /// The offset in the arena, if it is there.
+    /// The offset in the arena; valid only for a small item.
     fn offset(self) -> u32 {
         self.0 & OFFSET_MASK
     }
@@ -486,8 +485,8 @@ impl Place {
     }
 }
 
-/// The hash as the tables take it. They look at the top and at the bottom bits; the top ones are
-/// nearly the same for all items of a sub-table.
+/// Rotates a hash for the hash table, which uses the top and the bottom bits: the original top bits
+/// are nearly the same for all items of a sub-table.
 fn spread(hash: u64) -> u64 {
     hash.rotate_left(32)
 }

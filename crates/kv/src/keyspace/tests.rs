@@ -17,7 +17,7 @@ impl Numbers {
     }
 }
 
-/// The tables and a dumb twin of them.
+/// A keyspace and its reference model.
 struct Pair {
     keys: Keyspace,
     model: Model,
@@ -29,18 +29,18 @@ impl Pair {
         Self { keys: Keyspace::new(3), model: Model::new(), now_ms: 1 }
     }
 
-    /// With 16 different hashes in all, so that keys share them.
+    /// Uses only 16 different hashes, so that keys collide.
     fn with_weak_hashes() -> Self {
         let mut pair = Self::new();
         pair.keys.hasher = pair.keys.hasher.masked(0xF << 60);
         pair
     }
 
-    /// One random change of both; `keys` different keys in four slots.
+    /// Applies one random change to keyspace and model; `keys` different keys in four slots.
     fn change(&mut self, numbers: &mut Numbers, keys: u64) {
         let slot = [0, 1, 700, 16383][numbers.next(4) as usize];
         let mut key = numbers.next(keys).to_le_bytes().to_vec();
-        // Around the longest key and value that are small.
+        // Around the key and value limits for a small item.
         key.resize(if key[0] % 8 == 7 { 126 + usize::from(key[0] / 8) % 4 } else { 8 }, 0);
         let more = if numbers.next(6) == 0 { 220 } else { 0 };
         let value = vec![numbers.next(256) as u8; (numbers.next(60) + more) as usize];
@@ -93,7 +93,7 @@ impl Pair {
         }
     }
 
-    /// Lets time pass and purges; the model loses the earliest expired keys in any order of equals.
+    /// Advances time and purges; the model drops the expired keys that the keyspace has purged.
     fn advance(&mut self, by_ms: u64, at_most: usize) {
         self.now_ms += by_ms;
         let due = |entry: &(Vec<u8>, Option<u64>)| entry.1.is_some_and(|at| at <= self.now_ms);
@@ -340,7 +340,7 @@ fn purging_goes_by_expiry_then_slot_and_stops_at_its_limit() {
     assert_eq!(keys.next_expiry_ms(), Some(30));
 }
 
-/// Scans in pages of `count` and gives the keys with the number of pages; `between` is called
+/// Scans in pages of `count` and returns the keys with the number of pages; `between` is called
 /// between pages.
 fn scan_all(
     keys: &mut Keyspace,
@@ -414,13 +414,13 @@ fn a_scan_stops_at_the_first_slot_of_another_shard() {
     assert_eq!(cursor_slot(cursor_at(Slot(16383))), Some(Slot(16383)));
 }
 
-/// `RANDOMKEY` chooses a position, so that each key has to be at one of them.
+/// `RANDOMKEY` chooses a position, so every key must have one.
 #[test]
 fn each_key_has_a_position_of_its_own() {
     let mut keys = Keyspace::new(3);
     let name = |number: u32| format!("key {number}").into_bytes();
     for number in 0..5_000 {
-        // Most are in one slot, which has several sub-tables then.
+        // Most keys are in one slot, which then has several sub-tables.
         let slot = Slot(if number < 4_000 { 7 } else { 7 + number as u16 });
         keys.set(slot, &name(number), b"", (number % 10 == 0).then_some(5));
     }

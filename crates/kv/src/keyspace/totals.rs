@@ -1,20 +1,20 @@
-//! What is known of the keys of a slot, and of all slots, without looking at them.
+//! Running totals over the keys of one slot, or of all slots.
 
 /// Sums over tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     /// Keys, expired ones that were not purged included.
     pub(super) keys: u64,
-    /// Those of them that expire; two of one hash that do so at one moment count once.
+    /// Expiring keys; two keys with the same hash and the same expiry count once.
     pub(super) expiring: u64,
-    /// Bytes of keys, values and their places.
+    /// Bytes of keys and values, with the per-key overhead.
     pub(super) bytes: u64,
     /// The sum of the items' digests.
     pub(super) digest: u64,
 }
 
 impl Totals {
-    /// These sums once a table that had `before` has `after`.
+    /// These totals after one table's totals changed from `before` to `after`.
     #[inline]
     pub(super) fn changed(self, before: Self, after: Self) -> Self {
         Self {
@@ -25,14 +25,14 @@ impl Totals {
         }
     }
 
-    /// Adds to the bytes and to the digest, which may also become less by that.
+    /// Adds to the bytes and to the digest. The addition wraps, so it can also subtract.
     #[inline]
     pub(super) fn add(&mut self, bytes: u64, digest: u64) {
         self.bytes = self.bytes.wrapping_add(bytes);
         self.digest = self.digest.wrapping_add(digest);
     }
 
-    /// The sums of a table in a database above 0, where equal keys have other digests.
+    /// A table's totals in a database above 0, where the same keys have different digests.
     pub(super) fn in_database(self, database: u8) -> Self {
         Self { digest: self.digest.wrapping_mul(factor(database)), ..self }
     }
@@ -43,7 +43,7 @@ impl Totals {
     }
 }
 
-/// The digest of a key is multiplied by this in a database.
+/// The factor by which a database multiplies the digests of its keys.
 pub(super) fn factor(database: u8) -> u64 {
     2 * u64::from(database) + 1
 }

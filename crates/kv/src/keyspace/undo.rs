@@ -1,13 +1,13 @@
-//! Taking back what commands have changed, as if they had never run.
+//! The undo log: rolls back the changes of an attempt, as if its commands had never run.
 //!
-//! The first change of a key keeps what there was of it: the old item, which leaves the table
-//! anyway, or a clone of a tree, which takes no time. Of a string that is changed where it stands
-//! only the overwritten parts are kept. So an attempt costs little beyond its commands, however
-//! long the values are.
+//! The first change of a key saves the key's old state: the old item, which leaves the table
+//! anyway, or a constant-time clone of a tree. For a string that is edited in place, only the
+//! overwritten parts are saved. So an attempt costs little beyond its commands, however long the
+//! values are.
 //!
-//! Who observes keys is told of changes when an attempt has succeeded.
+//! Observers are notified of the changes only when the attempt has succeeded.
 //!
-//! Invariant: with what is kept here each key can be made again as it was when the attempt began.
+//! Invariant: the undo log can restore every key to its state at the start of the attempt.
 
 use std::collections::BTreeMap;
 
@@ -20,33 +20,33 @@ use super::watches::Watched;
 use super::{Change, Keyspace};
 use crate::values::{Owned, Value};
 
-/// What there was of changed keys, by table and hash.
+/// The old states of changed keys, by table and hash.
 #[derive(Debug, Default)]
 pub(super) struct Undo {
     kept: BTreeMap<Watched, SmallVec<[Kept; 1]>>,
     touched: Vec<Watched>,
-    /// How many events were there to be told when the attempt began.
+    /// Number of pending keyspace events when the attempt began.
     events: usize,
 }
 
-/// What there was of a key.
+/// The old state of a key.
 #[derive(Debug)]
 enum Kept {
-    /// Nothing.
+    /// The key did not exist.
     Absent(Box<[u8]>),
-    /// The item that is still in the table, but for these differences.
+    /// The item is still in the table, with these differences.
     Edited(Edited),
-    /// This item.
+    /// The old item.
     Item(Item),
 }
 
-/// How an item differs from what it was.
+/// How an item differs from its old state.
 #[derive(Debug)]
 struct Edited {
     key: Box<[u8]>,
     value_len: usize,
     expires_at_ms: Option<u64>,
-    /// Parts that were overwritten, in this order: offset and old bytes.
+    /// The overwritten parts, oldest first: offset and old bytes.
     parts: Vec<(usize, Box<[u8]>)>,
     parts_bytes: usize,
 }
@@ -68,7 +68,7 @@ impl Edited {
         Self { key, value_len, expires_at_ms, parts: Vec::new(), parts_bytes: 0 }
     }
 
-    /// The old value, from the present one, which is as long at least.
+    /// Rebuilds the old value from the current one, which is at least as long.
     fn old_value(&self, present: &[u8]) -> Vec<u8> {
         let mut value = present[..self.value_len].to_vec();
         for (offset, part) in self.parts.iter().rev() {
@@ -91,26 +91,26 @@ impl Undo {
         self.kept.get_mut(&at)?.iter_mut().find(|kept| kept.key() == key)
     }
 
-    /// Whether the item of a key has to be kept before it goes.
+    /// Whether a key's item must be saved before it is removed.
     pub(super) fn needs_item(&mut self, at: Watched, key: &[u8]) -> bool {
         matches!(self.find(at, key), None | Some(Kept::Edited(_)))
     }
 
-    /// A key that is not in the table will be.
+    /// Records that a key was absent, before the key is inserted.
     pub(super) fn note_absent(&mut self, at: Watched, key: &[u8]) {
         if self.find(at, key).is_none() {
             self.kept.entry(at).or_default().push(Kept::Absent(key.into()));
         }
     }
 
-    /// An item will get a longer value or another expiry.
+    /// Records an item's length and expiry, before the item gets a longer value or another expiry.
     pub(super) fn note_edit(&mut self, at: Watched, item: ItemView<'_>) {
         if self.find(at, item.key()).is_none() {
             self.kept.entry(at).or_default().push(Kept::Edited(Edited::new(item)));
         }
     }
 
-    /// A part of a string will be overwritten.
+    /// Saves a part of a string before it is overwritten.
     fn note_overwrite(&mut self, at: Watched, item: ItemView<'_>, part: std::ops::Range<usize>) {
         self.note_edit(at, item);
         let Some(kept) = self.find(at, item.key()) else { return };
@@ -124,7 +124,7 @@ impl Undo {
         }
     }
 
-    /// Takes an item that leaves the table, and that [`Undo::needs_item`].
+    /// Keeps an item that is removed from the table and for which [`Undo::needs_item`] holds.
     pub(super) fn take_old(&mut self, at: Watched, item: Item) {
         match self.find(at, item.key()) {
             None => self.kept.entry(at).or_default().push(Kept::Item(item)),
@@ -143,7 +143,7 @@ impl Undo {
         }
     }
 
-    /// Observers are to know of this key if the attempt succeeds.
+    /// Records a key to report to the observers if the attempt succeeds.
     pub(super) fn touch(&mut self, key: Watched) {
         if self.touched.last() != Some(&key) {
             self.touched.push(key);
@@ -160,15 +160,15 @@ impl Undo {
 }
 
 impl Keyspace {
-    /// What changes from now on may be taken back.
+    /// Starts an attempt: the following changes can be rolled back.
     pub(crate) fn begin_attempt(&mut self) {
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
         observers.undo = Some(Undo { events, ..Undo::default() });
     }
 
-    /// What has changed since the attempt began stays, and observers are told. Nothing happens if
-    /// no attempt was begun.
+    /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
+    /// attempt is in progress.
     pub(crate) fn keep_attempt(&mut self) {
         let Some(observers) = &mut self.observers else { return };
         let Some(mut undo) = observers.undo.take() else { return };
@@ -179,7 +179,7 @@ impl Keyspace {
         self.drop_idle_observers();
     }
 
-    /// Takes back all that has changed since the attempt began.
+    /// Rolls back all changes of the current attempt.
     pub(crate) fn undo_attempt(&mut self) {
         let Some(mut observers) = self.observers.take() else { return };
         let undo = observers.undo.take().unwrap_or_default();
@@ -206,7 +206,7 @@ impl Keyspace {
                 let present = self.slots.get(at).and_then(|table| table.find(hash, &edited.key));
                 let present = present.expect("an item that was only edited is there");
                 if !matches!(present.content(), Value::String(_)) {
-                    // Collections are edited in another way: this one has another expiry.
+                    // Edits of collections are saved differently, so only the expiry has changed.
                     return self.change(at, |change| {
                         change.set_expiry(hash, &edited.key, edited.expires_at_ms);
                     });
@@ -222,13 +222,13 @@ impl Keyspace {
 }
 
 impl Change<'_> {
-    /// What an attempt keeps, if there is one.
+    /// The undo log, if an attempt is in progress.
     #[inline]
     pub(super) fn undo(&mut self) -> Option<&mut Undo> {
         self.observers.as_mut()?.undo.as_mut()
     }
 
-    /// A part of a string is about to be overwritten where it stands.
+    /// Saves a part of a string before it is overwritten in place.
     pub(super) fn note_overwrite(&mut self, hash: u64, key: &[u8], part: std::ops::Range<usize>) {
         let at = (self.at, hash);
         let Some(item) = self.table.find(hash, key) else { return };
@@ -263,7 +263,7 @@ mod tests {
         keyspace
     }
 
-    /// One of many changes of one of a few keys.
+    /// Applies a change, chosen by `word`, to one of a few keys.
     fn change(keyspace: &mut Keyspace, word: u64) {
         const KEYS: [&[u8]; 7] = [b"short", b"long", b"longer", b"list", b"tree", b"new", b"other"];
         let key = KEYS[(word % 7) as usize];

@@ -1,11 +1,11 @@
 //! Keys that clients watch for a transaction (`WATCH`).
 //!
-//! A watch is a part of the state: on all replicas it is broken by the same entry, the first that
-//! touches one of its keys. So a transaction learns within its own entry whether its watch holds.
-//! Keys are known by their hashes: where two have the same, a transaction is tried again in vain.
+//! Watches are replicated state: on all replicas the same entry breaks a watch, namely the first
+//! entry that touches one of its keys. So a transaction can check its watch within its own entry.
+//! Keys are identified by their hashes; a collision causes a needless retry of a transaction.
 //!
-//! Invariants: `watchers` and `keys` name the same pairs, and `count` is their number, with one
-//! more for each watcher; a broken watch has no keys, and stays broken until it ends.
+//! Invariants: `watchers` and `keys` hold the same pairs, and `count` is the number of pairs plus
+//! the number of watchers; a broken watch has no keys, and stays broken until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,23 +14,23 @@ use crate::args::Args;
 use crate::transactions::TransactionId;
 use crate::words::of_words;
 
-/// So many keys are watched in a shard at most: the oldest watch is broken to make room.
+/// Maximum number of watched keys in a shard; beyond that, the oldest watch is broken.
 const KEYS_MAX: usize = 100_000;
-/// A watch is dropped after so long: the node of its client may never come back.
+/// A watch is dropped after this time, since its client's node may never come back.
 const LASTS_MS: u64 = 3_600_000;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Watcher {
-    /// Its node, and which boot of it.
+    /// The client's node; `incarnation` names the node's boot.
     pub(crate) node: u32,
     pub(crate) incarnation: u64,
-    /// Which of the clients there.
+    /// The client's number on that node.
     pub(crate) client: u64,
 }
 
 impl Watcher {
-    /// The client that a command names right behind its verb.
+    /// Parses the client from the arguments after the subcommand.
     pub(crate) fn of(args: Args<'_>) -> Option<Self> {
         let TransactionId { node, incarnation, number: client } = TransactionId::of(args, 2)?;
         Some(Self { node, incarnation, client })
@@ -46,11 +46,11 @@ pub(crate) struct Watches {
     watchers: BTreeMap<Watcher, Watch>,
     keys: BTreeMap<Watched, BTreeSet<Watcher>>,
     count: usize,
-    /// None is older.
+    /// A lower bound on the start times of all watches.
     oldest_ms: u64,
 }
 
-/// What a client watches.
+/// The watch of one client.
 #[derive(Clone, Debug)]
 struct Watch {
     since_ms: u64,
@@ -65,9 +65,9 @@ impl Watch {
 }
 
 impl Watches {
-    /// A client watches one more key; none if its watch was broken.
+    /// Adds a key to a client's watch; `None` marks the watch as broken.
     pub(crate) fn add(&mut self, watcher: Watcher, key: Option<Watched>, now_ms: u64) {
-        // A snapshot names watches in the order of their clients, not of their ages.
+        // A snapshot lists watches by client, not by age.
         let is_older = self.watchers.is_empty() || now_ms < self.oldest_ms;
         if is_older {
             self.oldest_ms = now_ms;
@@ -88,8 +88,8 @@ impl Watches {
         }
     }
 
-    /// Breaks the oldest watch. A watch that were removed instead would begin anew with the next
-    /// key of its client, without the keys before; so broken watches go only if no other is left.
+    /// Breaks the oldest watch. A removed watch would start anew with its client's next key and
+    /// miss the earlier keys; so a broken watch is removed only if no intact watch is left.
     fn make_room(&mut self) {
         let age = |(id, watch): &(&Watcher, &Watch)| (watch.is_broken, watch.since_ms, **id);
         let Some((&watcher, watch)) = self.watchers.iter().min_by_key(age) else { return };
@@ -100,7 +100,7 @@ impl Watches {
         }
     }
 
-    /// The transaction of this client is not to be done.
+    /// Marks a client's watch as broken, so that its transaction aborts.
     fn break_watch(&mut self, watcher: Watcher) {
         let Some(watch) = self.watchers.get_mut(&watcher) else { return };
         watch.is_broken = true;
@@ -108,7 +108,7 @@ impl Watches {
         self.forget_keys(watcher, &keys);
     }
 
-    /// Ends a watch, and gives its keys if it was there and not broken.
+    /// Ends a watch, and returns its keys if it existed and was not broken.
     pub(crate) fn remove(&mut self, watcher: Watcher) -> Option<BTreeSet<Watched>> {
         let watch = self.watchers.remove(&watcher)?;
         self.count -= 1;
@@ -116,7 +116,7 @@ impl Watches {
         (!watch.is_broken).then_some(watch.keys)
     }
 
-    /// Since when a client watches keys, if it does.
+    /// The start time of a client's watch, if there is one.
     pub(crate) fn since_ms(&self, watcher: Watcher) -> Option<u64> {
         self.watchers.get(&watcher).map(|watch| watch.since_ms)
     }
@@ -138,14 +138,14 @@ impl Watches {
         }
     }
 
-    /// A key has changed.
+    /// Breaks all watches on a changed key.
     pub(crate) fn touch(&mut self, key: Watched) {
         for watcher in self.keys.get(&key).cloned().unwrap_or_default() {
             self.break_watch(watcher);
         }
     }
 
-    /// Keys are in other tables from now on.
+    /// Moves watched keys to other tables.
     pub(crate) fn move_keys(&mut self, moved: &[(Watched, Watched)]) {
         let taken: Vec<_> = moved.iter().map(|(old, _)| self.keys.remove(old)).collect();
         for ((old, _), watcher) in pairs(moved, &taken) {
@@ -162,7 +162,7 @@ impl Watches {
         self.keys.keys().copied().filter(|(at, _)| is_in(*at)).collect()
     }
 
-    /// Drops what is too old.
+    /// Drops the watches that are too old.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         if now_ms < self.oldest_ms.saturating_add(LASTS_MS) {
             return;
@@ -175,12 +175,12 @@ impl Watches {
         self.oldest_ms = self.watchers.values().map(|watch| watch.since_ms).min().unwrap_or(now_ms);
     }
 
-    /// Whether nobody watches anything.
+    /// Whether there are no watches.
     pub(crate) fn is_empty(&self) -> bool {
         self.watchers.is_empty()
     }
 
-    /// Who watches what, and since when; no key for a watch that is broken.
+    /// All (watcher, key, start time) triples; a broken watch has no key.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Watcher, Option<Watched>, u64)> {
         self.watchers.iter().flat_map(|(watcher, watch)| {
             let broken = watch.is_broken.then_some(None);
@@ -189,7 +189,7 @@ impl Watches {
         })
     }
 
-    /// A word that stands for all of it.
+    /// A hash of all watches.
     pub(crate) fn digest(&self) -> u64 {
         self.iter().fold(0, |sum, (watcher, key, since_ms)| {
             let who = of_words(watcher.node.into(), watcher.incarnation, watcher.client);
@@ -199,7 +199,7 @@ impl Watches {
     }
 }
 
-/// Each of some keys with each of its watchers.
+/// Pairs each key with each of its watchers.
 fn pairs<'a, K>(
     keys: &'a [K],
     watchers: &'a [Option<BTreeSet<Watcher>>],
@@ -256,7 +256,7 @@ mod tests {
         assert!(watches.remove(watcher(1)).is_none() && watches.is_empty());
     }
 
-    /// As a restored replica has them, which must drop each at the same entry as all others.
+    /// A restored replica adds watches in another order, yet must drop each at the same entry.
     #[test]
     fn watches_expire_in_whatever_order_they_were_added() {
         let mut watches = Watches::default();

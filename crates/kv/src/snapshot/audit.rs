@@ -1,4 +1,4 @@
-//! Reading a snapshot through without building its table: is it whole, and what is in it?
+//! Verifying and listing a snapshot without building its tables.
 
 use flotilla_shard::Slot;
 
@@ -10,39 +10,39 @@ use crate::keyspace::ItemDigest;
 use crate::machine::Machine;
 use crate::values::Value;
 
-/// A snapshot being read through. Memory is bounded by its sessions and its largest key and value,
-/// however many keys there are; everything that [`super::Restorer`] checks is checked.
+/// A streaming reader of a snapshot. Its memory is bounded by the sessions and the largest key and
+/// value, whatever the number of keys. It checks everything that [`super::Restorer`] checks.
 #[derive(Debug)]
 pub struct Audit {
     decoder: Decoder,
     contents: Contents,
 }
 
-/// What a snapshot that was read through has in it.
+/// A summary of a verified snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audited {
-    /// The seed of its cluster.
+    /// The cluster's hash seed.
     pub hash_seed: u64,
-    /// The index of the last entry in it.
+    /// The index of the last entry that the snapshot includes.
     pub applied_index: u64,
-    /// The time of day at that entry by the shard's clock, in Unix milliseconds.
+    /// The wall-clock time of that entry according to the shard's clock, in Unix milliseconds.
     pub clock_ms: u64,
     /// The slots owned: ranges, both ends included, ascending.
     pub slots: Vec<(Slot, Slot)>,
-    /// The keys whose expiry has not come by that clock, which is given as a time of day too.
+    /// Sums over the keys that had not expired by then, with their expiries in wall-clock time.
     pub live: KeySums,
-    /// How many keys more there are, which had expired and were not yet purged.
+    /// Number of further keys that had expired but were not yet purged.
     pub expired_keys: u64,
 }
 
-/// Sums over keys, which depend on no order.
+/// Order-independent sums over keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeySums {
-    /// How many.
+    /// Number of keys.
     pub keys: u64,
     /// The lengths of keys and values, in bytes.
     pub bytes: u64,
-    /// The sum of [`ItemDigest::of`] over them, modulo 2^64.
+    /// The sum of [`ItemDigest::of`] over the keys, modulo 2^64.
     pub digest: u64,
 }
 
@@ -58,14 +58,14 @@ impl KeySums {
         self.add_word(item.bytes(), item.word());
     }
 
-    /// Adds a key with so many bytes of key and value, and this word of a digest.
+    /// Adds a key with `bytes` bytes of key and value, and the digest `word`.
     pub fn add_word(&mut self, bytes: u64, word: u64) {
         self.keys += 1;
         self.bytes += bytes;
         self.digest = self.digest.wrapping_add(word);
     }
 
-    /// The sums over these keys and over others.
+    /// The combined sums of these keys and `others`.
     #[must_use]
     pub fn with(self, others: Self) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl KeySums {
 struct Contents {
     building: Building,
     digest: ItemDigest,
-    /// All keys, with their expiries as they are written.
+    /// All keys, with their expiries as stored.
     all: KeySums,
     live: KeySums,
 }
@@ -92,16 +92,16 @@ impl Default for Audit {
 }
 
 impl Audit {
-    /// Nothing read yet.
+    /// Creates an audit that has read nothing yet.
     pub fn new() -> Self {
         Self { decoder: Decoder::default(), contents: Contents::new(0) }
     }
 
-    /// Takes the next whole pieces, and gives each key with a string in database 0 that had not
-    /// expired to `on_key`, with the time of day at which it does.
+    /// Reads the next whole pieces, and passes each unexpired string key of database 0 to `on_key`,
+    /// with its expiry in wall-clock time.
     ///
     /// # Errors
-    /// As [`super::Restorer::chunk`], but any cluster's hash seed will do.
+    /// As [`super::Restorer::chunk`], but any cluster's hash seed is accepted.
     #[deprecated(note = "`read` gives values of all kinds")]
     pub fn chunk(
         &mut self,
@@ -115,11 +115,11 @@ impl Audit {
         })
     }
 
-    /// Takes the next whole pieces, and gives each key that had not expired to `on_item`, with the
-    /// time of day at which it does.
+    /// Reads the next whole pieces, and passes each unexpired key to `on_item`, with its expiry in
+    /// wall-clock time.
     ///
     /// # Errors
-    /// As [`super::Restorer::chunk`], but any cluster's hash seed will do.
+    /// As [`super::Restorer::chunk`], but any cluster's hash seed is accepted.
     pub fn read(
         &mut self,
         bytes: &[u8],
@@ -129,16 +129,15 @@ impl Audit {
         self.decoder.chunk(bytes, &mut |piece| contents.take(piece, on_item))
     }
 
-    /// The time of day by the shard's clock, in Unix milliseconds, once the first chunk has been
-    /// taken.
+    /// The snapshot's wall-clock time in Unix milliseconds; valid after the first chunk.
     pub fn clock_ms(&self) -> u64 {
         time_of_day(&self.contents.building.machine)
     }
 
-    /// What is in the snapshot.
+    /// Verifies the snapshot's end and returns its summary.
     ///
     /// # Errors
-    /// It has not ended, or it is not what was written.
+    /// The snapshot is incomplete, or its contents don't match its hash.
     pub fn finish(self) -> Result<Audited, Malformed> {
         let Contents { building, all, live, .. } = self.contents;
         building.check_end(all.digest, all.keys)?;
@@ -192,7 +191,7 @@ impl Contents {
         if !machine.ownership.owned.contains(key.slot) {
             return Err(Malformed::new("snapshot: a key in a slot that is not owned"));
         }
-        // The sums go by the tables, and a client knows a database by its name.
+        // The sums use the table number, while clients see the database number.
         let database = machine.keyspace.database_of(tables);
         let word =
             |key: &SnapshotKey<'_>| self.digest.of_value(tables, key.key, value, key.expires_at_ms);
@@ -211,7 +210,7 @@ impl Contents {
     }
 }
 
-/// What the wall clock showed at the last entry.
+/// The wall-clock time of the last entry.
 fn time_of_day(machine: &Machine) -> u64 {
     machine.clock_ms().saturating_sub(machine.ahead_ms())
 }

@@ -1,4 +1,4 @@
-//! A key in a snapshot with its value of any kind, and how another cluster gets it.
+//! A snapshot key with a value of any type, and the commands that recreate it in another cluster.
 
 use flotilla_shard::Slot;
 
@@ -6,10 +6,10 @@ use super::SnapshotKey;
 use crate::values::stream::stream_of;
 use crate::values::{Kind, Value, hash};
 
-/// Entries of a collection that one command adds at most.
+/// Maximum number of collection entries that one command adds.
 const ENTRIES_PER_COMMAND: usize = 1_000;
 
-/// Bytes of its arguments after which a command ends.
+/// A command ends once its arguments reach this many bytes.
 const BYTES_PER_COMMAND: usize = 256 << 10;
 
 /// A key in a snapshot with its value.
@@ -19,7 +19,7 @@ pub struct SnapshotItem<'a> {
     pub(super) value: Value<'a>,
     pub(super) database: u8,
     pub(super) word: u64,
-    /// By how much the times of its fields are ahead of the wall clock.
+    /// Milliseconds by which the fields' expiry times are ahead of the wall clock.
     pub(super) ahead_ms: u64,
 }
 
@@ -34,12 +34,12 @@ impl<'a> SnapshotItem<'a> {
         self.key.key
     }
 
-    /// The database that it is in.
+    /// The key's database.
     pub fn database(&self) -> u8 {
         self.database
     }
 
-    /// When it expires, in Unix milliseconds; `None` if never.
+    /// When the key expires, in Unix milliseconds; `None` if never.
     pub fn expires_at_ms(&self) -> Option<u64> {
         self.key.expires_at_ms
     }
@@ -49,7 +49,7 @@ impl<'a> SnapshotItem<'a> {
         hash::first_expiry_ms(self.value).map(|at_ms| at_ms.saturating_sub(self.ahead_ms))
     }
 
-    /// What `TYPE` calls its value.
+    /// The value's type, as `TYPE` names it.
     pub fn kind(&self) -> &'static str {
         self.value.type_name()
     }
@@ -59,18 +59,18 @@ impl<'a> SnapshotItem<'a> {
         self.key.key.len() as u64 + self.value.bytes()
     }
 
-    /// The word that it adds to the digest of [`KeySums`](super::KeySums).
+    /// The key's contribution to the digest of [`KeySums`](super::KeySums).
     pub fn word(&self) -> u64 {
         self.word
     }
 
-    /// What `FLOTILLA DIGEST` gives for its key.
+    /// The result of `FLOTILLA DIGEST` for this key.
     pub fn contents_digest(&self) -> u64 {
         self.value.contents_digest()
     }
 
-    /// Gives the commands to `give` that set a key that is not there to this value, without its
-    /// expiry. All but the first add to what those before have made.
+    /// Passes to `give` the commands that create this key with its value, without its expiry. The
+    /// key must not exist yet; each command after the first adds to the value.
     pub fn commands(&self, give: &mut dyn FnMut(&[&[u8]])) {
         let (key, value) = (self.key.key, self.value);
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
@@ -88,7 +88,7 @@ impl<'a> SnapshotItem<'a> {
         if let Value::String(value) = value {
             return give(&[name, key, value]);
         }
-        // The texts of a command stand one behind the other.
+        // The texts of one command are stored back to back.
         let (mut texts, mut ends, mut entries) = (Vec::new(), Vec::new(), 0);
         let mut end_command = |texts: &mut Vec<u8>, ends: &mut Vec<usize>| {
             let mut words = vec![name, key];

@@ -1,5 +1,5 @@
-//! The pieces of a snapshot, decoded one by one and in a possible order; what they mean together
-//! is for whoever takes them.
+//! The snapshot decoder: parses pieces one by one and checks their order. The caller interprets
+//! them.
 
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
@@ -60,11 +60,11 @@ pub(super) enum Piece<'a> {
         slot: u16,
         reply: &'a [u8],
     },
-    /// A key with its value, which is empty in the [`SnapshotKey`] if it is a collection, and the
-    /// number of its database's tables.
+    /// A key, its value, and its database's table number. For a collection, the value in the
+    /// [`SnapshotKey`] is empty.
     Key(SnapshotKey<'a>, Value<'a>, u8),
     Databases([u8; 16]),
-    /// Who watches which key, and since when.
+    /// A watcher, the watched key, and the watch's start time.
     Watch(Watcher, Option<Watched>, u64),
     End {
         keys: u64,
@@ -81,14 +81,14 @@ pub struct SnapshotKey<'a> {
     pub key: &'a [u8],
     /// Its value.
     pub value: &'a [u8],
-    /// When it expires, in Unix milliseconds; `None` if never.
+    /// When the key expires, in Unix milliseconds; `None` if never.
     pub expires_at_ms: Option<u64>,
 }
 
-/// Takes chunks and gives out pieces: one head first, one end last, each body after what it is of.
+/// Decodes chunks into pieces: one head first, one end last, each body after its header piece.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
-    /// By the seed that the head names.
+    /// The hasher for the seed in the head piece.
     hasher: Option<KeyHasher>,
     has_end: bool,
     /// The database that was named for the next key.
@@ -97,7 +97,7 @@ pub(super) struct Decoder {
     tree: Option<OpenTree>,
 }
 
-/// A record or key whose body has not arrived whole.
+/// A record or key whose body is still incomplete.
 #[derive(Debug)]
 struct Open {
     of: Of,
@@ -105,7 +105,7 @@ struct Open {
     body: Vec<u8>,
 }
 
-/// What a body is of.
+/// The header piece to which a body belongs.
 #[derive(Clone, Copy, Debug)]
 enum Of {
     Map,
@@ -117,10 +117,10 @@ enum Of {
 }
 
 impl Decoder {
-    /// Gives the pieces of the next chunk to `take`. The work is in proportion to its length.
+    /// Passes the pieces of the next chunk to `take`. The work is linear in the chunk's length.
     ///
     /// # Errors
-    /// The bytes are no pieces, or these can't follow what came before, or `take` refused one.
+    /// The bytes are not valid pieces, the pieces are out of order, or `take` rejected one.
     pub(super) fn chunk(
         &mut self,
         bytes: &[u8],
@@ -214,7 +214,7 @@ impl Decoder {
         self.open(of, u64::from(key_len) + u64::from(value_len), take)
     }
 
-    /// Takes the next body of a tree.
+    /// Decodes the next body of a tree.
     fn tree(
         &mut self,
         reader: &mut Reader<'_>,
@@ -273,7 +273,7 @@ impl Decoder {
     }
 }
 
-/// A piece that no body follows.
+/// Decodes a piece that has no body.
 fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed> {
     Ok(match kind {
         HEAD => {
@@ -332,7 +332,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
     })
 }
 
-/// A record or key with its body. A key is in the database that was named for it.
+/// Combines a header piece with its complete body. A key takes the database named before it.
 fn whole<'a>(of: Of, body: &'a [u8], database: &mut u8) -> Result<Piece<'a>, Malformed> {
     match of {
         Of::Map => Ok(Piece::Map(body)),

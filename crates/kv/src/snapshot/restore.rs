@@ -1,4 +1,4 @@
-//! Building a machine from the pieces of a snapshot, a chunk of them at a time.
+//! Building a machine from a snapshot, one chunk of pieces at a time.
 
 use flotilla_shard::ClusterMap;
 
@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::scripts::Known;
 use crate::session::{NodeSession, Stream};
 
-/// A machine being restored. The work for a chunk is in proportion to its length.
+/// A machine being restored. The work for a chunk is linear in its length.
 #[derive(Debug)]
 pub struct Restorer {
     decoder: Decoder,
@@ -17,16 +17,16 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    /// Nothing restored yet. The seed is the cluster's.
+    /// Starts a restore with the cluster's hash seed.
     pub fn new(hash_seed: u64) -> Self {
         Self { decoder: Decoder::default(), building: Building::new(hash_seed) }
     }
 
-    /// Takes the next whole pieces.
+    /// Restores the next whole pieces.
     ///
     /// # Errors
-    /// The bytes are no pieces, or these can't follow what came before. The restorer must be given
-    /// up then.
+    /// The bytes are not valid pieces, or the pieces are out of order. The restorer must then be
+    /// discarded.
     pub fn chunk(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
         self.decoder.chunk(bytes, &mut |piece| match piece {
             Piece::Key(SnapshotKey { slot, key, expires_at_ms, .. }, value, database) => {
@@ -41,7 +41,7 @@ impl Restorer {
     /// The restored machine.
     ///
     /// # Errors
-    /// The snapshot has not ended, or what was restored is not what was written.
+    /// The snapshot is incomplete, or the restored state doesn't match its hash.
     pub fn finish(self) -> Result<Machine, Malformed> {
         let machine = &self.building.machine;
         self.building.check_end(machine.keyspace.digest(), machine.key_count())?;
@@ -49,16 +49,16 @@ impl Restorer {
     }
 }
 
-/// All of a machine but its keys.
+/// Restores all of a machine except its keys.
 #[derive(Debug)]
 pub(super) struct Building {
     pub(super) machine: Machine,
     /// The node and the lane whose sessions are being restored.
     node: Option<u32>,
     lane: Option<u16>,
-    /// For when all keys are there: those that come would touch them.
+    /// Installed after all keys are restored, since restoring a key would break its watches.
     watches: Watches,
-    /// Number of keys and hash, as the end says.
+    /// The number of keys and the hash from the end piece.
     end: Option<(u64, u64)>,
 }
 
@@ -68,7 +68,7 @@ impl Building {
         Self { machine, watches, node: None, lane: None, end: None }
     }
 
-    /// Takes a piece that is not a key.
+    /// Restores a piece that is not a key.
     pub(super) fn take(&mut self, piece: Piece<'_>) -> Result<(), Malformed> {
         match piece {
             Piece::Head { hash_seed, applied_index, clock_ms } => {
@@ -144,7 +144,7 @@ impl Building {
         Ok(())
     }
 
-    /// Compares the end with everything taken, and with the keys: their digest and number.
+    /// Checks the end piece against the restored state and the keys' digest and number.
     pub(super) fn check_end(&self, keys_digest: u64, keys: u64) -> Result<(), Malformed> {
         let end = self.end.ok_or(Malformed::new("snapshot: it has no end"))?;
         if end != (keys, self.machine.snapshot_hash(keys_digest, keys)) {

@@ -1,4 +1,4 @@
-//! Collections that are trees, entry by entry: a tree is written and read in slices, and neither
+//! Tree collections in a snapshot: a tree is written and read entry by entry, in slices, so neither
 //! side holds it as one string.
 
 use flotilla_shard::Slot;
@@ -11,8 +11,8 @@ use crate::values::element::{Element, LONG, payload_len};
 use crate::values::stream::row_width;
 use crate::values::{Kind, Large};
 
-/// Adds a body piece with what fits of the key of a tree and of its entries, up to a length of
-/// `out`; gives how much is written then. The key counts as the first entry.
+/// Appends a body piece with as much of a tree's key and entries as fits before `out` reaches
+/// `limit`; returns the new progress. The key counts as the first entry.
 pub(super) fn write(
     out: &mut Vec<u8>,
     limit: usize,
@@ -55,23 +55,23 @@ pub(super) fn write(
     Written { entries, bytes }
 }
 
-/// Writes an entry, of which a part may be written already.
+/// Writes an entry that may be partly written already.
 struct Rest<'a> {
     out: &'a mut Vec<u8>,
     limit: usize,
-    /// Bytes of this entry that are to be left out yet.
+    /// Bytes of this entry that remain to be skipped.
     skipped: usize,
-    /// Bytes of it that are written.
+    /// Bytes of this entry written so far.
     bytes: usize,
 }
 
 impl Rest<'_> {
-    /// Another entry follows.
+    /// Starts the next entry.
     fn begin(&mut self) {
         (self.skipped, self.bytes) = (0, 0);
     }
 
-    /// Writes what fits of the next bytes; says whether all of them are written.
+    /// Writes as many of the next bytes as fit; returns whether all are written.
     fn put(&mut self, bytes: &[u8]) -> bool {
         let skipped = self.skipped.min(bytes.len());
         self.skipped -= skipped;
@@ -97,16 +97,16 @@ pub(super) struct OpenTree {
     pub(super) slot: Slot,
     pub(super) expires_at_ms: Option<u64>,
     key_len: usize,
-    /// The key, once it is there.
+    /// The key, once it is complete.
     key: Option<Vec<u8>>,
     large: Large,
     entries: u64,
-    /// Bytes that are no whole entry yet.
+    /// Buffered bytes of an incomplete entry.
     rest: Vec<u8>,
 }
 
 impl OpenTree {
-    /// Takes the fields behind the slot.
+    /// Reads the header fields after the slot.
     pub(super) fn read(reader: &mut Reader<'_>, slot: Slot) -> Result<Self, Malformed> {
         let expires_at_ms = Some(reader.u64("expiry")?).filter(|&at| at != 0);
         let key_len = reader.u32("key length")? as usize;
@@ -120,7 +120,7 @@ impl OpenTree {
         Ok(Self { slot, expires_at_ms, key_len, key: None, large, entries, rest })
     }
 
-    /// Takes the next bytes; gives key and collection if these were the last.
+    /// Consumes the next bytes; returns key and collection once the tree is complete.
     pub(super) fn take(
         &mut self,
         hasher: &KeyHasher,
@@ -145,7 +145,7 @@ impl OpenTree {
         Ok(self.key.take().map(|key| (key, &self.large)))
     }
 
-    /// Takes all whole entries from the front, and gives their length.
+    /// Consumes all complete entries at the front, and returns their length in bytes.
     fn parse(&mut self, hasher: &KeyHasher, bytes: &[u8]) -> Result<usize, Malformed> {
         let mut taken = 0;
         if self.key.is_none() {
@@ -164,14 +164,14 @@ impl OpenTree {
     }
 }
 
-/// Whether a word stands before each entry.
+/// Whether an 8-byte score precedes each entry.
 fn has_words(kind: Kind) -> bool {
     matches!(kind, Kind::SortedSet | Kind::ExpiringHash | Kind::Stream)
 }
 
 type Entry<'a> = (u64, SmallVec<[Element<'a>; 3]>);
 
-/// The next entry, if it is there as a whole.
+/// The next entry, if it is complete.
 fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a>>, Malformed> {
     let word = if has_words(kind) { reader.u64("score").ok() } else { Some(0) };
     let Some(word) = word else { return Ok(None) };

@@ -73,7 +73,7 @@ fn packing_leaves_the_items_and_no_hole() {
     let (mut arena, mut offsets) = filled(&items);
     let mut left = keys.clone();
     while !arena.is_sparse() {
-        // From the middle, so that none is the last, whose bytes would be cut off.
+        // Remove from the middle: removing the last item would truncate the chunk instead.
         left.remove(left.len() / 2);
         arena.remove(offsets.remove(offsets.len() / 2));
     }

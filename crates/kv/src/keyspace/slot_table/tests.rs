@@ -47,7 +47,7 @@ impl Hashed {
     }
 }
 
-/// Every third key expires, at its number and 1.
+/// Every third key expires, at its number plus 1.
 fn expiry(n: u64) -> Option<u64> {
     n.is_multiple_of(3).then_some(n + 1)
 }

@@ -3,15 +3,15 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::words::of_words;
 
-/// What a sub-table has, as a dumb twin.
+/// A reference model of a sub-table's contents.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
-/// A hasher that leaves 16 different hashes.
+/// A hasher that produces only 16 different hashes.
 fn weak_hasher() -> KeyHasher {
     KeyHasher::new(5).masked(0xF << 60)
 }
 
-/// A key of 4 or, rarely, of 126 to 129 bytes: around the longest of a small item.
+/// A key of 4 or, rarely, of 126 to 129 bytes: around the limit for a small item.
 fn key_of(n: u64) -> Vec<u8> {
     let len = if n.is_multiple_of(8) { 126 + (n / 8 % 4) as usize } else { 4 };
     let mut key = n.to_le_bytes().to_vec();
@@ -19,7 +19,7 @@ fn key_of(n: u64) -> Vec<u8> {
     key
 }
 
-/// A value of up to 39 or, at times, of 230 to 269 bytes: around the longest of a small item.
+/// A value of up to 39 or, at times, of 230 to 269 bytes: around the limit for a small item.
 fn value_of(word: u64) -> Vec<u8> {
     let len = word % 40 + if word.is_multiple_of(5) { 230 } else { 0 };
     vec![word as u8; len as usize]
@@ -29,7 +29,7 @@ fn contents<'a>(items: impl Iterator<Item = ItemView<'a>>) -> Model {
     items.map(|item| (item.key().to_vec(), (item.value().to_vec(), item.expires_at_ms()))).collect()
 }
 
-/// Does one thing, chosen by `word`, to both.
+/// Applies one operation, chosen by `word`, to the table and the model.
 fn change(table: &mut SubTable, model: &mut Model, hasher: &KeyHasher, word: u64) {
     let key = key_of(word % 60);
     let hash = hasher.hash(&key);
