@@ -1,12 +1,12 @@
-//! The command table: one entry defines a command for everybody who needs to know it.
+//! The command table: one entry defines a command for every part of the system.
 //!
-//! Routing (which arguments are keys, how parts over several slots combine), execution (which
-//! function applies it), `COMMAND` and its subcommands, and `docs/COMPAT.md` are all read from the
+//! Routing (which arguments are keys, how the replies for several slots combine), execution (which
+//! function applies the command), `COMMAND` and its subcommands, and `docs/COMPAT.md` all read the
 //! same [`Spec`]. A command that has no entry does not exist.
 //!
-//! The order of a command's life: [`resolve`] names it or rejects it, [`Spec::keys`] gives its
-//! keys, [`split`] cuts it by slot when it has several, [`crate::execute`] runs each part, and
-//! [`Combine::replies`] puts the replies together.
+//! A command passes these steps: [`resolve`] identifies or rejects it, [`Spec::keys`] finds its
+//! keys, [`split`] splits it by slot if the keys are in several, [`crate::execute`] runs each part,
+//! and [`Combine::replies`] merges the replies.
 //!
 //! ```
 //! use flotilla_kv::command::{self, Combine, Reach};
@@ -23,7 +23,7 @@
 //! ```
 //!
 //! Invariants, each with a test: names are unique and lower case; a keyed command is a read or a
-//! write and has its function; a command of the node has none; flags agree with the reach.
+//! write and has a function; a node-local command has no function; flags agree with the reach.
 
 mod access;
 mod blocking;
@@ -49,23 +49,23 @@ use flotilla_shard::FEATURE_LEVEL;
 use crate::args::Args;
 use crate::execute::{ReadFn, WriteFn};
 
-/// The latest version of the table's behaviour that this code knows. Every entry names its version,
-/// so that mixed binaries can't diverge (P12).
+/// The latest command table version that this binary knows. Every log entry names its version, so
+/// that replicas with different binaries can't diverge (P12).
 pub const TABLE_VERSION: u16 = table_version(FEATURE_LEVEL);
 
-/// The version of the table's behaviour in a cluster of this feature level. Commands are added, and
-/// a replayed command gives another reply or another state, only with a higher level.
+/// The command table version of a cluster at this feature level. Only a higher level may add
+/// commands, or change the reply or effect of a replayed command.
 pub const fn table_version(level: u8) -> u16 {
     level as u16 + 1
 }
 
-/// How many numbers commands and subcommands have together; they are those from 0 on.
+/// The total number of commands and subcommands; they are numbered from 0.
 pub const NUMBERS: usize = table::NUMBERS;
 
-/// What the system knows about one command or subcommand.
+/// The definition of one command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Its place among the [`NUMBERS`] of this binary, for sets of commands.
+    /// The command's index below [`NUMBERS`] in this binary, for sets of commands.
     pub number: u16,
     /// Lower case; a subcommand's is `container|name`, as Redis writes it.
     pub name: &'static str,
@@ -79,91 +79,90 @@ pub struct Spec {
     pub last_key: i32,
     /// Distance from one key to the next.
     pub key_step: i32,
-    /// Where further keys stand.
+    /// Where further keys are.
     pub further_keys: FurtherKeys,
-    /// What is done with the keys, in the words of Redis's key specifications.
+    /// How the command accesses its keys, as flags of Redis's key specifications.
     pub key_flags: &'static [&'static str],
-    /// The same for the keys behind the first one, where something else is done with them.
+    /// The flags of the keys after the first, if the command accesses them differently.
     pub other_key_flags: &'static [&'static str],
     /// Redis's access control categories.
     pub acl_categories: &'static [&'static str],
     /// Hints for cluster clients, such as `request_policy:multi_shard`.
     pub tips: &'static [&'static str],
-    /// Who answers the command.
+    /// Where the command is executed.
     pub reach: Reach,
-    /// How the replies of the parts become one; a command with several keys and none of these
-    /// needs all its keys in one slot.
+    /// How the replies of the parts are merged. Without this, a multi-key command needs all its
+    /// keys in one slot.
     pub combine: Option<Combine>,
-    /// One sentence on what it does.
+    /// One sentence that describes the command.
     pub summary: &'static str,
     /// The arguments, in the notation of the Redis manual.
     pub syntax: &'static str,
-    /// The Redis version that brought it; empty for our own commands.
+    /// The Redis version that introduced the command; empty for our own commands.
     pub since: &'static str,
     /// Redis's group: `string`, `generic`, `transactions`, `connection`, `server`, `cluster`.
     pub group: &'static str,
-    /// The cluster's feature level from which on it exists.
+    /// The cluster feature level that introduced the command.
     pub level: u8,
-    /// The same with these arguments, where some of its options came later.
+    /// Computes the feature level from the arguments, if some options were introduced later.
     pub(crate) options_level: Option<LevelFn>,
     /// The cost of one call.
     pub complexity: &'static str,
-    /// What differs from Redis 7; empty when nothing does.
+    /// Differences from Redis 7; empty if there are none.
     pub difference: &'static str,
-    /// Whether its reply has another structure for clients that speak RESP2: a flat list in place
-    /// of pairs, or a null array. The arguments have to say so then
+    /// Whether the reply has a different structure in RESP2: a flat list in place of pairs, or a
+    /// null array. The arguments must then carry the client's protocol
     /// ([`ArgsBuf::set_resp2`](crate::ArgsBuf::set_resp2)).
     pub replies_by_protocol: bool,
-    /// Where a command that may block says for how long.
+    /// Where a blocking command has its timeout.
     pub(crate) timeout: Timeout,
     /// The entries of a container command such as `CLIENT`.
     pub subcommands: &'static [Spec],
-    /// What is wrong with its arguments that can be told without any key, where that is checked
-    /// before a shard is asked.
+    /// Validates the arguments without reading any key, for commands that are checked before they
+    /// are sent to a shard.
     pub(crate) flaw: Option<FlawFn>,
-    /// The function that executes it on a replica.
+    /// The function that executes the command on a replica.
     pub(crate) run: Run,
 }
 
-/// Where a command has keys besides those at fixed places.
+/// Where a command has keys besides those at fixed positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FurtherKeys {
     /// Nowhere.
     None,
-    /// Behind the argument of this number, which says how many there are.
+    /// After the argument at this index, which gives the number of keys.
     Counted(usize),
-    /// The same, each followed by a value.
+    /// Like `Counted`, but a value follows each key.
     CountedPairs(usize),
-    /// Behind each of these words, in lower case, from the argument of this number on.
+    /// After each of these lower-case keywords, searching from this argument index on.
     After(usize, &'static [&'static str]),
-    /// Behind the word `STREAMS`, which stands at the argument of this number or later; then follow
-    /// as many ids.
+    /// After the keyword `STREAMS`, at this argument index or later; one id per key follows.
     Streams(usize),
 }
 
-/// Where a request says for how long it waits.
+/// Where a blocking command has its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// Nowhere: it never waits.
+    /// Nowhere: the command never blocks.
     None,
     /// The first argument is a number of seconds.
     First,
-    /// The last one is.
+    /// The last argument is a number of seconds.
     Last,
-    /// A number of milliseconds stands behind `BLOCK`, before `STREAMS`.
+    /// A number of milliseconds follows `BLOCK`, before `STREAMS`.
     Block,
 }
 
-/// The feature level from which on a command exists with these arguments.
+/// Returns the feature level that a command requires with these arguments.
 pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 
-/// The error text of arguments that are wrong in themselves.
+/// Returns the error text for arguments that are invalid whatever the data.
 pub(crate) type FlawFn = fn(Args<'_>) -> Option<Vec<u8>>;
 
-/// Who answers a command, and over how many shards it goes.
+/// Where a command is executed, and on how many shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The node by itself, without a shard's log or read index.
+    /// On the node alone, without a shard's log or read index.
     Node,
     /// A read of keys.
     Read,
@@ -175,9 +174,9 @@ pub enum Reach {
     EveryShardWrite(Combine),
     /// A read of the one shard that owns the cursor's slot.
     Scan,
-    /// A read of what shard 0 keeps for the whole cluster.
+    /// A read of the cluster-wide state in shard 0.
     MetaRead,
-    /// A change of that.
+    /// A write of the cluster-wide state in shard 0.
     MetaWrite,
 }
 
@@ -193,17 +192,17 @@ pub(crate) enum Run {
 }
 
 impl Spec {
-    /// The cluster's feature level from which on it exists with these arguments.
+    /// The cluster feature level that the command requires with these arguments.
     pub fn level_of(&self, args: Args<'_>) -> u8 {
         self.options_level.map_or(self.level, |of| of(args).max(self.level))
     }
 
-    /// Whether it goes through the log.
+    /// Whether the command goes through the log.
     pub fn is_write(&self) -> bool {
         matches!(self.reach, Reach::Write | Reach::EveryShardWrite(_) | Reach::MetaWrite)
     }
 
-    /// Whether the node answers it without any shard.
+    /// Whether the node answers the command without any shard.
     pub fn is_of_node(&self) -> bool {
         self.reach == Reach::Node
     }
@@ -242,7 +241,7 @@ impl Spec {
         argc == arity || (arity < 0 && argc >= -arity)
     }
 
-    /// Whether there may be so many arguments (with the name), and keys and values come in whole
+    /// Whether `argc` arguments (with the name) fit the arity, with keys and values in complete
     /// groups.
     #[inline]
     pub(crate) fn allows(&self, argc: usize) -> bool {
@@ -254,20 +253,19 @@ impl Spec {
         self.arity_allows(argc) && groups_whole
     }
 
-    /// The error text that a request of this command gets without asking a shard, if it does.
+    /// The error text for a request that can be rejected without asking a shard.
     #[inline]
     pub fn flaw(&self, args: Args<'_>) -> Option<Vec<u8>> {
         self.flaw.and_then(|flaw| flaw(args))
     }
 
-    /// Whether there may be so many arguments (with the name), as an error that says which command
-    /// it is.
+    /// Checks the number of arguments (with the name); the error names the command.
     pub fn check_arity(&'static self, argc: usize) -> Result<(), Rejected<'static>> {
         if self.allows(argc) { Ok(()) } else { Err(Rejected::WrongArity(self)) }
     }
 }
 
-/// The entry of a request, the subcommand's if it has one; nothing else about it is checked.
+/// The table entry of a request, or of its subcommand. Checks nothing else.
 #[inline]
 pub(crate) fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
     let spec = args.name().and_then(find)?;

@@ -1,12 +1,12 @@
-//! What the whole cluster is to know besides its map: function libraries, scripts and users.
+//! Cluster-wide documents: function libraries, scripts and users.
 //!
-//! Meta, shard 0, keeps them, and has a replica on every node: so each node has all of them at
-//! hand, in its own machine of meta, and sees by a version when some have changed.
+//! The meta shard (shard 0) stores the documents and has a replica on every node. So each node
+//! reads them locally, and detects changes by a version number.
 //!
-//! A document has a kind, a name within the kind, and bytes that mean something to nodes alone. A
-//! node that changes some says on which version of their kind the change rests. If there is a later
-//! one, nothing is done, and the node thinks again: so rules over several documents hold, such as
-//! that no two libraries have a function of the same name.
+//! A document has a kind, a name within the kind, and bytes that only nodes interpret. Changes use
+//! compare-and-swap: a node names the version of the kind on which its change is based. If the
+//! version has advanced, nothing changes and the node retries. This enforces rules that span
+//! several documents, such as unique function names across libraries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +33,7 @@ pub enum DocumentKind {
     Users = 3,
 }
 
-/// All kinds, with the words for them and how many bytes the documents of each have at most, names
-/// included.
+/// All kinds, each with its name and the byte limit for its documents, names included.
 const KINDS: [(DocumentKind, &str, usize); 3] = [
     (DocumentKind::Functions, "functions", 8 << 20),
     (DocumentKind::Scripts, "scripts", 8 << 20),
@@ -51,12 +50,12 @@ impl DocumentKind {
         found.map(|(kind, ..)| *kind)
     }
 
-    /// The word by which [`change_documents`] names it.
+    /// The kind's name in the command that [`change_documents`] builds.
     pub fn name(self) -> &'static str {
         KINDS[self as usize - 1].1
     }
 
-    /// How many bytes its documents have at most, names included.
+    /// The limit on the total bytes of this kind's documents, names included.
     pub fn bytes_max(self) -> usize {
         KINDS[self as usize - 1].2
     }
@@ -71,31 +70,31 @@ pub struct Documents {
 /// The documents of a kind.
 #[derive(Clone, Debug, Default)]
 struct Shelf {
-    /// How often they were changed.
+    /// The number of changes so far.
     version: u64,
-    /// By name: the name and the bytes in one piece, as snapshots want them.
+    /// By name. Each value holds name and bytes in one buffer, as snapshots write them.
     documents: BTreeMap<Vec<u8>, Arc<[u8]>>,
     bytes: usize,
-    /// The sum of words that stand for each.
+    /// The sum of the documents' hashes.
     digest: u64,
 }
 
 /// A change of documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DocumentChange<'a> {
-    /// This document is there, with these bytes.
+    /// Creates or replaces the document with this name and these bytes.
     Set(&'a [u8], &'a [u8]),
-    /// This one is not.
+    /// Deletes the document with this name.
     Delete(&'a [u8]),
-    /// None of its kind is there, but for those that the changes behind this one set.
+    /// Deletes all documents of the kind; later changes in the list still apply.
     Clear,
 }
 
-/// The command by which a node has meta change documents of one kind, all or none. The changes rest
-/// on this version of them; `None` if they do on none.
+/// Builds the command that atomically changes documents of one kind in the meta shard. `version` is
+/// the version on which the changes are based; `None` makes them unconditional.
 ///
-/// The reply is the next version; an error that begins with `STALE`, where there is a later one
-/// than was named; or an error for clients, where there is no room.
+/// The reply is the new version; an error that begins with `STALE` if the version has advanced; or
+/// an error for the client if a size limit is exceeded.
 pub fn change_documents(
     kind: DocumentKind,
     version: Option<u64>,
@@ -114,7 +113,7 @@ pub fn change_documents(
     crate::ArgsBuf::from_slices(&words)
 }
 
-/// Reads the changes back, from the argument `at` on.
+/// Parses the changes, from the argument `at` on.
 fn changes_in(args: Args<'_>, at: usize) -> Option<Vec<DocumentChange<'_>>> {
     let mut words = args.iter().skip(at);
     let mut changes = Vec::new();
@@ -130,7 +129,7 @@ fn changes_in(args: Args<'_>, at: usize) -> Option<Vec<DocumentChange<'_>>> {
 }
 
 impl Documents {
-    /// How often documents of this kind were changed: another number tells a node to look again.
+    /// The number of changes to this kind; a node rereads the documents when the number changes.
     pub fn version(&self, kind: DocumentKind) -> u64 {
         self.kinds.get(&kind).map_or(0, |shelf| shelf.version)
     }
@@ -146,7 +145,7 @@ impl Documents {
         documents.map(|(name, whole)| (name.as_slice(), &whole[name.len()..]))
     }
 
-    /// Makes changes, all or none. Fails with the text for a client if there is no room.
+    /// Applies changes atomically. Fails with a text for the client if a size limit is exceeded.
     pub(crate) fn change(
         &mut self,
         kind: DocumentKind,
@@ -173,7 +172,7 @@ impl Documents {
         Ok(())
     }
 
-    /// A word that stands for all of them.
+    /// A hash of all documents.
     pub(crate) fn digest(&self) -> u64 {
         self.kinds.iter().fold(0, |sum, (kind, shelf)| {
             of_words(sum, shelf.version << 8 | *kind as u64, shelf.digest)
@@ -193,14 +192,14 @@ impl Documents {
         })
     }
 
-    /// Takes a version out of a snapshot.
+    /// Restores a kind's version from a snapshot.
     pub(crate) fn restore_version(&mut self, kind: u8, version: u64) -> Result<(), Malformed> {
         let kind = DocumentKind::of_number(kind).ok_or(Malformed::new("kind of documents"))?;
         self.kinds.entry(kind).or_default().version = version;
         Ok(())
     }
 
-    /// Takes a document out of a snapshot, whose kind came before.
+    /// Restores a document from a snapshot, after the version of its kind.
     pub(crate) fn restore(&mut self, kind: u8, name: &[u8], bytes: &[u8]) -> Result<(), Malformed> {
         let kind = DocumentKind::of_number(kind);
         let shelf = kind.and_then(|kind| self.kinds.get_mut(&kind));
@@ -239,7 +238,7 @@ fn word_of(name_len: usize, whole: &[u8]) -> u64 {
 }
 
 impl Machine {
-    /// The documents of this machine, if there ever were any and it is meta's.
+    /// The documents, if this is the meta shard and it has ever had any.
     pub fn documents(&self) -> Option<&Documents> {
         self.keyspace.documents.as_deref()
     }

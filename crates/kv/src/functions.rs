@@ -1,8 +1,9 @@
-//! Function libraries and loaded scripts, as meta keeps them for the whole cluster.
+//! Function libraries and loaded scripts, which the meta shard stores for the whole cluster.
 //!
-//! `FUNCTION` and `SCRIPT LOAD` are commands of shard 0. Every replica of it loads a library by
-//! itself, so that the rules hold at one moment: no two libraries of one name, and no function in
-//! two. Nodes run functions by their own copy of these [`documents`](crate::documents).
+//! `FUNCTION` and `SCRIPT LOAD` are commands of shard 0. Every replica of that shard loads a
+//! library itself, so these rules are checked atomically: library names are unique, and no function
+//! is in two libraries. A node runs functions from its own copy of these
+//! [`documents`](crate::documents).
 //!
 //! The document of a library, integers little-endian:
 //!
@@ -15,8 +16,8 @@
 //! | 1 | flags, a bit each: no-writes, allow-oom, allow-stale, no-cluster, allow-cross-slot-keys |
 //! | … | the code |
 //!
-//! That of a script has a number, 8 bytes, by which older ones make room for later ones, and the
-//! text.
+//! The document of a script holds an 8-byte sequence number, by which the oldest scripts are
+//! evicted first, and the text.
 
 #![expect(
     clippy::unnecessary_wraps,
@@ -36,7 +37,7 @@ use crate::scripts::with_engine;
 const LIBRARIES: DocumentKind = DocumentKind::Functions;
 const SCRIPTS: DocumentKind = DocumentKind::Scripts;
 
-/// The name of a script's document that is none: it changes when all are forgotten.
+/// The name of a marker document among the scripts, which changes with every `SCRIPT FLUSH`.
 const FLUSHED: &[u8] = b"flushed";
 
 const NO_DESCRIPTION: u32 = u32::MAX;
@@ -46,11 +47,11 @@ const NO_DESCRIPTION: u32 = u32::MAX;
 pub struct KnownFunction {
     /// Its name as it was registered.
     pub name: String,
-    /// The library that it is in.
+    /// The function's library.
     pub library: String,
     /// The SHA-1 of the library's code.
     pub sha1: [u8; 20],
-    /// What it may do.
+    /// The function's flags.
     pub flags: Flags,
 }
 
@@ -62,7 +63,7 @@ pub struct Functions {
 }
 
 impl Functions {
-    /// Follows the documents, if they have changed.
+    /// Rebuilds the index if the documents have changed.
     pub fn follow(&mut self, documents: &Documents) {
         let version = documents.version(LIBRARIES);
         if version == self.version {
@@ -73,7 +74,7 @@ impl Functions {
             for Function { name, flags, .. } in functions {
                 let library = library.clone();
                 let function = KnownFunction { name: name.clone(), library, sha1, flags };
-                // Of two in one library whose names differ in case the first counts.
+                // If two names in one library differ only in case, the first wins.
                 self.by_name.entry(name.to_ascii_lowercase()).or_insert(function);
             }
         }
@@ -97,13 +98,13 @@ pub fn loaded_script<'a>(documents: &'a Documents, name: &str) -> Option<&'a [u8
     documents.get(SCRIPTS, name.as_bytes()).filter(|_| is_name)?.get(8..)
 }
 
-/// A number that is another one once somebody has asked for all scripts to be forgotten.
+/// A number that changes with every `SCRIPT FLUSH`.
 pub fn script_flushes(documents: &Documents) -> u64 {
     let number = documents.get(SCRIPTS, FLUSHED).and_then(|bytes| bytes.first_chunk());
     number.map_or(0, |number| u64::from_le_bytes(*number))
 }
 
-/// Name, SHA-1, functions and code.
+/// A decoded library: SHA-1, functions and code.
 type Stored<'a> = ([u8; 20], Vec<Function>, &'a [u8]);
 
 fn libraries(documents: &Documents) -> impl Iterator<Item = (String, Stored<'_>)> {
@@ -164,17 +165,17 @@ fn decode(bytes: &[u8]) -> Result<Stored<'_>, Malformed> {
     Ok((sha1, functions, reader.take(left, "code")?))
 }
 
-/// Why a command changes nothing, with the text for the client.
+/// The error text for a command that was rejected without any change.
 type Refused = String;
 
-/// Loads a library beside those that are there, or in the place of the one of its name. Gives its
+/// Loads a library, either as a new one or to replace the library of the same name. Returns its
 /// name and its document.
 fn load_into(
     documents: &Documents,
     code: &[u8],
     may_replace: bool,
 ) -> Result<(String, Vec<u8>), Refused> {
-    // What is cheap to see is said first, as in Redis.
+    // Report the errors that are cheap to detect first, as Redis does.
     let name = flotilla_lua::library_name(code)?;
     if !may_replace && documents.get(LIBRARIES, name.as_bytes()).is_some() {
         return Err(format!("ERR Library '{name}' already exists"));
@@ -279,7 +280,7 @@ pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
         Err(text) => return refuse(text, out),
     };
     let documents = call.keyspace_mut().documents.get_or_insert_default();
-    // All of them are loaded, or none.
+    // Load all libraries or none.
     let mut next = documents.clone();
     match restore_into(&mut next, &codes, (may_replace, clears)) {
         Ok(()) => {
@@ -395,7 +396,7 @@ pub(crate) fn stats(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     Ok(())
 }
 
-/// `FLOTILLA VERSIONS`: how often functions, scripts and users were changed.
+/// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users.
 pub(crate) fn versions(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let version = |kind| call.documents().map_or(0, |documents| documents.version(kind));
     let versions = [LIBRARIES, SCRIPTS, DocumentKind::Users].map(|kind| version(kind).to_string());
@@ -414,7 +415,7 @@ pub(crate) fn load_script(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(
     let number = documents.version(SCRIPTS) + 1;
     let document = [&number.to_le_bytes()[..], text].concat();
     let set = DocumentChange::Set(name.as_bytes(), &document);
-    // The oldest make room.
+    // Evict the oldest scripts until the new one fits.
     while documents.change(SCRIPTS, &[set]).is_err() {
         let of_age = |(name, bytes): (&[u8], &[u8])| {
             let number = bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));

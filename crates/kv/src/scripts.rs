@@ -1,15 +1,16 @@
 //! Lua scripts and functions on the tables of a keyspace.
 //!
-//! A script whose keys are all in one shard is one command of an entry there, [`ScriptCall`], and
-//! every replica runs it ([`flotilla_lua`] gives the same result everywhere). A node runs a script
-//! on a keyspace of its own, with values that several shards have lent.
+//! A script whose keys are all in one shard is one command in that shard's log, [`ScriptCall`], and
+//! every replica runs it ([`flotilla_lua`] is deterministic). For keys in several shards, a node
+//! runs the script on a temporary keyspace with values fetched from these shards.
 //!
-//! Which keys a script uses is known only when it has run. So it runs as an *attempt*: if it needs
-//! what is not there, all that it has changed is taken back, and the reply says what it needs
-//! ([`ScriptNeeds`]). Until its end it goes on as if such keys were absent, to learn of others.
+//! The keys that a script uses are known only after it has run. So a script runs as an *attempt*:
+//! if it needs unavailable keys, all its changes are rolled back, and the reply lists what is
+//! missing ([`ScriptNeeds`]). The script still runs to its end as if these keys were absent, to
+//! discover further keys.
 //!
-//! A shard remembers the texts of scripts (`known`), so that the log has them once and not with
-//! each call.
+//! A shard caches the source of scripts (`known`), so that the log carries the source once and not
+//! with each call.
 
 mod call;
 mod known;
@@ -22,6 +23,6 @@ pub(crate) use known::Known;
 pub use needs::{Message, ScriptDone, ScriptNeeds, ScriptReply};
 pub use run::{ScriptAccess, ScriptPlace, key_in_other_database, run_script, with_engine};
 
-/// Instructions that one script may do. Empty loops take 60 ms for them, and what is slowest up to
-/// 300 ms, in which a replica does nothing else.
+/// The instruction limit of one script. The limit takes 60 ms in an empty loop and up to 300 ms
+/// with the slowest instructions; the replica does nothing else meanwhile.
 pub const INSTRUCTIONS_MAX: u64 = 20_000_000;

@@ -1,18 +1,18 @@
-//! What a request does with keys and channels, for those who decide whether it may.
+//! How a request accesses keys and channels, for access control.
 //!
-//! Most commands always do the same with their keys, and the table says what. For `SET` and
+//! Most commands always access their keys in the same way, as the table states. For `SET` and
 //! `BITFIELD`, whose keys are marked `variable_flags`, the options decide.
 
 use super::Spec;
 use crate::args::Args;
 
-/// What a request does with one of its keys. A request that asks only whether the key is there, or
-/// of which type, does neither.
+/// How a request accesses one of its keys. A request that checks only the key's existence or type
+/// neither reads nor writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyUse {
-    /// Its reply, or what it stores elsewhere, depends on the value.
+    /// The reply, or data stored elsewhere, depends on the value.
     pub reads: bool,
-    /// It may change the value, or delete it.
+    /// The request may change or delete the value.
     pub writes: bool,
 }
 
@@ -23,13 +23,14 @@ pub struct ChannelUse<'a> {
     pub at: usize,
     /// The channel's name, or the pattern.
     pub name: &'a [u8],
-    /// Whether it is a pattern.
+    /// Whether `name` is a pattern.
     pub is_pattern: bool,
 }
 
 impl Spec {
-    /// The keys of a request, each with its argument number and what is done with it. None if the
-    /// request has none, or if they can't be told from its arguments: it can't be executed then.
+    /// The keys of a request, each with its argument number and its access. Empty if the request
+    /// has no keys, or if its arguments are too malformed to find them; such a request can't be
+    /// executed.
     pub fn key_uses<'a>(
         &self,
         args: Args<'a>,
@@ -42,8 +43,7 @@ impl Spec {
         keys.map(move |(at, key)| (at, key, if at == first_key { first } else { others }))
     }
 
-    /// The channels that a request publishes to or wants to hear. Whoever stops listening needs no
-    /// permission.
+    /// The channels that a request publishes or subscribes to. Unsubscribing needs no permission.
     pub fn channel_uses<'a>(
         &self,
         args: Args<'a>,
@@ -67,19 +67,19 @@ impl Spec {
     }
 }
 
-/// What Redis's flags of a key say.
+/// Converts Redis's key flags to a key access.
 fn told(flags: &[&str]) -> KeyUse {
     let changes = |flag: &&str| matches!(*flag, "insert" | "update" | "delete");
     KeyUse { reads: flags.contains(&"access"), writes: flags.iter().any(changes) }
 }
 
-/// Whether the reply of a `SET` with this option tells something of the value before.
+/// Whether the reply of a `SET` with this option reveals anything about the old value.
 fn reads_former_value(option: &[u8]) -> bool {
     let options = ["get", "ifeq", "ifne", "ifdeq", "ifdne"];
     options.iter().any(|known| option.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Whether a `BITFIELD` has no operation but `GET`. One that can't be read counts as a write.
+/// Whether a `BITFIELD` has only `GET` operations. A malformed request counts as a write.
 fn only_gets(args: Args<'_>) -> bool {
     let mut words = args.iter().skip(2);
     while let Some(word) = words.next() {
@@ -143,9 +143,9 @@ mod tests {
         }
     }
 
-    /// Otherwise somebody who may only read could write. Two write beside the value: `XREADGROUP`
-    /// what the group has got, for which Redis asks no more of the key than for `XREAD`, and
-    /// `FLOTILLA WATCH` who watches it.
+    /// Otherwise a read-only user could write. Two commands write only metadata: `XREADGROUP`
+    /// records deliveries to the group, for which Redis requires the same key permission as for
+    /// `XREAD`, and `FLOTILLA WATCH` records the watcher.
     #[test]
     fn writes_write_and_reads_do_not() {
         let every = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));

@@ -1,19 +1,18 @@
-//! Commands that wait until there is something for them.
+//! Blocking commands.
 //!
-//! On a shard such a command is one attempt, which never waits. The node that serves the client
-//! repeats the attempt for as long as [`blocking_timeout`] says, while [`found_nothing`] holds for
-//! the reply.
+//! On a shard, a blocking command is a single attempt that never waits. The client's node repeats
+//! the attempt while [`found_nothing`] holds for the reply, until [`blocking_timeout`] has passed.
 
 use super::{Spec, Timeout, entry_of};
 use crate::args::{Args, ArgsBuf};
 use crate::execute::stream::reading::Asked;
 use crate::execute::{Failure, timeout};
 
-/// For how many milliseconds a request waits at most, where 0 means for ever; `None` if it does not
-/// wait at all, whatever it finds.
+/// The timeout of a request in milliseconds, where 0 means forever; `None` if the request never
+/// blocks.
 ///
 /// # Errors
-/// The text of the error that the client gets, if the timeout is none.
+/// The error text for the client, if the timeout is invalid.
 pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
     let text = match entry_of(args)?.timeout {
         Timeout::None => return None,
@@ -24,25 +23,25 @@ pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
     Some(timeout::seconds(text?).map_err(Failure::into_text))
 }
 
-/// Whether a command that may block has found nothing, by its reply. Then it has changed nothing,
-/// but that `XREADGROUP` notes when a consumer has asked.
+/// Whether the reply of a blocking command says that it found nothing. The command has then changed
+/// nothing, except that `XREADGROUP` records when the consumer was last seen.
 pub fn found_nothing(spec: &Spec, reply: &[u8]) -> bool {
     spec.has_flag("blocking") && matches!(reply, b"_\r\n" | b"*-1\r\n")
 }
 
-/// An id of a request that means the present end of a stream.
+/// An id in a request that stands for the current end of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamEnd<'a> {
-    /// The stream. `FLOTILLA LASTID` gives the id that is meant.
+    /// The stream's key. `FLOTILLA LASTID` resolves the id.
     pub key: &'a [u8],
     /// The argument number of the id.
     pub id_at: usize,
 }
 
-/// The streams that an `XREAD` reads from their ends on, by `$`.
+/// The streams for which an `XREAD` gives the id `$`.
 ///
-/// Attempts that are repeated must name the ids: what came between two attempts is before the
-/// present end, and yet nobody has read it.
+/// Repeated attempts must use explicit ids: with `$`, an attempt would skip the entries that
+/// arrived since the previous attempt.
 pub fn stream_ends(args: Args<'_>) -> Vec<StreamEnd<'_>> {
     let is_read = entry_of(args).is_some_and(|spec| spec.name == "xread");
     let asked = Asked::parse(args).ok().filter(|_| is_read);
@@ -51,7 +50,7 @@ pub fn stream_ends(args: Args<'_>) -> Vec<StreamEnd<'_>> {
     at_end.map(|(key, id_at, _)| StreamEnd { key, id_at }).collect()
 }
 
-/// The same request with other words at these argument numbers.
+/// A copy of the request with the arguments at these indexes replaced.
 pub fn with_words(args: Args<'_>, words: &[(usize, &[u8])]) -> ArgsBuf {
     let mut changed = ArgsBuf::new().with_context_of(args);
     for (at, word) in args.iter().enumerate() {

@@ -1,7 +1,7 @@
-//! Putting the replies of a command's parts together.
+//! Merging the replies of a command's parts.
 //!
-//! Replies are RESP3 as [`crate::execute`] writes them. An error in any part is the reply of the
-//! whole: the first in the order of the parts, so that two runs with the same replies agree.
+//! Replies are RESP3 as [`crate::execute`] writes them. If any part fails, the first error in the
+//! order of the parts is the whole reply, so the result is deterministic.
 
 use crate::words::of_words;
 use flotilla_resp::encode;
@@ -13,29 +13,28 @@ pub enum Combine {
     Sum,
     /// `OK` from every part: `MSET`, `FLUSHALL`.
     AllOk,
-    /// Arrays in the order of each part's keys, woven into the order of the whole: `MGET`.
+    /// Arrays in the order of each part's keys, merged into the request's key order: `MGET`.
     Interleave,
     /// Arrays, one after the other: `KEYS`.
     Concat,
-    /// One of the keys that the shards have chosen, each as likely as its shard has keys:
-    /// `RANDOMKEY`.
+    /// One of the shards' chosen keys, weighted by each shard's number of keys: `RANDOMKEY`.
     Choose,
 }
 
-/// What one part answered.
+/// The reply of one part.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReply<'a> {
     /// Its reply in RESP3.
     pub reply: &'a [u8],
-    /// [`super::Part::positions`] of the part; only [`Combine::Interleave`] looks at it.
+    /// [`super::Part::positions`] of the part; only [`Combine::Interleave`] uses them.
     pub positions: &'a [u32],
 }
 
 impl Combine {
     /// Appends the reply of the whole command.
     ///
-    /// A part whose reply has not the form that the command gives is answered by an error: it came
-    /// from another node, perhaps of another version.
+    /// If a part's reply has an unexpected shape, the result is an error: the reply came from
+    /// another node, which may run another version.
     pub fn replies(self, parts: &[PartReply<'_>], out: &mut Vec<u8>) {
         if let Some(error) = parts.iter().find(|part| part.reply.starts_with(b"-")) {
             out.extend_from_slice(error.reply);
@@ -132,7 +131,7 @@ fn interleave(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// A line of a type byte and a number, and what follows it.
+/// Parses a line of a type byte and a number; returns the number and the remaining bytes.
 fn headed_number(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
     let line_bytes = reply.iter().position(|&byte| byte == b'\r')?;
     let (line, rest) = reply.split_at(line_bytes);
@@ -141,7 +140,7 @@ fn headed_number(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
     Some((number, rest))
 }
 
-/// The first element of a sequence of bulk strings and nulls, and what follows it.
+/// Splits the first element off a sequence of bulk strings and nulls.
 fn string_or_null(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let Some(rest) = bytes.strip_prefix(b"_\r\n") {
         return Some((&bytes[..3], rest));

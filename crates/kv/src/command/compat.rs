@@ -1,9 +1,9 @@
-//! `docs/COMPAT.md`, written from the table.
+//! `docs/COMPAT.md`, generated from the table.
 
 use super::{Spec, all};
 use std::fmt::Write;
 
-/// What differs from Redis whatever the command.
+/// The differences from Redis that apply to all commands.
 const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Version",
@@ -59,7 +59,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-/// What the two ports do with a command.
+/// How the two ports treat commands.
 const PORTS: &str = "\
 | | plain port | cluster port |
 |---|---|---|
@@ -70,7 +70,7 @@ answer `MOVED` |
 | databases | 16 | 1 |
 ";
 
-/// Beyond these there is an error.
+/// The limits; exceeding one is an error.
 const LIMITS: &str = "\
 | limit | |
 |---|---|
@@ -101,10 +101,10 @@ const GROUPS: &[(&str, &str)] = &[
     ("cluster", "Cluster"),
 ];
 
-/// Commands of our own have names that begin so.
+/// The name prefix of our own commands.
 const OWN: &str = "flotilla|";
 
-/// The whole of `docs/COMPAT.md`: what differs from Redis, then every command.
+/// The whole of `docs/COMPAT.md`: the differences from Redis, then every command.
 pub fn compat_markdown() -> String {
     let mut page = String::from(
         "# Redis commands\n\n\
@@ -131,13 +131,13 @@ pub fn compat_markdown() -> String {
     page
 }
 
-/// A command, or the subcommands of one that is nothing without them.
+/// A command with its subcommands; omits a container that requires a subcommand.
 fn listed(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> {
     let is_command = spec.subcommands.is_empty() || spec.arity >= -1;
     is_command.then_some(spec).into_iter().chain(spec.subcommands)
 }
 
-/// The names of those that are as in Redis, and a row for each difference.
+/// Writes the names of the commands that behave as in Redis, and a row for each difference.
 fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
     let (same, others): (Vec<&Spec>, Vec<&Spec>) =
         specs.iter().partition(|spec| spec.difference.is_empty());
@@ -161,7 +161,7 @@ fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
     page.push('\n');
 }
 
-/// What Redis does not have: for people, and for nodes among themselves.
+/// Writes the commands that Redis lacks: those for users, then the internal ones.
 fn section_of_own(page: &mut String, specs: &[&Spec]) {
     let (for_people, for_nodes): (Vec<&Spec>, Vec<&Spec>) =
         specs.iter().partition(|spec| !spec.difference.contains("Nodes ask"));

@@ -1,15 +1,14 @@
 //! `COMMAND` and the `HELP` of every container, answered from the table.
 //!
-//! Replies are RESP3, with the maps and sets that Redis 7 gives; a RESP2 client gets them flat.
+//! Replies are RESP3, with the maps and sets that Redis 7 returns; RESP2 clients get flat arrays.
 
 use super::{FurtherKeys, Rejected, Spec, all, entry_of, find, resolve};
 use crate::args::{Args, ArgsBuf};
 use crate::execute::{Glob, MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use flotilla_resp::encode;
 
-/// Appends the reply of `COMMAND` or one of its subcommands; a request that is neither gets the
-/// error that [`resolve`] has for it, and one that names so many commands that the reply would be
-/// too long is told so.
+/// Appends the reply of `COMMAND` or one of its subcommands. Any other request gets its error from
+/// [`resolve`]. A reply that would be too long is replaced by an error.
 pub fn command_reply(args: Args<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     describe(args, start + MAX_REPLY_BYTES, out);
@@ -19,7 +18,7 @@ pub fn command_reply(args: Args<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// The same, but ends soon after `end`.
+/// Writes the reply, and stops soon after `out` is longer than `end`.
 fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
     let spec = match resolve(args) {
         Ok(spec) => spec,
@@ -49,8 +48,7 @@ fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the reply of a container's `HELP`: its subcommands with their arguments, each followed
-/// by what it does.
+/// Appends the reply of a container's `HELP`: each subcommand with its arguments and its summary.
 pub fn help_reply(container: &Spec, out: &mut Vec<u8>) {
     let name = container.name.to_ascii_uppercase();
     encode::array_header(out, 1 + 2 * container.subcommands.len());
@@ -63,7 +61,7 @@ pub fn help_reply(container: &Spec, out: &mut Vec<u8>) {
     }
 }
 
-/// The entry of `get` or of `client|id`.
+/// The entry with a full name such as `get` or `client|id`.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|byte| *byte == b'|') {
         None => find(name),
@@ -94,7 +92,7 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     }
     key_specifications(spec, out);
     if spec.subcommands.is_empty() {
-        // Redis gives a set where there are none and an array where there are some.
+        // Redis returns an empty set if there are no subcommands, and an array otherwise.
         return encode::set_header(out, 0);
     }
     encode::array_header(out, spec.subcommands.len());
@@ -110,11 +108,12 @@ fn set_of_words(words: &[&str], out: &mut Vec<u8>) {
     }
 }
 
-/// Keys are a range from a fixed argument on, and others behind their number or behind a word.
+/// Writes the key specifications: a range from a fixed argument on, then the keys that follow a
+/// count or a keyword.
 fn key_specifications(spec: &Spec, out: &mut Vec<u8>) {
     let has_others = !spec.other_key_flags.is_empty();
     let other_flags = if has_others { spec.other_key_flags } else { spec.key_flags };
-    // What is done with the first key alone stands apart.
+    // The first key gets its own specification if its flags differ.
     let is_cut = has_others && spec.last_key != spec.first_key;
     let fixed = usize::from(spec.first_key > 0) + usize::from(is_cut);
     let further = match spec.further_keys {
@@ -149,7 +148,7 @@ fn key_specifications(spec: &Spec, out: &mut Vec<u8>) {
         FurtherKeys::Streams(from) => {
             begin_keys(other_flags, out);
             keyword_search("streams", from, out);
-            // Behind the keys stand as many ids.
+            // One id per key follows the keys.
             let first_half = [("lastkey", -1), ("keystep", 1), ("limit", 2)];
             key_search("find_keys", "range", &first_half, out);
         }
@@ -205,7 +204,7 @@ fn docs(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
     documented(&specs, end, out);
 }
 
-/// A map from the names to what is known in words; ends soon after `end`.
+/// Writes a map from command names to their documentation; stops soon after `end`.
 fn documented(specs: &[&Spec], end: usize, out: &mut Vec<u8>) {
     encode::map_header(out, specs.len());
     for spec in specs {
@@ -251,7 +250,7 @@ fn get_keys(args: Args<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Without a filter the commands alone, with one the subcommands too, as in Redis.
+/// `COMMAND LIST`: includes subcommands only if there is a filter, as Redis does.
 fn list(args: Args<'_>, out: &mut Vec<u8>) {
     let words: Vec<&[u8]> = args.iter().skip(2).collect();
     let names: Vec<&str> = match words.as_slice() {
@@ -274,7 +273,7 @@ fn list(args: Args<'_>, out: &mut Vec<u8>) {
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// How `COMMAND LIST FILTERBY` chooses.
+/// A filter of `COMMAND LIST FILTERBY`.
 enum Filter<'a> {
     /// Commands of a module, of which there are none.
     Module,

@@ -7,25 +7,25 @@ use crate::execute::stream::reading::Asked;
 use flotilla_shard::{Slot, slot_of};
 use thiserror::Error;
 
-/// Why the keys of a request can't be told.
+/// Why the keys of a request can't be determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeysError {
     /// The command takes no keys at all.
     #[error("ERR The command has no key arguments")]
     NoKeys,
-    /// The number of arguments is one the command does not allow.
+    /// The command does not allow this number of arguments.
     #[error("ERR Invalid number of arguments specified for command")]
     WrongArity,
-    /// Keys in several slots, of a command that is not cut by slot.
+    /// The keys are in several slots, and the command can't be split by slot.
     #[error("CROSSSLOT Keys in request don't hash to the same slot")]
     CrossSlot,
 }
 
 impl Spec {
-    /// The keys of a request of this command with their argument numbers, in the order they stand.
+    /// The keys of a request of this command with their argument numbers, in request order.
     ///
-    /// Fails where the request has no key: the caller either knows by [`Spec::has_keys`] that the
-    /// command takes some, or wants the error.
+    /// Fails if the request has no key: the caller either knows from [`Spec::has_keys`] that the
+    /// command takes keys, or wants the error.
     pub fn keys<'a>(
         &self,
         args: Args<'a>,
@@ -47,7 +47,7 @@ impl Spec {
         self.slot_of_all(args)
     }
 
-    /// The same, wherever the keys stand.
+    /// The general case of `one_slot`, for any key positions.
     fn slot_of_all(&self, args: Args<'_>) -> Result<Option<Slot>, KeysError> {
         let mut slots = self.keys(args)?.map(|(_, key)| slot_of(key));
         let first = slots.next().ok_or(KeysError::WrongArity)?;
@@ -84,8 +84,8 @@ fn names_patterns(args: Args<'_>) -> bool {
 }
 
 impl FurtherKeys {
-    /// The keys that a request has there, with their argument numbers: none if the count is none,
-    /// or more than there are arguments.
+    /// The further keys of a request with their argument numbers; empty if the key count is invalid
+    /// or exceeds the arguments.
     fn of(self, args: Args<'_>) -> impl Iterator<Item = (usize, &[u8])> {
         let step = if matches!(self, Self::CountedPairs(_)) { 2 } else { 1 };
         let (skipped, count) = match self {
@@ -107,7 +107,7 @@ impl FurtherKeys {
         let pairs = args.iter().skip(from).zip(args.iter().enumerate().skip(from + 1));
         let is_one =
             move |word: &[u8]| words.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-        // Of several the last one counts.
+        // If there are several keywords, the last one wins.
         counted.chain(pairs.filter(move |(word, _)| is_one(word)).last().map(|(_, key)| key))
     }
 }

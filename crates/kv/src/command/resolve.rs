@@ -1,4 +1,4 @@
-//! From arguments to the entry that counts, or the error text a client gets.
+//! Resolves a request to its table entry, or to the error text for the client.
 //!
 //! The texts are Redis's, byte for byte, since client libraries and test suites compare them.
 
@@ -7,19 +7,19 @@ use super::{Spec, find};
 use crate::args::Args;
 use flotilla_resp::encode;
 
-/// Bytes of a command's name, and of its arguments together, that an error repeats.
+/// Maximum bytes that an error echoes of a command's name, and of all its arguments together.
 const ECHOED_BYTES_MAX: usize = 128;
 
-/// What stands for a password.
+/// The placeholder for a password.
 const REDACTED: &[u8] = b"(redacted)";
 
-/// What an error of `EXEC` itself begins with.
+/// The prefix of an error of `EXEC` itself.
 const EXEC_REFUSED: &str = "EXECABORT Transaction discarded because of:";
 
 /// Why a request names no command that can run.
 #[derive(Clone, Copy, Debug)]
 pub enum Rejected<'a> {
-    /// No command has this name; the whole request, for the text.
+    /// No command has this name; holds the whole request for the error text.
     UnknownCommand(Args<'a>),
     /// The container has no subcommand of this name.
     UnknownSubcommand {
@@ -32,7 +32,7 @@ pub enum Rejected<'a> {
     WrongArity(&'static Spec),
 }
 
-/// The entry of a request, the subcommand's if it has one, with the number of arguments checked.
+/// The table entry of a request, or of its subcommand, after checking the number of arguments.
 ///
 /// An empty request (no name at all) is an unknown command.
 #[inline]
@@ -54,7 +54,7 @@ fn look_up(args: Args<'_>) -> Result<&'static Spec, Rejected<'_>> {
 }
 
 impl Rejected<'_> {
-    /// The error text, code first; what it repeats may have any bytes in it.
+    /// The error text, code first; the echoed arguments may contain any bytes.
     pub fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         match self {
@@ -67,7 +67,7 @@ impl Rejected<'_> {
                 text.extend_from_slice(b" HELP.");
             }
             Self::WrongArity(spec) => {
-                // With this one its transaction is over.
+                // A malformed `EXEC` also discards its transaction.
                 let is_exec = spec.name == "exec";
                 let code = if is_exec { EXEC_REFUSED } else { "ERR" };
                 text.extend_from_slice(code.as_bytes());
@@ -91,7 +91,7 @@ fn unknown_command(args: Args<'_>, text: &mut Vec<u8>) {
     text.extend_from_slice(clipped(args.get(0).unwrap_or_default(), ECHOED_BYTES_MAX));
     text.extend_from_slice(b"', with args beginning with: ");
     let start = text.len();
-    // Redis's `MIGRATE` has them behind these words.
+    // In Redis's `MIGRATE`, passwords follow `AUTH` and `AUTH2`.
     let mut passwords = 0;
     for arg in args.iter().skip(1) {
         let written = text.len() - start;
@@ -117,7 +117,7 @@ fn clipped(word: &[u8], bytes_max: usize) -> &[u8] {
     &word[..word.len().min(bytes_max)]
 }
 
-/// What an error repeats of a client's word: in Redis's texts it ends at a zero byte.
+/// The part of a client's argument that an error echoes: up to the first zero byte, as in Redis.
 pub fn shown(word: &[u8]) -> &[u8] {
     word.split(|&byte| byte == 0).next().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Cutting a command over several slots into one command per slot (P8).
+//! Splitting a command with keys in several slots into one command per slot (P8).
 
 use super::{KeysError, Spec};
 use crate::args::{Args, ArgsBuf};
@@ -9,17 +9,16 @@ use flotilla_shard::{Slot, slot_of};
 pub struct Part {
     /// The slot of all its keys.
     pub slot: Slot,
-    /// The same command with only this slot's keys and what belongs to them.
+    /// The same command with only this slot's keys and their arguments.
     pub args: ArgsBuf,
-    /// For each of its keys, in its order, the position among the keys of the whole command,
-    /// counted from 0.
+    /// For each key of the part, in order, its zero-based index among the whole command's keys.
     pub positions: Vec<u32>,
 }
 
 /// The parts of a command, by ascending slot.
 ///
-/// Inside a part the keys keep their order, so that a key named twice ends as it would have in the
-/// whole (`MSET k 1 k 2`). A command without [`Spec::combine`] is one part.
+/// Inside a part the keys keep their order, so a repeated key ends with the same value as in the
+/// unsplit command (`MSET k 1 k 2`). A command without [`Spec::combine`] is one part.
 pub fn split(spec: &Spec, args: Args<'_>) -> Result<Vec<Part>, KeysError> {
     if spec.combine.is_none() {
         return Ok(vec![whole(spec, args)?]);
@@ -45,14 +44,14 @@ fn whole(spec: &Spec, args: Args<'_>) -> Result<Part, KeysError> {
     Ok(Part { slot, args: same, positions: (0..keys).collect() })
 }
 
-/// One key and the words that follow it up to the next key.
+/// One key and the arguments that follow it up to the next key.
 struct Group<'a> {
     slot: Slot,
     position: u32,
     words: &'a [&'a [u8]],
 }
 
-/// The command of one slot: the words before the first key, then the slot's groups.
+/// The command of one slot: the arguments before the first key, then the slot's groups.
 fn part(whole: Args<'_>, head: &[&[u8]], groups: &[Group<'_>]) -> Part {
     let mut args = ArgsBuf::new().with_context_of(whole);
     for word in head.iter().chain(groups.iter().flat_map(|group| group.words)) {

@@ -22,7 +22,7 @@ mod transactions;
 use super::{Combine, FurtherKeys, Reach, Run, Spec, Timeout};
 use crate::words::{ROOTS, ends};
 
-/// The groups, in the order the documents list them.
+/// The groups, in the order of the documentation.
 static GROUPS: [&[Spec]; 18] = [
     string::COMMANDS,
     bitmap::COMMANDS,
@@ -44,7 +44,7 @@ static GROUPS: [&[Spec]; 18] = [
     cluster::COMMANDS,
 ];
 
-/// Commands and their subcommands, which are numbered behind them.
+/// The number of commands, and of subcommands; subcommands are numbered after all commands.
 const COUNTS: (usize, usize) = {
     let (mut group, mut counts) = (0, (0, 0));
     while group < GROUPS.len() {
@@ -58,7 +58,7 @@ const COUNTS: (usize, usize) = {
     counts
 };
 
-/// All of them together.
+/// The total number of commands and subcommands.
 pub(super) const NUMBERS: usize = COUNTS.0 + COUNTS.1;
 
 /// Every command of every group, with its number.
@@ -79,7 +79,7 @@ pub(super) static COMMANDS: [Spec; COUNTS.0] = {
     commands
 };
 
-/// The subcommands of all of them, in the same order.
+/// The subcommands of all commands, in the same order.
 static SUBCOMMANDS: [Spec; COUNTS.1] = {
     let mut commands = [NODE; COUNTS.1];
     let (mut group, mut number) = (0, 0);
@@ -116,7 +116,7 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The entry of `SET`, which most requests are: nothing is to be looked up for it.
+/// The entry of `SET`, the most frequent request, which needs no lookup.
 pub(super) static SET: &Spec = {
     let mut at = 0;
     while !matches!(COMMANDS[at].name.as_bytes(), b"set") {
@@ -128,14 +128,15 @@ pub(super) static SET: &Spec = {
 /// A command in the index.
 #[derive(Clone, Copy)]
 struct Known {
-    /// Of its name.
+    /// The first and last bytes of the name, case-folded.
     ends: (u64, u64),
-    /// Whether no other name of this length has them.
+    /// Whether `ends` and the length identify the name without a full comparison.
     is_told_by_ends: bool,
     spec: &'static Spec,
 }
 
-/// Whether the ends of a name are all of it, and it has letters only: no other byte becomes one.
+/// Whether a name's ends cover the whole name and it has only letters, so that no other byte
+/// case-folds to one of its bytes.
 const fn is_told_by_ends(name: &[u8]) -> bool {
     let (mut at, mut is_told) = (0, name.len() <= 16);
     while at < name.len() {
@@ -145,12 +146,11 @@ const fn is_told_by_ends(name: &[u8]) -> bool {
     is_told
 }
 
-/// A power of two at least four times the number of commands: most names are found at once, and an
+/// A power of two at least four times the number of commands: most lookups take one probe, and an
 /// empty bucket ends every search.
 const BUCKETS: usize = 1024;
 
-/// The command in each bucket, built by the compiler; open addressing with the next bucket as the
-/// second choice.
+/// The hash index of command names, built at compile time; open addressing with linear probing.
 static INDEX: [Option<Known>; BUCKETS] = index();
 
 #[expect(clippy::large_stack_arrays, reason = "the compiler builds it")]
@@ -171,21 +171,21 @@ const fn index() -> [Option<Known>; BUCKETS] {
     buckets
 }
 
-/// The bucket of a name of these ends and this length.
+/// The bucket of a name with these ends and this length.
 const fn bucket(ends: (u64, u64), length: usize) -> usize {
-    // What differs in any byte differs in the highest bits of the product.
+    // Every input byte affects the highest bits of the product.
     let mixed = (ends.0 ^ ends.1.rotate_left(32) ^ length as u64).wrapping_mul(ROOTS[1]);
     (mixed >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
-/// A name's two ends, both cases of a letter alike.
+/// The first and last bytes of a name, case-folded.
 const fn cased_ends(name: &[u8]) -> (u64, u64) {
     const LOWER: u64 = 0x2020_2020_2020_2020;
     let (first, last) = ends(name);
     (first | LOWER, last | LOWER)
 }
 
-/// A command of the node, the others' starting point.
+/// The template for a node-local command, and the base of all other templates.
 const NODE: Spec = Spec {
     number: 0,
     name: "",
@@ -238,7 +238,7 @@ const WRITE: Spec = Spec {
     ..READ
 };
 
-/// A read of all its arguments, cut by slot.
+/// A read of the keys in all arguments, split by slot.
 const READ_MANY: Spec = Spec {
     arity: -2,
     last_key: -1,
@@ -249,6 +249,6 @@ const READ_MANY: Spec = Spec {
     ..READ
 };
 
-/// A write of all its arguments, cut by slot.
+/// A write of the keys in all arguments, split by slot.
 const WRITE_MANY: Spec =
     Spec { flags: &["write"], key_flags: &["RM", "delete"], reach: Reach::Write, ..READ_MANY };

@@ -1,13 +1,13 @@
-//! A run of a script as nodes ask it of a shard.
+//! The command with which a node asks a shard to run a script.
 //!
 //! `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`
 //!
-//! | argument | is |
+//! | argument | meaning |
 //! |---|---|
 //! | how | `W`, or `R` for a script that may not write |
-//! | sha1 | 20 bytes that name the text |
-//! | text | the script, or the code of the function's library; empty if the shard knows it |
-//! | function | its name; empty for a script |
+//! | sha1 | the 20-byte SHA-1 of the text |
+//! | text | the script, or the code of the function's library; empty if the shard has cached it |
+//! | function | the function's name; empty for a script |
 
 use flotilla_lua::sha1;
 
@@ -15,7 +15,7 @@ use crate::args::{Args, ArgsBuf};
 use crate::command::find;
 use crate::execute::parse_i64;
 
-/// Where the keys begin.
+/// Index of the first key argument.
 const KEYS_AT: usize = 7;
 
 /// A script or function with its keys and arguments.
@@ -23,15 +23,15 @@ const KEYS_AT: usize = 7;
 pub struct ScriptCall<'a> {
     /// The SHA-1 of the text.
     pub sha1: [u8; 20],
-    /// The text of the script, or the code of the function's library; `None` if it is known.
+    /// The text of the script, or the code of the function's library; `None` if it is cached.
     pub text: Option<&'a [u8]>,
-    /// The function, as it was registered.
+    /// The function's name, as it was registered.
     pub function: Option<&'a str>,
-    /// Whether it may not write.
+    /// Whether the script is forbidden to write.
     pub is_read_only: bool,
-    /// The keys that it names.
+    /// The declared keys.
     pub keys: Vec<&'a [u8]>,
-    /// Its other arguments.
+    /// The other arguments.
     pub args: Vec<&'a [u8]>,
 }
 
@@ -41,7 +41,7 @@ impl<'a> ScriptCall<'a> {
         Self { sha1: sha1(text), text: Some(text), ..Self::default() }
     }
 
-    /// The command for a shard.
+    /// Encodes the call as a command for a shard.
     pub fn to_args(&self) -> ArgsBuf {
         let count = self.keys.len().to_string();
         let how = if self.is_read_only { b"R" } else { b"W" };
@@ -53,7 +53,7 @@ impl<'a> ScriptCall<'a> {
         args
     }
 
-    /// Reads such a command; `None` for any other, and for one that is malformed.
+    /// Parses a script call; `None` for another command or a malformed call.
     pub fn of(args: Args<'a>) -> Option<Self> {
         if !is_script(args) {
             return None;

@@ -1,8 +1,8 @@
-//! The scripts whose texts a shard knows.
+//! A shard's cache of script sources.
 //!
-//! A script that was used within the last minute, by the shard's clock, stays. So a node that has
-//! used one a moment ago can name it by its SHA-1. Where there is no room, those go that were not
-//! used for the longest time; if none may go, a new one is not remembered.
+//! A script that was used within the last minute, by the shard's clock, is never evicted. So a node
+//! that has just used a script can refer to it by its SHA-1. A full cache evicts the least recently
+//! used scripts; if none may be evicted, the new script is not cached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::sync::Arc;
 use crate::args::{Malformed, Reader};
 use crate::words::of_words;
 
-/// Bytes of the texts that a shard knows, at most.
+/// Maximum bytes of cached script sources per shard.
 const BYTES_MAX: usize = 4 << 20;
 
-/// So long a script stays after it was used, milliseconds.
+/// Milliseconds after its last use during which a script can't be evicted.
 const KEPT_MS: u64 = 60_000;
 
 type Name = [u8; 20];
@@ -32,7 +32,7 @@ struct Script {
 }
 
 impl Known {
-    /// The text of a script that is used now, and of which a text may have come.
+    /// Returns a script's source and marks it as used; caches `text` if the script is new.
     pub(crate) fn take(
         &mut self,
         name: &Name,
@@ -51,12 +51,12 @@ impl Known {
         Some(text)
     }
 
-    /// Whether a script is known.
+    /// Whether a script is cached.
     pub(crate) fn has(&self, name: &Name) -> bool {
         self.scripts.contains_key(name)
     }
 
-    /// Makes room for a text if it can.
+    /// Evicts old scripts until `bytes` more bytes fit; returns whether they do.
     fn has_room(&mut self, bytes: usize, now_ms: u64) -> bool {
         while self.bytes + bytes > BYTES_MAX {
             let oldest = self.scripts.iter().min_by_key(|(name, script)| (script.used_ms, *name));
@@ -67,7 +67,7 @@ impl Known {
         true
     }
 
-    /// A word that stands for all of it; 0 if nothing is known.
+    /// A hash of the cache; 0 if the cache is empty.
     pub(crate) fn digest(&self) -> u64 {
         self.scripts.iter().fold(0, |sum, (name, script)| {
             let (first, _) = name.split_first_chunk().expect("a name has more than 8 bytes");
@@ -75,7 +75,7 @@ impl Known {
         })
     }
 
-    /// Its form in a snapshot: names, times and lengths, each with its text.
+    /// Encodes the cache for a snapshot: name, time, length and source of each script.
     pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         for (name, Script { text, used_ms }) in &self.scripts {
@@ -87,7 +87,7 @@ impl Known {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Reads that form.
+    /// Decodes the cache from a snapshot.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let (mut known, mut reader) = (Self::default(), Reader::new(bytes));
         while !reader.is_empty() {

@@ -1,24 +1,24 @@
-//! What a shard answers to a call of a script: its reply, or what it needs first.
+//! A shard's answer to a script call: the script's reply, or a request for missing input.
 //!
-//! No script can give a reply that is a push of RESP3. So all that is not the reply alone is one: a
-//! word, and what belongs to it.
+//! A script can't return a RESP3 push. So every answer other than the bare reply is a push: a tag,
+//! then the tag's data.
 //!
-//! | word | behind it | means |
+//! | tag | data | meaning |
 //! |---|---|---|
-//! | `TEXT` | nothing | the script is not known: send its text |
-//! | `KEYS` | database and name of each key, in turn | they are used, and not here or locked |
+//! | `TEXT` | nothing | the script is not cached: send its text |
+//! | `KEYS` | database and name of each key | the script uses these keys, which are remote or locked |
 //! | `ALL` | nothing | all keys of all shards are needed |
-//! | `SAID` | the reply, then 1 for `SPUBLISH` or 0, channel and message in turn | it has run, and publishes these |
-//! | `MORE` | the same | it has run, and used keys that it does not name |
+//! | `SAID` | the reply, then per message: 1 for `SPUBLISH` or 0, channel, message | the script ran, and publishes these messages |
+//! | `MORE` | as for `SAID` | the script ran, and used undeclared keys |
 //!
-//! After the first three, nothing has changed.
+//! The first three answers mean that nothing has changed.
 
 use flotilla_resp::{Value, encode, parse_value};
 
-/// What a script needs that is not there.
+/// The input that a script lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptNeeds {
-    /// Its text.
+    /// The script's source.
     pub text: bool,
     /// All keys.
     pub all: bool,
@@ -26,30 +26,30 @@ pub struct ScriptNeeds {
     pub keys: Vec<(u8, Vec<u8>)>,
 }
 
-/// What has become of a call.
+/// The outcome of a script call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScriptReply {
     /// The script has run.
     Done(ScriptDone),
-    /// It has changed nothing.
+    /// The script lacks input and has changed nothing.
     Needs(ScriptNeeds),
 }
 
-/// What a script has done besides its commands.
+/// The results of a script, besides the effects of its commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptDone {
-    /// Its reply in RESP3.
+    /// The script's reply in RESP3.
     pub reply: Vec<u8>,
-    /// What it publishes.
+    /// The messages that the script publishes.
     pub said: Vec<Message>,
-    /// Whether it has used keys that it does not name.
+    /// Whether the script used undeclared keys.
     pub used_others: bool,
 }
 
-/// What a script publishes.
+/// A message that a script publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// Whether it is for the channels of `SSUBSCRIBE`.
+    /// Whether the channel is a shard channel (`SSUBSCRIBE`).
     pub is_sharded: bool,
     /// The channel.
     pub channel: Vec<u8>,
@@ -58,12 +58,12 @@ pub struct Message {
 }
 
 impl ScriptNeeds {
-    /// Whether there is nothing.
+    /// Whether nothing is missing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Appends it as a reply.
+    /// Appends the request as a reply.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         let word: &[u8] = match self {
             Self { text: true, .. } => b"TEXT",
@@ -81,7 +81,7 @@ impl ScriptNeeds {
 }
 
 impl ScriptReply {
-    /// Appends it.
+    /// Appends the encoded answer.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match self {
             Self::Needs(needs) => needs.write_to(out),
@@ -101,7 +101,7 @@ impl ScriptReply {
         }
     }
 
-    /// Reads it. What has not this form is taken for the reply of the script.
+    /// Decodes an answer. Anything that is not a push is the script's own reply.
     pub fn read(reply: &[u8]) -> Self {
         let done = || Self::Done(ScriptDone { reply: reply.to_vec(), ..ScriptDone::default() });
         let Some(b'>') = reply.first() else { return done() };

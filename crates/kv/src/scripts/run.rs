@@ -14,19 +14,19 @@ use crate::execute::{self, parse_i64, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::scope::{Scope, SlotSet};
 
-/// How many instructions an element counts as that a command looks at.
+/// The cost, in instructions, of each element that a command examines.
 const ELEMENT_WORK: u64 = 20;
 
-/// So many bytes of a reply count as one instruction.
+/// This many bytes of a reply count as one instruction.
 const REPLY_BYTES_PER_INSTRUCTION: u64 = 4;
 
 thread_local! {
-    /// It has no memory of the scripts before.
+    /// The engine keeps no state from earlier scripts.
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
 }
 
-/// Has a Lua engine do something. Panics if the system has no memory for one: nothing else would go
-/// on either.
+/// Runs `work` with this thread's Lua engine. Panics if there is no memory to create the engine,
+/// since nothing else could continue either.
 pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> R) -> R {
     ENGINE.with_borrow_mut(|engine| {
         let engine = engine.get_or_insert_with(|| {
@@ -37,23 +37,24 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> R) -> R {
     })
 }
 
-/// Which keys and commands a script may use. Who says no to a key has to take back what the script
-/// changes.
+/// Decides which keys and commands a script may use. An implementation that denies a key must roll
+/// back the script's changes.
 pub trait ScriptAccess {
-    /// Whether it may use this key.
+    /// Whether the script may use this key.
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool;
 
-    /// Whether the keys here are all there are, and it may use them all. After a yes there is no
-    /// way back.
+    /// Whether this keyspace holds all keys and the script may use them all. After `true`, the
+    /// script can't be rolled back.
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool;
 
-    /// The error of a command that its user may not do; it may only ask about that. A shard knows
-    /// no users: scripts of those who may not do everything run on the node that is asked.
+    /// The error for a command that the script's user may not run; `_is_question` marks a mere
+    /// permission check. A shard knows no users: scripts of restricted users run on the client's
+    /// node.
     fn denied(&mut self, _: &Spec, _: Args<'_>, _is_question: bool) -> Option<String> {
         None
     }
 
-    /// Where they are not: the answer of all shards to a command about all keys, if it is known.
+    /// If the keyspace lacks keys: all shards' reply to a whole-keyspace command, if it is known.
     fn answer_of_all(&mut self, _: &Spec, _: Args<'_>) -> Option<Vec<u8>> {
         None
     }
@@ -64,7 +65,7 @@ pub trait ScriptAccess {
 pub struct ScriptPlace<'a> {
     /// The keys.
     pub keyspace: &'a mut Keyspace,
-    /// The slots whose keys are taken for being here.
+    /// The slots whose keys count as local.
     pub slots: &'a SlotSet,
     /// The shard's clock.
     pub now_ms: u64,
@@ -74,7 +75,7 @@ pub struct ScriptPlace<'a> {
     pub level: u8,
 }
 
-/// Runs a script with its text, and gives its reply in RESP3 with what it publishes.
+/// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
 pub fn run_script(
     place: ScriptPlace<'_>,
     call: &ScriptCall<'_>,
@@ -97,7 +98,7 @@ pub fn run_script(
 struct Runner<'a, 'b> {
     place: ScriptPlace<'a>,
     access: &'b mut dyn ScriptAccess,
-    /// Memory for arguments.
+    /// A reused buffer for arguments.
     args: ArgsBuf,
     said: Vec<Message>,
 }
@@ -169,7 +170,7 @@ impl Runner<'_, '_> {
         }
     }
 
-    /// Asks for all keys that a command uses.
+    /// Requests access to all keys that a command uses.
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
         for (_, key) in spec.keys(args).into_iter().flatten() {
@@ -195,7 +196,7 @@ impl Runner<'_, '_> {
         self.execute_in(slot.ok().flatten().or_else(first), args, out);
     }
 
-    /// The same for one that is cut by slot elsewhere.
+    /// Executes a command that splits by slot, part by part, and merges the replies.
     #[cold]
     fn execute_parts(
         &mut self,
@@ -216,7 +217,7 @@ impl Runner<'_, '_> {
         combine.replies(&each.collect::<Vec<_>>(), out);
     }
 
-    /// Executes a command about all keys. If these are not all here, somebody may know the answer.
+    /// Executes a whole-keyspace command. If not all keys are local, `access` may know the reply.
     fn execute_whole(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
         if !self.access.admits_all(self.place.keyspace) {
             match self.access.answer_of_all(spec, args) {
@@ -233,7 +234,7 @@ impl Runner<'_, '_> {
         combine.replies(&[PartReply { reply: &reply, positions: &[] }], out);
     }
 
-    /// `SCAN` gives all keys at once.
+    /// In a script, `SCAN` returns all keys at once.
     fn scan(&mut self, args: Args<'_>, out: &mut Vec<u8>) {
         let is =
             |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
@@ -259,7 +260,7 @@ impl Runner<'_, '_> {
         execute::write(self.place.keyspace, &scope, args, out);
     }
 
-    /// Answers a command that is about no key.
+    /// Answers a node-local command.
     fn answer(&mut self, spec: &Spec, command: &Command<'_>) -> Result<Value, &'static str> {
         let words = command.args;
         Ok(match spec.name {
@@ -282,7 +283,7 @@ impl Runner<'_, '_> {
                 let (channel, message) = (words[1].to_vec(), words[2].to_vec());
                 let is_sharded = spec.name == "spublish";
                 self.said.push(Message { is_sharded, channel, message });
-                // Nobody knows yet who will hear it.
+                // The number of receivers is not known yet.
                 Value::Integer(0)
             }
             _ => {

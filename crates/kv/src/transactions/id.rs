@@ -1,26 +1,26 @@
-//! Names of transactions.
+//! Transaction ids.
 
 use crate::args::{Args, Malformed, Reader};
 
-/// Names a transaction over several shards.
+/// Identifies a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
-    /// The node whose client began it.
+    /// The node whose client began the transaction.
     pub node: u32,
-    /// Which boot of that node.
+    /// The boot of that node.
     pub incarnation: u64,
-    /// A position of that node, which it gives to nothing else.
+    /// A sequence number (position) of that node, reserved for this transaction.
     pub number: u64,
 }
 
 impl TransactionId {
-    /// The three arguments from `at` on, as text.
+    /// Parses the id from the three text arguments starting at `at`.
     pub(crate) fn of(args: Args<'_>, at: usize) -> Option<Self> {
         let node = u32::try_from(number(args, at)?).ok()?;
         Some(Self { node, incarnation: number(args, at + 1)?, number: number(args, at + 2)? })
     }
 
-    /// Its form in a snapshot.
+    /// Encodes the id for a snapshot.
     pub(crate) fn write_to(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.node.to_le_bytes());
         out.extend_from_slice(&self.incarnation.to_le_bytes());
@@ -36,7 +36,7 @@ impl TransactionId {
     }
 }
 
-/// An argument that is a number.
+/// Parses the argument at `at` as a number.
 pub(crate) fn number(args: Args<'_>, at: usize) -> Option<u64> {
     std::str::from_utf8(args.get(at)?).ok()?.parse().ok()
 }

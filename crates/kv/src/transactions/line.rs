@@ -1,16 +1,17 @@
-//! The line in which commands stand that need locked keys.
+//! The lock queue (the *line*): transactions that hold key locks, and commands that wait for them.
 //!
-//! Places are taken in the order of the log. Who stands in the line may go as soon as nobody ahead
-//! wants one of the same keys. A transaction that holds its keys keeps its place until it ends; all
-//! others leave theirs when they are executed. So nobody is overtaken on a key, and there is a line
-//! only while some transaction over several shards has locked keys here.
+//! Groups of commands take their places in log order. A waiting group may run as soon as no group
+//! ahead of it wants one of its keys. A transaction that holds locks keeps its place until it ends;
+//! other groups leave the queue when they are executed. So access to each key is first come, first
+//! served. The queue exists only while a cross-shard transaction holds locks in this shard, or
+//! scripts are deferred to the next entry.
 //!
-//! Keys are known by slot and hash, whatever database they are in: where two have the same, one
-//! waits for the other in vain.
+//! Keys are identified by slot and hash, whatever their database; a collision causes a needless
+//! wait.
 //!
-//! Invariants: `by_key` and `whole` name the places of the line and what they want; `waiting` those
-//! that wait, and `named` those of transactions; `freed` is empty between entries, and then nobody
-//! waits in vain but those in `put_off`.
+//! Invariants: `by_key` and `whole` index the places by the locks they want, `waiting` indexes the
+//! waiting places, and `named` the places of transactions; between entries `freed` is empty, and
+//! every waiter outside `put_off` has a lock conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::entry::{Chunk, ChunkHead, Origin};
 /// A key, by its slot and its hash.
 pub(crate) type LockedKey = (u16, u64);
 
-/// What commands need for themselves.
+/// The locks that a group of commands needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wants {
     /// These keys.
@@ -30,68 +31,68 @@ pub(crate) struct Wants {
     pub(crate) whole: bool,
 }
 
-/// What the result of a command depends on besides its keys: a command that is executed a second
-/// time at the same moment has the same result.
+/// The inputs of a command besides its keys: a command that is executed again at the same moment
+/// has the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     /// The shard's clock.
     pub(crate) now_ms: u64,
-    /// From which its random choices are drawn: an entry, and how many were drawn there before.
+    /// The seed of random choices: an entry's index, and the number of earlier draws in that entry.
     pub(crate) seed: (u64, u64),
-    /// By how much the clock is ahead of the wall clock.
+    /// Milliseconds by which the shard's clock is ahead of the wall clock.
     pub(crate) ahead_ms: u64,
 }
 
-/// A transaction that holds its keys.
+/// A prepared transaction, which holds its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// Which.
+    /// The transaction's id.
     pub(crate) id: TransactionId,
-    /// The shard that decides on it.
+    /// The coordinator shard, which decides the transaction.
     pub(crate) home: u32,
-    /// When its commands were answered.
+    /// The moment at which the replies were computed.
     pub(crate) moment: Moment,
 }
 
-/// Why somebody stands in the line.
+/// Why a group is in the lock queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// For its turn. A transaction that is ended meanwhile will not have it.
+    /// Waits for locks. If its transaction ends meanwhile, the group never runs.
     Waits(Option<TransactionId>),
-    /// Until its transaction ends.
+    /// Holds locks until its transaction ends.
     Holds(Held),
 }
 
-/// A place in the line.
+/// An entry of the lock queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) wants: Wants,
     pub(crate) state: State,
-    /// The commands, joined, as a chunk.
+    /// The joined commands, encoded as a chunk.
     pub(crate) group: Vec<u8>,
 }
 
-/// All places, by their numbers.
+/// The lock queue: all places, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Line {
     places: BTreeMap<u64, Place>,
     by_key: BTreeMap<LockedKey, BTreeSet<u64>>,
     whole: BTreeSet<u64>,
-    /// The places of transactions, which hold keys or wait.
+    /// The places of transactions, whether they hold locks or wait.
     named: BTreeMap<TransactionId, u64>,
-    /// By origin and position of the last command.
+    /// The waiting places, by origin and position of their last command.
     waiting: BTreeMap<(Origin, u64), u64>,
-    /// Places whose turn it may be.
+    /// Places that may have become runnable.
     freed: BTreeSet<u64>,
-    /// Places whose turn it is, and which wait for the next entry: this one has done enough.
+    /// Runnable places deferred to the next entry, because this entry's script budget is used up.
     put_off: BTreeSet<u64>,
 }
 
-/// So many places can be taken in one entry before numbers reach those of the next.
+/// The range of place numbers reserved for one log entry.
 const PLACES_PER_ENTRY: u64 = 1 << 24;
 
 impl Line {
-    /// Whether somebody ahead of place `before` wants one of these keys.
+    /// Whether a place ahead of `before` conflicts with these locks.
     pub(crate) fn is_in_the_way(&self, wants: &Wants, before: u64) -> bool {
         let has_one = |places: &BTreeSet<u64>| places.first().is_some_and(|it| *it < before);
         let has_any = || self.places.first_key_value().is_some_and(|(first, _)| *first < before);
@@ -106,7 +107,7 @@ impl Line {
         last.max(index * PLACES_PER_ENTRY)
     }
 
-    /// Takes a place.
+    /// Adds a place to the queue.
     pub(crate) fn add(&mut self, number: u64, place: Place) {
         match place.state {
             State::Waits(id) => {
@@ -124,7 +125,7 @@ impl Line {
         self.places.insert(number, place);
     }
 
-    /// Leaves a place. Who stands behind it may have its turn now.
+    /// Removes a place, which may make the places behind it runnable.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Place> {
         let place = self.places.remove(&number)?;
         self.put_off.remove(&number);
@@ -153,7 +154,7 @@ impl Line {
         Some(place)
     }
 
-    /// The next one whose turn it is.
+    /// The next runnable place.
     pub(crate) fn next_free(&mut self) -> Option<u64> {
         while let Some(number) = self.freed.pop_first() {
             if let Some(place) = self.places.get(&number)
@@ -166,43 +167,43 @@ impl Line {
         None
     }
 
-    /// Whether somebody ahead of place `before` wants a key, or somebody else holds it.
+    /// Whether a place ahead of `before` wants this key, or any transaction holds it.
     pub(crate) fn is_taken(&self, key: LockedKey, before: u64) -> bool {
         let is_taken =
             |places: &BTreeSet<u64>| places.iter().any(|it| *it < before || self.holds(*it));
         is_taken(&self.whole) || self.by_key.get(&key).is_some_and(is_taken)
     }
 
-    /// Whether somebody is ahead of place `before`, or holds anything.
+    /// Whether any place is ahead of `before`, or holds any lock.
     pub(crate) fn is_any_taken(&self, before: u64) -> bool {
         self.places.keys().any(|it| *it < before || self.holds(*it))
     }
 
-    /// Takes a place whose turn it is, until the next entry.
+    /// Adds a runnable place, deferred to the next entry.
     pub(crate) fn put_off(&mut self, number: u64, place: Place) {
         self.add(number, place);
         self.put_off.insert(number);
     }
 
-    /// Whether anybody waits for the next entry.
+    /// Whether any place is deferred to the next entry.
     pub(crate) fn has_put_off(&self) -> bool {
         !self.put_off.is_empty()
     }
 
-    /// The next entry has come; says whether anybody has waited for it.
+    /// Wakes the deferred places at the start of an entry; returns whether there were any.
     pub(crate) fn begin_entry(&mut self) -> bool {
         let is_waited_for = self.has_put_off();
         self.freed.append(&mut self.put_off);
         is_waited_for
     }
 
-    /// Whether a command waits, by its origin and position.
+    /// Whether the command with this origin and position is waiting.
     pub(crate) fn has_waiting(&self, origin: Origin, seq: u64) -> bool {
         self.waiting.contains_key(&(origin, seq))
     }
 
-    /// Has all leave that an origin sent in earlier epochs and no longer asks for: those of its
-    /// positions that are not open when an epoch begins.
+    /// When an epoch begins, removes the origin's waiting groups from earlier epochs whose
+    /// positions the origin no longer lists as unsettled.
     pub(crate) fn keep_asked(&mut self, head: &ChunkHead) {
         let (Some(open), origin) = (&head.unsettled, head.origin) else { return };
         let own = self.waiting.range((origin, 0)..=(origin, u64::MAX));
@@ -221,18 +222,18 @@ impl Line {
         self.named.get(&id).copied()
     }
 
-    /// Whether a place holds its keys.
+    /// Whether a place holds its locks.
     pub(crate) fn holds(&self, number: u64) -> bool {
         self.places.get(&number).is_some_and(|place| matches!(place.state, State::Holds(_)))
     }
 
-    /// Whether a transaction holds this key, or all.
+    /// Whether a transaction holds a lock on this key, or on the whole shard.
     pub(crate) fn is_held(&self, key: LockedKey) -> bool {
         let holds = |places: &BTreeSet<u64>| places.first().is_some_and(|first| self.holds(*first));
         holds(&self.whole) || self.by_key.get(&key).is_some_and(holds)
     }
 
-    /// The transactions that hold keys.
+    /// The transactions that hold locks.
     pub(crate) fn held(&self) -> impl Iterator<Item = OpenTransaction> {
         self.places.values().filter_map(|place| match place.state {
             State::Waits(_) => None,
@@ -242,12 +243,12 @@ impl Line {
         })
     }
 
-    /// Whether nobody stands in it.
+    /// Whether the queue is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// Its form in a snapshot.
+    /// Encodes the queue for a snapshot.
     pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         put(out, &[self.places.len() as u64]);
         for (number, place) in &self.places {

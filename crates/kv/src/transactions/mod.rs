@@ -1,10 +1,11 @@
-//! What a shard keeps of transactions over several shards (P16).
+//! A shard's state for cross-shard transactions, which use two-phase commit (P16).
 //!
-//! A transaction is held by all its shards but one, its *home*: they lock its keys and answer its
-//! commands, and change nothing yet. Home then does its own part and decides by that: it records
-//! that the transaction is committed. At last the others are told to do theirs, or to forget it.
+//! One shard of a transaction is the coordinator (its *home*). All other shards prepare: they lock
+//! the transaction's keys and compute the replies, but change nothing yet. The coordinator then
+//! executes its own part and records the transaction as committed, which is the decision. Finally
+//! the other shards are told to commit their parts, or to abort.
 //!
-//! [`Line`] has the locks of a shard and who waits for them, [`Outcomes`] what it has decided.
+//! [`Line`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a coordinator.
 
 mod id;
 mod line;
@@ -15,22 +16,22 @@ pub(crate) use id::number;
 pub(crate) use line::{Held, Line, LockedKey, Moment, Place, State, Wants};
 pub(crate) use outcomes::Outcomes;
 
-/// A transaction over several shards that a shard has a part in.
+/// A cross-shard transaction in which a shard participates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
-    /// Which.
+    /// The transaction's id.
     pub id: TransactionId,
     /// When this shard's part began, by its clock.
     pub since_ms: u64,
-    /// What the shard has of it.
+    /// The shard's role in the transaction.
     pub share: Share,
 }
 
-/// What a shard has of a transaction.
+/// A shard's role in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// Locked keys. The transaction is decided by the shard with this number.
+    /// A participant that holds locks. The shard with this number is the coordinator.
     Held(u32),
-    /// It has committed the transaction, and these shards may have to be told.
+    /// The coordinator, which has committed; these shards may not know the decision yet.
     Committed(Vec<u32>),
 }

@@ -1,21 +1,22 @@
-//! What a shard has decided on transactions whose home it is.
+//! The commit and abort decisions of a coordinator shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{OpenTransaction, Share, TransactionId};
 use crate::args::{Malformed, Reader};
 
-/// Decisions that somebody may still ask for.
+/// The decisions that may still be queried.
 ///
-/// A committed transaction is forgotten when all its shards know. An aborted one is when its node
-/// can't ask to commit it any more: none of that node's positions up to its number is open.
+/// A commit is forgotten once all shards of the transaction know it. An abort is forgotten once the
+/// transaction's node can no longer request the commit: the node has settled all positions up to
+/// the transaction's number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcomes {
     committed: BTreeMap<TransactionId, Committed>,
     aborted: BTreeSet<TransactionId>,
 }
 
-/// A transaction that is done here, and that others may still have to do.
+/// A transaction that is committed here, and that other shards may still have to apply.
 #[derive(Clone, Debug)]
 struct Committed {
     since_ms: u64,
@@ -23,7 +24,7 @@ struct Committed {
 }
 
 impl Outcomes {
-    /// Commits a transaction, unless it is aborted; says whether it did.
+    /// Commits a transaction unless it is aborted; returns whether it is committed.
     pub(crate) fn commit(&mut self, id: TransactionId, shards: Vec<u32>, since_ms: u64) -> bool {
         let may_commit = !self.aborted.contains(&id);
         if may_commit {
@@ -32,7 +33,8 @@ impl Outcomes {
         may_commit
     }
 
-    /// Decides on a transaction: what is not committed by now never will be. Says whether it is.
+    /// Forces a decision: aborts the transaction unless it is committed. Returns whether it is
+    /// committed.
     pub(crate) fn resolve(&mut self, id: TransactionId) -> bool {
         let is_committed = self.committed.contains_key(&id);
         if !is_committed {
@@ -41,7 +43,7 @@ impl Outcomes {
         is_committed
     }
 
-    /// All shards know that a transaction is committed.
+    /// Forgets a committed transaction once all its shards know the decision.
     pub(crate) fn close(&mut self, id: TransactionId) {
         self.committed.remove(&id);
     }
@@ -51,17 +53,17 @@ impl Outcomes {
         self.aborted.retain(|id| !over(*id));
     }
 
-    /// Whether any is aborted.
+    /// Whether any abort is recorded.
     pub(crate) fn has_aborted(&self) -> bool {
         !self.aborted.is_empty()
     }
 
-    /// Whether any is committed.
+    /// Whether any commit is recorded.
     pub(crate) fn has_committed(&self) -> bool {
         !self.committed.is_empty()
     }
 
-    /// Whether there is nothing to remember.
+    /// Whether no decision is recorded.
     pub(crate) fn is_empty(&self) -> bool {
         self.committed.is_empty() && self.aborted.is_empty()
     }
@@ -75,7 +77,7 @@ impl Outcomes {
         })
     }
 
-    /// Its form in a snapshot.
+    /// Encodes the decisions for a snapshot.
     pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.committed.len() as u64).to_le_bytes());
         for (id, Committed { since_ms, shards }) in &self.committed {

@@ -2,7 +2,7 @@
 
 use super::{NODE, Spec};
 
-/// What a client may ask about itself and about commands.
+/// An `ACL` subcommand with which a client asks about itself or about commands.
 const ACL: Spec = Spec {
     arity: 2,
     flags: &["noscript", "loading", "stale"],

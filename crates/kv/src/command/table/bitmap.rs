@@ -1,4 +1,4 @@
-//! The commands of strings as rows of bits.
+//! The bitmap commands, which treat strings as arrays of bits.
 
 use super::{READ, Run, Spec, WRITE};
 use crate::execute::bitmap;

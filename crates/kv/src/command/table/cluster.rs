@@ -5,7 +5,7 @@ use super::{NODE, Spec};
 const CLUSTER: Spec =
     Spec { arity: 2, flags: &["stale"], acl_categories: &["@slow"], group: "cluster", ..NODE };
 
-/// A command of one connection's mode.
+/// A command that sets a connection's mode.
 const MODE: Spec = Spec {
     flags: &["loading", "stale", "fast"],
     acl_categories: &["@fast", "@connection"],

@@ -2,7 +2,7 @@
 
 use super::{NODE, Spec};
 
-/// What may run before the data is there and from any state of the connection.
+/// A command that may run while data is loading, and in any connection state.
 const ALWAYS: Spec = Spec {
     flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"],
     acl_categories: &["@fast", "@connection"],

@@ -1,4 +1,4 @@
-//! The commands of keys of any kind.
+//! The commands for keys of any type.
 
 use super::{Combine, FurtherKeys, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY};
 use crate::execute::{dump, expiry, generic, moving, object, sort, whole};
@@ -59,7 +59,7 @@ const SORT: Spec = Spec {
     ..WRITE
 };
 
-/// What `OBJECT` is asked about a key.
+/// An `OBJECT` subcommand that inspects a key.
 const OBJECT: Spec = Spec {
     arity: 3,
     flags: &["readonly"],
@@ -412,7 +412,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-/// Asks about writes that were answered.
+/// A command that asks about acknowledged writes.
 const WAIT: Spec = Spec {
     flags: &["noscript"],
     acl_categories: &["@slow", "@connection"],

@@ -1,4 +1,4 @@
-//! The commands of places on the earth.
+//! The geospatial commands.
 
 use super::{FurtherKeys, READ, Run, Spec, WRITE};
 use crate::execute::geo::{self, search};

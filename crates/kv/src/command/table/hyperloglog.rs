@@ -1,4 +1,4 @@
-//! The commands of strings that estimate how many different elements they have seen.
+//! The HyperLogLog commands, which estimate the number of distinct elements.
 
 use super::{READ, Run, Spec, WRITE};
 use crate::execute::hyperloglog;

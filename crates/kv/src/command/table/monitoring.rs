@@ -1,4 +1,4 @@
-//! The commands by which tools and operators watch a node.
+//! The commands with which tools and operators monitor a node.
 
 use super::{NODE, Spec};
 

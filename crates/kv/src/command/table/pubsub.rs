@@ -1,4 +1,4 @@
-//! Messages to all clients that listen to a channel, answered by the nodes.
+//! The pub/sub commands, answered by the nodes.
 
 use super::{NODE, Spec};
 

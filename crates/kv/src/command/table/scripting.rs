@@ -48,7 +48,7 @@ const FUNCTION: Spec = Spec {
     ..SCRIPT
 };
 
-/// One that changes libraries.
+/// A subcommand of `FUNCTION` that changes libraries.
 const FUNCTION_WRITE: Spec = Spec {
     flags: &["write", "noscript"],
     acl_categories: &["@write", "@slow", "@scripting"],
@@ -265,7 +265,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
     },
 ];
 
-/// The error for a number of keys that can't be.
+/// The error for an invalid number of keys.
 fn wrong_count(args: Args<'_>) -> Option<Vec<u8>> {
     let text: &[u8] = match args.get(2).and_then(parse_i64) {
         None => b"ERR value is not an integer or out of range",
@@ -278,7 +278,7 @@ fn wrong_count(args: Args<'_>) -> Option<Vec<u8>> {
     Some(text.to_vec())
 }
 
-/// The same for a function, in the words of Redis.
+/// The error for an invalid number of keys in a function call, with Redis's text.
 fn wrong_count_of_function(args: Args<'_>) -> Option<Vec<u8>> {
     match args.get(2).and_then(parse_i64) {
         None => Some(b"ERR Bad number of keys provided".to_vec()),

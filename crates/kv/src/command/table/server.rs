@@ -307,7 +307,7 @@ const UNWATCH: Spec = Spec {
     ..NODE
 };
 
-/// The commands by which nodes do a transaction over several shards.
+/// The commands with which nodes run a cross-shard transaction.
 const TRANSACTION: Spec = Spec {
     arity: 5,
     syntax: "node incarnation number",

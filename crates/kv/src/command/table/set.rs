@@ -26,7 +26,7 @@ const READ_SETS: Spec = Spec {
     ..READ_WHOLE
 };
 
-/// Puts what comes out of several sets into the first key.
+/// Stores the result of a set operation in the first key.
 const STORE: Spec = Spec {
     arity: -3,
     flags: &["write", "denyoom"],
@@ -39,11 +39,11 @@ const STORE: Spec = Spec {
     ..WRITE_SET
 };
 
-/// Of intersections and differences.
+/// The complexity of intersections and differences.
 const SIFTED: &str = "O(N*M) in the number of members gone through and of sets, less if sets of \
                       similar size are large";
 
-/// Of unions.
+/// The complexity of unions.
 const UNITED: &str = "O(N) in the number of members of all sets";
 
 /// The group, by name.

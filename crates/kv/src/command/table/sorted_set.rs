@@ -14,7 +14,7 @@ const READ_SET: Spec = Spec {
 const READ_RANGE: Spec =
     Spec { flags: &["readonly"], acl_categories: &["@read", "@sortedset", "@slow"], ..READ_SET };
 
-/// A read of keys behind their number.
+/// A read of the keys that follow a key count.
 const READ_MANY_SETS: Spec = Spec {
     flags: &["readonly", "movablekeys"],
     first_key: 0,
@@ -78,7 +78,7 @@ const STORE_RANGE: Spec = Spec {
     ..GROW
 };
 
-/// The destination, and sources behind their number.
+/// A write of a destination key from the source keys that follow a key count.
 const STORE_MANY: Spec = Spec {
     flags: &["write", "denyoom", "movablekeys"],
     last_key: 1,

@@ -34,7 +34,7 @@ const CLAIM: Spec = Spec {
     ..CHANGE
 };
 
-/// Reads streams that stand behind `STREAMS`.
+/// Reads the streams listed after `STREAMS`.
 const READ_MANY: Spec = Spec {
     arity: -4,
     flags: &["readonly", "blocking", "movablekeys"],
@@ -52,7 +52,7 @@ const READ_MANY: Spec = Spec {
     ..READ_STREAM
 };
 
-/// What `XINFO` and `XGROUP` do to a key that stands behind their subcommand.
+/// Subcommands of `XINFO` and `XGROUP`, whose key follows the subcommand.
 const INFO: Spec = Spec { first_key: 2, last_key: 2, ..READ_STREAM };
 const GROUP: Spec = Spec {
     arity: 5,

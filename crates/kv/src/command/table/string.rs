@@ -6,7 +6,7 @@ use crate::execute::{counter, lcs, range, string};
 const READ_STRING: Spec =
     Spec { group: "string", acl_categories: &["@read", "@string", "@fast"], ..READ };
 
-/// A write that may take memory.
+/// A write that may allocate memory.
 const GROW_STRING: Spec = Spec {
     group: "string",
     flags: &["write", "denyoom", "fast"],
@@ -14,7 +14,7 @@ const GROW_STRING: Spec = Spec {
     ..WRITE
 };
 
-/// A write that may take memory and that Redis does not count among the fast ones.
+/// A write that may allocate memory and that Redis does not flag as fast.
 const GROW_SLOWLY: Spec = Spec {
     flags: &["write", "denyoom"],
     acl_categories: &["@write", "@string", "@slow"],
@@ -23,7 +23,7 @@ const GROW_SLOWLY: Spec = Spec {
 
 const COUNTER: Spec = Spec { key_flags: &["RW", "access", "update"], ..GROW_STRING };
 
-/// What bounds a string that grows in place.
+/// The limit for a string that grows in place.
 const VALUE_LIMIT: &str = "A result above 16 MiB is refused (Redis: 512 MiB).";
 
 /// The group, by name.
