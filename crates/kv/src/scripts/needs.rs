@@ -6,12 +6,13 @@
 //! | tag | data | meaning |
 //! |---|---|---|
 //! | `TEXT` | nothing | the script is not cached: send its text |
-//! | `KEYS` | database and name of each key | the script uses these keys, which are remote or locked |
+//! | `KEYS` | database and name of each key | these keys are needed, but remote or locked |
 //! | `ALL` | nothing | all keys of all shards are needed |
-//! | `SAID` | the reply, then per message: 1 for `SPUBLISH` or 0, channel, message | the script ran, and publishes these messages |
+//! | `SAID` | the reply, then the messages | the script ran, and publishes these messages |
 //! | `MORE` | as for `SAID` | the script ran, and used undeclared keys |
 //!
-//! The first three answers mean that nothing has changed.
+//! The first three answers mean that nothing has changed. A message is three elements: 1 for
+//! `SPUBLISH` or else 0, the channel, and the payload.
 
 use flotilla_resp::{Value, encode, parse_value};
 

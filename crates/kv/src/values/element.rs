@@ -1,16 +1,17 @@
-//! One element of a collection, and rows of them.
+//! The encoding of one collection element, and of rows of elements.
 //!
-//! An element is a code (1 byte) and a payload. In a row all codes stand together, then all
-//! payloads, so that the length of many elements is summed up by a few instructions.
+//! An element is a code (1 byte) and a payload. A row stores all codes first, then all payloads, so
+//! that a few instructions sum the lengths of many elements.
 //!
 //! | code | payload |
 //! |---|---|
 //! | 0 to 239 | a text of that many bytes |
-//! | 240 | none in place: the text is longer and has an allocation of its own (trees only) |
-//! | 240 + n | an integer of n bytes, 1 to 8, little-endian two's complement, as few as hold it |
+//! | 240 | nothing inline: the text is longer and has a separate allocation (trees only) |
+//! | 240 + n | an integer in the fewest bytes n, 1 to 8, little-endian two's complement |
 //!
-//! A text whose shortest decimal form is an integer is always stored as one, except for members of
-//! sorted sets, which are ordered by their bytes. So equal elements have equal bytes.
+//! A text that is the shortest decimal form of an integer is always stored as an integer, except
+//! for members of sorted sets, which are ordered by their bytes. So equal elements have equal
+//! bytes.
 
 use std::sync::Arc;
 
@@ -19,39 +20,39 @@ use flotilla_resp::encode;
 use crate::execute::parse_i64;
 use crate::words::{chain, of_words};
 
-/// The code of a text with an allocation of its own; those of integers follow.
+/// The code of a text with a separate allocation; the codes of integers follow.
 pub(crate) const LONG: u8 = 240;
 
-/// The longest text that stands in place, in bytes.
+/// The longest inline text, in bytes.
 pub(crate) const SHORT_MAX: usize = LONG as usize - 1;
 
-/// The most digits of an integer, with its sign.
+/// Maximum length of an integer in decimal, with its sign.
 const DIGITS_MAX: usize = 20;
 
 /// An element: a text, or an integer whose decimal form is the text that a client has sent.
 ///
-/// The order is that of texts by their bytes, then integers by their value.
+/// Texts sort first, by their bytes; then integers, by their value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Element<'a> {
-    /// A text that is no integer, or that has to stay a text.
+    /// A text that is not an integer, or that must stay a text.
     Text(&'a [u8]),
     /// An integer.
     Integer(i64),
 }
 
-/// Room for the digits of an integer.
+/// A buffer for the digits of an integer.
 pub(crate) type Digits = [u8; DIGITS_MAX];
 
 impl<'a> Element<'a> {
-    /// The element that a client's text is.
+    /// Converts a client's text to an element.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        // Only what begins like a number can be one.
+        // Parse only texts that start like a number.
         let may_be = matches!(text.first(), Some(b'0'..=b'9' | b'-')) && text.len() <= DIGITS_MAX;
         let value = if may_be { parse_i64(text) } else { None };
         value.map_or(Self::Text(text), Self::Integer)
     }
 
-    /// The text that a client has sent; `digits` holds that of an integer.
+    /// The text that the client sent; an integer is formatted into `digits`.
     pub(crate) fn text(self, digits: &'a mut Digits) -> &'a [u8] {
         match self {
             Self::Text(text) => text,
@@ -59,7 +60,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The text as bytes of their own.
+    /// The text as owned bytes.
     pub(crate) fn to_vec(self) -> Vec<u8> {
         self.text(&mut [0; DIGITS_MAX]).to_vec()
     }
@@ -81,7 +82,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// A word that stands for another word and this element.
+    /// Hashes this element, seeded with `start`.
     pub(crate) fn chain(self, start: u64) -> u64 {
         match self {
             Self::Text(text) => chain(start, text),
@@ -116,7 +117,7 @@ impl<'a> Element<'a> {
         Self::Integer(i64::from_le_bytes(bytes))
     }
 
-    /// Bytes that it has in place, its code not included.
+    /// Bytes of the inline payload, without the code.
     pub(crate) fn place_len(self) -> usize {
         match self {
             Self::Text(text) if text.len() <= SHORT_MAX => text.len(),
@@ -125,13 +126,13 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Whether it is a text that has an allocation of its own.
+    /// Whether the element is a text with a separate allocation.
     pub(crate) fn is_long(self) -> bool {
         matches!(self, Self::Text(text) if text.len() > SHORT_MAX)
     }
 }
 
-/// Bytes of an integer: one bit for the sign, and all from the first that differs from it.
+/// Bytes needed for an integer: its significant bits and one sign bit.
 fn integer_len(value: i64) -> usize {
     (65 - (value ^ (value >> 63)).leading_zeros()).div_ceil(8) as usize
 }
@@ -150,24 +151,24 @@ fn write_digits(value: i64, digits: &mut Digits) -> &[u8] {
     &digits[at..]
 }
 
-/// Length of the payload that stands in place for this code.
+/// Length of the inline payload for this code.
 pub(crate) fn payload_len(code: u8) -> usize {
     usize::from(if code < LONG { code } else { code & 0x0F })
 }
 
 /// Length of the payloads of these codes.
 pub(super) fn payloads_len(codes: &[u8]) -> usize {
-    // Sums of 16 bits are computed many at a time, and 256 lengths fit in one.
+    // 16-bit sums vectorize well, and 256 lengths can't overflow one.
     let sum = |part: &[u8]| part.iter().map(|&code| payload_len(code) as u16).sum::<u16>();
     codes.chunks(256).map(|part| usize::from(sum(part))).sum()
 }
 
-/// How many of these codes are of texts with allocations of their own.
+/// The number of codes that stand for texts with separate allocations.
 pub(super) fn long_texts(codes: &[u8]) -> usize {
     codes.iter().map(|&code| usize::from(code == LONG)).sum()
 }
 
-/// Elements that stand one after the other, in a packed string or in a leaf of a tree.
+/// Consecutive elements, in a packed string or in a leaf of a tree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row<'a> {
     pub(super) codes: &'a [u8],
@@ -194,11 +195,11 @@ impl<'a> Row<'a> {
         self.from(index).next().expect("an index below the length")
     }
 
-    /// Finds a key among entries of `WIDTH` elements, and gives the number of the entry.
+    /// Finds a key among entries of `WIDTH` elements, and returns the entry's index.
     pub(crate) fn find<const WIDTH: usize>(self, key: Element<'_>) -> Option<usize> {
         let mut room = [0; 8];
         let (code, payload) = key.encode(&mut room);
-        // Keys are often of one length, and differ in their last digit or lowest byte.
+        // Keys often have the same length, and differ in their last digit or lowest byte.
         let at = if code > LONG { 0 } else { payload.len().saturating_sub(1) };
         let may_be = |other: &[u8]| payload.is_empty() || other[at] == payload[at];
         let mut start = 0;
@@ -222,7 +223,7 @@ pub(crate) struct Elements<'a> {
 }
 
 impl Elements<'_> {
-    /// Goes past so many elements, or all.
+    /// Skips `count` elements, or all that remain.
     pub(super) fn pass(&mut self, count: usize) {
         let codes = self.codes.as_slice();
         let (passed, codes) = codes.split_at(count.min(codes.len()));

@@ -1,8 +1,8 @@
-//! Hashes: fields with values, of which each may expire by itself.
+//! Hashes: fields with values, where each field may have its own expiry.
 //!
-//! A hash without expiring fields is [`Keyed`] entries and nothing else. One with them has a
-//! sorted set beside, whose members are those fields and whose scores the times at which they
-//! expire. Its packed string has both:
+//! A hash without expiring fields consists only of [`Keyed`] entries. A hash with expiring fields
+//! also has a sorted set, whose members are these fields and whose scores are their expiry times.
+//! The packed string of such a hash holds both:
 //!
 //! | bytes | field |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | 2 | length of the first packed string, little-endian |
 //! | … | packed strings of the hash and of the sorted set |
 //!
-//! A field whose time has come is absent from then on, whether or not it was removed already.
+//! An expired field counts as absent, whether or not it was removed already.
 
 use super::element::Element;
 use super::keyed::{Keyed, KeyedEdit, KeyedTree};
@@ -19,7 +19,7 @@ use super::sorted_set::{ScoredTree, SortedSet, SortedSetEdit, score_of, score_of
 use super::{Collection, Form, Kind, Large, Sums, Value, packed};
 use crate::keyspace::KeyHasher;
 
-/// Bytes of a packed string before the two that it has.
+/// Bytes of the header before the two inner packed strings.
 const HEADER: usize = 3;
 
 /// A hash.
@@ -28,15 +28,15 @@ pub(crate) struct Hash<'a> {
     fields: Keyed<'a, 2>,
     expiries: Option<SortedSet<'a>>,
     now_ms: u64,
-    /// How many fields have expired and were not removed yet.
+    /// Number of expired fields that were not removed yet.
     expired: usize,
 }
 
-/// A hash in trees.
+/// A hash in tree form.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HashTree {
     pub(super) fields: KeyedTree<2>,
-    /// When fields expire, if some do.
+    /// The expiry times of fields, if any field has one.
     pub(super) expiries: Option<Box<ScoredTree>>,
 }
 
@@ -71,7 +71,7 @@ pub(super) fn packed_fields(bytes: &[u8]) -> &[u8] {
     parts(bytes).0
 }
 
-/// The fields of a hash that expire, the earliest first, with their times in milliseconds.
+/// The expiring fields of a hash, earliest first, with their times in milliseconds.
 pub(crate) fn expiries(value: Value<'_>) -> Vec<(u64, Vec<u8>)> {
     let mut found = Vec::new();
     each_expiry(value, &mut |at_ms, field| {
@@ -132,7 +132,7 @@ fn split<'a>(
 }
 
 impl<'a> Hash<'a> {
-    /// The hash that a value is at `now_ms`, if it is one.
+    /// Views a value as a hash at `now_ms`; `None` for another type.
     pub(crate) fn of(hasher: &'a KeyHasher, value: Value<'a>, now_ms: u64) -> Option<Self> {
         let (fields, expiries) = split(hasher, value)?;
         Some(Self::new(fields, expiries, now_ms))
@@ -154,12 +154,12 @@ impl<'a> Hash<'a> {
         self.is_there(field).then_some(found)
     }
 
-    /// Whether there is a field.
+    /// Whether the field exists.
     pub(crate) fn contains(self, field: &[u8]) -> bool {
         self.get(field).is_some()
     }
 
-    /// When a field expires, in milliseconds; `None` if never, or if there is none.
+    /// When a field expires, in milliseconds; `None` if it has no expiry or does not exist.
     pub(crate) fn expires_at_ms(self, field: &[u8]) -> Option<u64> {
         self.expiries?.score(field).map(|at_ms| at_ms as u64)
     }
@@ -198,7 +198,7 @@ impl<'a> Hash<'a> {
 }
 
 impl HashEdit {
-    /// The present state at `now_ms`.
+    /// A view of the current state at `now_ms`.
     pub(crate) fn view(&self, now_ms: u64) -> Hash<'_> {
         Hash::new(self.fields.view(), self.expiries.as_ref().map(SortedSetEdit::view), now_ms)
     }
@@ -217,24 +217,24 @@ impl HashEdit {
         }
     }
 
-    /// Sets a field, which does not expire then; says whether it is new.
+    /// Sets a field and clears its expiry; returns whether the field is new.
     pub(crate) fn put(&mut self, entry: [&[u8]; 2]) -> bool {
         self.persist(entry[0]);
         self.fields.put(entry)
     }
 
-    /// Sets a field, which expires when it did before.
+    /// Sets a field and keeps its expiry.
     pub(crate) fn put_value(&mut self, field: &[u8], value: Element<'_>) {
         self.fields.put_elements([Element::new(field), value]);
     }
 
-    /// Removes a field; says whether it was there.
+    /// Removes a field; returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         self.persist(field);
         self.fields.remove(field)
     }
 
-    /// Lets a field that is there expire.
+    /// Sets the expiry of an existing field.
     pub(crate) fn expire(&mut self, field: &[u8], at_ms: u64) {
         let hasher = &self.hasher;
         let expiries = self.expiries.get_or_insert_with(|| {
@@ -244,7 +244,7 @@ impl HashEdit {
         self.is_changed = true;
     }
 
-    /// Lets a field expire no more; says whether it did.
+    /// Clears a field's expiry; returns whether it had one.
     pub(crate) fn persist(&mut self, field: &[u8]) -> bool {
         let removed = self.expiries.as_mut().and_then(|expiries| expiries.remove(field));
         self.is_changed |= removed.is_some();
@@ -289,7 +289,7 @@ impl Collection for HashEdit {
             };
             return (form, is_changed || are_changed);
         };
-        // Both have one form.
+        // Fields and expiries must have the same form.
         if fields.is_tree() || expiries.is_tree() {
             fields.grow();
             expiries.grow();
@@ -332,7 +332,7 @@ impl HashTree {
         (self.fields.entries_tree().len(), expiries)
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         self.fields.entries_tree_mut().dismantle()
             && self.expiries.as_mut().is_none_or(|expiries| expiries.dismantle())

@@ -1,8 +1,8 @@
-//! Hashes and sets: entries that are found by their first element.
+//! Hashes and sets: entries that are looked up by their first element, the key.
 //!
-//! In a packed string the entries stand in the order in which they came; a new value keeps the
-//! place of its field, and integers of a set stand before the first greater one. In a tree they are
-//! in the order of the hashes of their keys.
+//! A packed string keeps its entries in insertion order; a new value keeps the position of its
+//! field, and an integer of a set is inserted before the first greater integer. A tree orders its
+//! entries by the hashes of their keys.
 
 use super::element::{Element, Row};
 use super::packed;
@@ -44,11 +44,11 @@ pub(crate) struct KeyedEdit<const WIDTH: usize> {
     hasher: KeyHasher,
     form: Form<KeyedTree<WIDTH>>,
     is_changed: bool,
-    /// The tree that another one has taken the place of.
+    /// A replaced tree, to be freed later.
     garbage: Option<KeyedTree<WIDTH>>,
 }
 
-/// The word by which trees order a key.
+/// The hash by which trees order a key.
 pub(super) fn word_of(hasher: &KeyHasher, key: Element<'_>) -> u64 {
     match key {
         Element::Text(text) => hasher.hash(text),
@@ -57,12 +57,12 @@ pub(super) fn word_of(hasher: &KeyHasher, key: Element<'_>) -> u64 {
 }
 
 impl<'a, const WIDTH: usize> Keyed<'a, WIDTH> {
-    /// The one in a packed string.
+    /// Views a packed string.
     pub(crate) fn packed(hasher: &'a KeyHasher, packed: &'a [u8]) -> Self {
         Self { hasher, shape: Shape::Packed(packed::row(packed)) }
     }
 
-    /// The one in a tree.
+    /// Views a tree.
     pub(crate) fn tree(hasher: &'a KeyHasher, keyed: &'a KeyedTree<WIDTH>) -> Self {
         Self { hasher, shape: Shape::Tree(keyed) }
     }
@@ -89,7 +89,7 @@ impl<'a, const WIDTH: usize> Keyed<'a, WIDTH> {
         }
     }
 
-    /// Whether it is a tree, in which entries have hashes and are ordered by them.
+    /// Whether this is a tree, whose entries are ordered by hash.
     pub(crate) fn is_tree(self) -> bool {
         matches!(self.shape, Shape::Tree(_))
     }
@@ -99,7 +99,7 @@ impl<'a, const WIDTH: usize> Keyed<'a, WIDTH> {
         word_of(self.hasher, key)
     }
 
-    /// Whether there is an entry of this key.
+    /// Whether an entry with this key exists.
     pub(crate) fn contains(self, key: &[u8]) -> bool {
         self.get(key).is_some()
     }
@@ -117,12 +117,12 @@ impl<'a, const WIDTH: usize> Keyed<'a, WIDTH> {
 }
 
 impl<const WIDTH: usize> KeyedTree<WIDTH> {
-    /// Adds an entry, or replaces the one of that key; says whether the key is new.
+    /// Adds an entry, or replaces the entry with the same key; returns whether the key is new.
     pub(super) fn put(&mut self, hasher: &KeyHasher, entry: [Element<'_>; WIDTH]) -> bool {
         let word = word_of(hasher, entry[0]);
         let new = Sums::of(word, &entry);
         let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, is_there| {
-            // A member has nothing beside its key that could be another.
+            // A set member has no value that could change.
             if is_there && WIDTH == 1 {
                 return (0, Some(new));
             }
@@ -135,12 +135,12 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         old.is_none()
     }
 
-    /// Removes the entry at a place; says whether there was one.
+    /// Removes the entry at a place; returns whether it existed.
     pub(super) fn remove(&mut self, place: Place<'_>) -> bool {
         self.take(place, |_| {}).is_some()
     }
 
-    /// The same, after `see` has seen it.
+    /// Removes the entry at a place, after passing it to `see`.
     fn take<R>(
         &mut self,
         place: Place<'_>,
@@ -157,7 +157,7 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         Some(result)
     }
 
-    /// Adds entries behind all others; they have to be in the order of the tree.
+    /// Appends entries, which must be in the tree's order.
     fn extend<'a>(&mut self, entries: impl Iterator<Item = (u64, [Element<'a>; WIDTH])>) {
         self.tree.extend(entries.map(|(word, entry)| {
             self.sums = self.sums.changed(Sums::default(), Sums::of(word, &entry));
@@ -165,7 +165,7 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         }));
     }
 
-    /// Adds an entry behind all others, if it belongs there.
+    /// Appends an entry from a snapshot; `None` if the entry is out of order.
     pub(super) fn push_loaded(
         &mut self,
         hasher: &KeyHasher,
@@ -184,12 +184,12 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         Some(())
     }
 
-    /// Its entries in their order.
+    /// The underlying tree.
     pub(super) fn entries_tree(&self) -> &Tree<WIDTH> {
         &self.tree
     }
 
-    /// The same, to be freed.
+    /// The underlying tree, for freeing.
     pub(super) fn entries_tree_mut(&mut self) -> &mut Tree<WIDTH> {
         &mut self.tree
     }
@@ -200,22 +200,22 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
 }
 
 impl<const WIDTH: usize> KeyedEdit<WIDTH> {
-    /// Begins a change.
+    /// Begins an edit.
     pub(super) fn begin(hasher: &KeyHasher, form: Form<KeyedTree<WIDTH>>) -> Self {
         Self { hasher: *hasher, form, is_changed: false, garbage: None }
     }
 
-    /// Ends it: the new state, and whether anything is different.
+    /// Ends the edit; returns the new state, and whether anything changed.
     pub(super) fn end(self) -> (Form<KeyedTree<WIDTH>>, bool) {
         (self.form, self.is_changed)
     }
 
-    /// Whether it is a tree.
+    /// Whether the collection is a tree.
     pub(super) fn is_tree(&self) -> bool {
         matches!(self.form, Form::Tree(_))
     }
 
-    /// The present state.
+    /// A view of the current state.
     pub(crate) fn view(&self) -> Keyed<'_, WIDTH> {
         match &self.form {
             Form::Packed(packed) => Keyed::packed(&self.hasher, packed),
@@ -223,12 +223,12 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
         }
     }
 
-    /// Adds an entry, or replaces the one of that key; says whether the key is new.
+    /// Adds an entry, or replaces the entry with the same key; returns whether the key is new.
     pub(crate) fn put(&mut self, texts: [&[u8]; WIDTH]) -> bool {
         self.put_elements(texts.map(Element::new))
     }
 
-    /// The same for elements.
+    /// Like `put`, for elements.
     pub(crate) fn put_elements(&mut self, entry: [Element<'_>; WIDTH]) -> bool {
         if let Form::Packed(packed) = &mut self.form {
             let row = packed::row(packed);
@@ -254,12 +254,12 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
         is_new
     }
 
-    /// Removes the entry of a key; says whether it was there.
+    /// Removes the entry of a key; returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         self.remove_element(Element::new(key))
     }
 
-    /// The same for an element.
+    /// Like `remove`, for an element.
     pub(crate) fn remove_element(&mut self, key: Element<'_>) -> bool {
         let is_removed = match &mut self.form {
             Form::Packed(packed) => {
@@ -275,7 +275,7 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
         is_removed
     }
 
-    /// Removes the entry at a position, after `see` has seen it. Panics if there is none.
+    /// Removes the entry at a position, after passing it to `see`. Panics if there is none.
     pub(crate) fn remove_at<R>(
         &mut self,
         position: usize,
@@ -306,8 +306,8 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
     }
 }
 
-/// Where a new entry belongs: an integer of a set before the first greater one, so that sets of
-/// integers are listed in ascending order; all else at the end.
+/// The position for a new entry. An integer of a set goes before the first greater integer, so that
+/// sets of integers are listed in ascending order; any other entry goes at the end.
 fn place_of_new<const WIDTH: usize>(packed: &[u8], key: Element<'_>) -> usize {
     let row = packed::row(packed);
     if WIDTH > 1 || matches!(key, Element::Text(_)) {
@@ -339,7 +339,7 @@ impl Collection for SetEdit {
 }
 
 impl SetEdit {
-    /// A set of these members, which are in the order of a tree unless they fit in a packed string.
+    /// Builds a set from members, which must be in tree order unless they fit in a packed string.
     pub(crate) fn of_members<'a>(
         hasher: &KeyHasher,
         members: impl Iterator<Item = (u64, Element<'a>)>,
@@ -357,8 +357,8 @@ impl SetEdit {
         set
     }
 
-    /// Removes the members at these positions, which ascend. Where there are many, what stays is
-    /// put into a new tree.
+    /// Removes the members at these ascending positions. If they are many, builds a new tree from
+    /// the remaining members.
     pub(crate) fn remove_each(&mut self, positions: &[usize]) {
         let len = self.view().len();
         match &mut self.form {
@@ -375,14 +375,14 @@ impl SetEdit {
         }
     }
 
-    /// What the members of a tree add up to.
+    /// The totals of the members, if the set is a tree.
     #[cfg(test)]
     pub(super) fn sums(&self) -> Option<Sums> {
         let Form::Tree(tree) = &self.form else { return None };
         Some(tree.sums)
     }
 
-    /// A set that shares the tree of another one, if that is a tree.
+    /// A copy-on-write clone of `set`, if `set` is a tree.
     pub(crate) fn shared_with(set: Set<'_>) -> Option<Self> {
         let Shape::Tree(tree) = set.shape else { return None };
         Some(Self::open(set.hasher, Form::Tree(tree.clone())))
@@ -390,7 +390,7 @@ impl SetEdit {
 }
 
 impl<'a> Set<'a> {
-    /// Whether it has a member. The hash is that of a tree, or 0 if it is not known.
+    /// Whether the set has a member. `hash` is the member's hash in trees, or 0 if unknown.
     pub(crate) fn has_member(self, (hash, member): (u64, Element<'_>)) -> bool {
         match self.shape {
             Shape::Packed(row) => row.find::<1>(member).is_some(),
@@ -401,7 +401,7 @@ impl<'a> Set<'a> {
         }
     }
 
-    /// The set that a value is, if it is one.
+    /// Views a value as a set; `None` for another type.
     pub(crate) fn of(hasher: &'a KeyHasher, value: Value<'a>) -> Option<Self> {
         match value {
             Value::Packed(Kind::Set, packed) => Some(Self::packed(hasher, packed)),

@@ -7,7 +7,7 @@ use super::tree::{Place, Tree};
 use super::{Collection, Form, Kind, Large, Sums, Value, removal_work};
 use crate::keyspace::KeyHasher;
 
-/// A list in a packed string is shorter than other collections, since queues change all the time.
+/// Packed lists have a lower size limit than other collections, since queues change all the time.
 const PACKED_BYTES_MAX: usize = 1 << 10;
 
 /// A list in a tree.
@@ -22,11 +22,11 @@ pub(crate) struct ListTree {
 pub(crate) struct ListEdit {
     form: Form<ListTree>,
     is_changed: bool,
-    /// What was cut off.
+    /// Removed parts, to be freed later.
     garbage: Vec<Large>,
 }
 
-/// The elements of a list by position, if a value is one.
+/// Views a value as a list; `None` for another type.
 pub(crate) fn rows_of(value: Value<'_>) -> Option<Rows<'_, 1>> {
     match value {
         Value::Packed(Kind::List, packed) => Some(Rows::Packed(packed::row(packed))),
@@ -36,7 +36,7 @@ pub(crate) fn rows_of(value: Value<'_>) -> Option<Rows<'_, 1>> {
 }
 
 impl ListTree {
-    /// Adds an element behind all others.
+    /// Appends an element from a snapshot.
     pub(super) fn push_loaded(&mut self, element: Element<'_>) {
         self.insert(self.tree.len(), element);
     }
@@ -51,7 +51,7 @@ impl ListTree {
         list
     }
 
-    /// Adds an element before the one at a position.
+    /// Inserts an element before the one at a position.
     fn insert(&mut self, position: usize, element: Element<'_>) {
         let new = Total::of(element);
         self.total = if position == 0 {
@@ -66,7 +66,7 @@ impl ListTree {
         self.tree.edit(Place::At(position), |leaf, at, _| (1, leaf.put(at, false, None, entry)));
     }
 
-    /// Removes the element at a position, after `see` has seen it.
+    /// Removes the element at a position, after passing it to `see`.
     fn remove<R>(&mut self, position: usize, see: impl FnOnce(Element<'_>) -> R) -> R {
         let is_at_end = position == 0 || position + 1 == self.tree.len();
         let around = (!is_at_end).then(|| self.totals_around(position));
@@ -84,7 +84,7 @@ impl ListTree {
         result
     }
 
-    /// Removes the elements at these positions, which ascend.
+    /// Removes the elements at these ascending positions.
     fn remove_each(&mut self, positions: &[usize]) {
         let (Some(&first), Some(&last)) = (positions.first(), positions.last()) else { return };
         let [before, rest] = self.totals_around(first);
@@ -114,15 +114,14 @@ impl ListTree {
         self.total = self.total.with(position, old, Total::of(element));
     }
 
-    /// Takes off the elements from a position on.
+    /// Splits off the elements from a position on.
     fn split_off(&mut self, position: usize) -> Self {
         let [before, behind] = self.totals_around(position);
         self.total = before;
         Self { tree: self.tree.split_off(position), total: behind }
     }
 
-    /// What the elements before a position add up to, and what the others do. Goes through the
-    /// smaller part.
+    /// The totals of the elements before a position, and of the rest. Scans the smaller part.
     fn totals_around(&self, position: usize) -> [Total; 2] {
         let (len, total) = (self.tree.len(), self.total);
         if position == 0 {
@@ -169,8 +168,8 @@ impl ListEdit {
         self.rows().len()
     }
 
-    /// Adds an element before the one at a position, or at the end. In the middle it costs as much
-    /// as to go there from the nearer end.
+    /// Inserts an element before the one at a position, or at the end. The cost is linear in the
+    /// distance to the nearer end.
     pub(crate) fn insert(&mut self, position: usize, text: &[u8]) {
         self.is_changed = true;
         let element = Element::new(text);
@@ -197,8 +196,8 @@ impl ListEdit {
         self.tree_mut().set(position, element);
     }
 
-    /// Removes the element at a position, after `see` has seen it. Panics if there is none. In the
-    /// middle it costs as much as to go there from the nearer end.
+    /// Removes the element at a position, after passing it to `see`. Panics if there is none. The
+    /// cost is linear in the distance to the nearer end.
     pub(crate) fn remove<R>(&mut self, position: usize, see: impl FnOnce(Element<'_>) -> R) -> R {
         self.is_changed = true;
         match &mut self.form {
@@ -211,8 +210,8 @@ impl ListEdit {
         }
     }
 
-    /// Removes the elements at these positions, which ascend. Costs as much as [`removal_work`],
-    /// and to go from the first to the last one.
+    /// Removes the elements at these ascending positions. Costs [`removal_work`], plus a scan from
+    /// the first position to the last.
     pub(crate) fn remove_each(&mut self, positions: &[usize]) {
         self.is_changed |= !positions.is_empty();
         let len = self.len();
@@ -233,8 +232,7 @@ impl ListEdit {
         }
     }
 
-    /// Keeps the elements from `first` to before `end`. Costs as much as to go through the smaller
-    /// part on either side of each border.
+    /// Keeps the elements in `first..end`. For each boundary, scans the smaller of its two sides.
     pub(crate) fn keep(&mut self, first: usize, end: usize) {
         let len = self.len();
         let end = end.min(len).max(first);
@@ -245,7 +243,7 @@ impl ListEdit {
                 packed::splice(packed, 0, first, &[]);
             }
             Form::Tree(list) => {
-                // To take off a single element is cheaper than to cut a leaf in two.
+                // Removing a single element is cheaper than splitting a leaf.
                 if end + 1 == len {
                     list.remove(end, |_| {});
                 } else if end < len {
@@ -261,14 +259,14 @@ impl ListEdit {
         }
     }
 
-    /// The packed string, if it has room for an element in place of `count` others.
+    /// The packed string, if an element fits into it in place of `count` others.
     fn packed_with_room(&mut self, count: usize, element: Element<'_>) -> Option<&mut Vec<u8>> {
         let Form::Packed(packed) = &mut self.form else { return None };
         let is_short = packed.len() + element.place_len() < PACKED_BYTES_MAX;
         (is_short && packed::has_room(packed, count, &[element])).then_some(packed)
     }
 
-    /// The tree, which a packed string turns into.
+    /// The tree; converts a packed string first.
     fn tree_mut(&mut self) -> &mut ListTree {
         if let Form::Packed(packed) = &self.form {
             self.form = Form::Tree(ListTree::from_elements(packed::row(packed).from(0)));
@@ -299,17 +297,17 @@ impl Collection for ListEdit {
     }
 }
 
-/// What some elements that follow one another add up to.
+/// The totals of a run of consecutive elements.
 ///
-/// The digest is the sum of `word(element) * BASE^position`, modulo a prime. So it takes two or
-/// three multiplications to join two parts, or to take one from the whole.
+/// The digest is a polynomial hash: the sum of `hash(element) * BASE^position`, modulo a prime. So
+/// joining two runs, or removing one from the whole, takes two or three multiplications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Total {
-    /// Bytes of memory, about.
+    /// Approximate bytes of memory.
     bytes: u64,
     /// The digest.
     digest: u64,
-    /// `BASE` to the power of their number.
+    /// `BASE` to the power of the number of elements.
     power: u64,
 }
 
@@ -332,7 +330,7 @@ impl Total {
         elements.fold(Self::default(), |sum, element| sum.then(Self::of(element)))
     }
 
-    /// That of these elements with others behind them.
+    /// The total of these elements followed by `others`.
     fn then(self, others: Self) -> Self {
         Self {
             bytes: self.bytes + others.bytes,
@@ -341,7 +339,7 @@ impl Total {
         }
     }
 
-    /// That of these elements without the first `len` ones, which have that total.
+    /// The total without the first `len` elements, whose total is `start`.
     fn without_start(self, start: Self, len: usize) -> Self {
         let inverse = power(INVERSE, len as u64);
         Self {
@@ -351,7 +349,7 @@ impl Total {
         }
     }
 
-    /// That of these elements without the last `len` ones, which have that total.
+    /// The total without the last `len` elements, whose total is `end`.
     fn without_end(self, end: Self, len: usize) -> Self {
         let power = times(self.power, power(INVERSE, len as u64));
         Self {
@@ -361,7 +359,7 @@ impl Total {
         }
     }
 
-    /// That of these elements with another one at a position.
+    /// The total after the element at a position is replaced.
     fn with(self, position: usize, old: Self, new: Self) -> Self {
         let difference = plus(new.digest, PRIME - old.digest);
         Self {
@@ -394,7 +392,7 @@ const fn power(base: u64, mut exponent: u64) -> u64 {
     result
 }
 
-/// What undoes a multiplication by `BASE` [Fermat's little theorem].
+/// The modular inverse of `BASE` [Fermat's little theorem].
 const INVERSE: u64 = power(BASE, PRIME - 2);
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! The values that are not strings: hashes, lists, sets, sorted sets and streams.
 //!
-//! A collection has two forms. While it is small it is a [packed string](packed), which the tables
-//! keep, digest, snapshot and free as any string. When it outgrows that form it becomes a
-//! [tree](tree), and stays one until its key is removed. The form is part of the state: it decides
-//! the order in which clients see fields and members.
+//! A collection has two forms. A small collection is a [packed string](packed), which the tables
+//! store, digest, snapshot and free like any string. A collection that outgrows that form becomes a
+//! [tree](tree), and stays a tree until its key is removed. The form is replicated state, since it
+//! decides the order in which clients see fields and members.
 //!
-//! Whoever changes a collection opens it as a [`Collection`], by `Keyspace::edit` only.
+//! `Keyspace::edit` is the only way to change a collection; it opens the value as a [`Collection`].
 
 pub(crate) mod element;
 pub(crate) mod hash;
@@ -35,7 +35,7 @@ use keyed::KeyedTree;
 use list::ListTree;
 use sorted_set::ScoredTree;
 
-/// The kind of a collection. The numbers are stored.
+/// The type of a collection. The numbers are part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -47,9 +47,9 @@ pub(crate) enum Kind {
     Set = 3,
     /// Members with scores.
     SortedSet = 4,
-    /// A hash of which some fields expire.
+    /// A hash with expiring fields.
     ExpiringHash = 5,
-    /// Entries with ids, and groups that read them. It has no packed string.
+    /// Entries with ids, and consumer groups. A stream has no packed form.
     Stream = 6,
 }
 
@@ -60,7 +60,7 @@ impl Kind {
         all.into_iter().chain([Self::Stream]).find(|&kind| kind as u8 == byte)
     }
 
-    /// Elements of an entry in a packed string.
+    /// Number of elements per entry in a packed string.
     pub(crate) fn width(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet | Self::ExpiringHash | Self::Stream => 2,
@@ -68,7 +68,7 @@ impl Kind {
         }
     }
 
-    /// What `TYPE` calls it.
+    /// The type's name, as `TYPE` returns it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Hash | Self::ExpiringHash => "hash",
@@ -92,7 +92,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// The kind, if it is a collection.
+    /// The kind, if the value is a collection.
     pub(crate) fn kind(&self) -> Option<Kind> {
         match self {
             Self::String(_) => None,
@@ -101,7 +101,7 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes that it takes in a table.
+    /// Bytes that the value takes in a table.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
             Self::String(value) | Self::Packed(_, value) => value.len() as u64,
@@ -109,13 +109,13 @@ impl Value<'_> {
         }
     }
 
-    /// What `TYPE` calls it.
+    /// The type's name, as `TYPE` returns it.
     pub(crate) fn type_name(&self) -> &'static str {
         self.kind().map_or("string", Kind::name)
     }
 }
 
-/// A value apart from the tables. It shares the tree of a large collection.
+/// An owned value outside the tables. A large collection shares its tree, copy on write.
 #[derive(Clone, Debug)]
 pub(crate) enum Owned {
     /// A string.
@@ -127,7 +127,7 @@ pub(crate) enum Owned {
 }
 
 impl Owned {
-    /// The same value.
+    /// Copies a value.
     pub(crate) fn of(value: Value<'_>) -> Self {
         match value {
             Value::String(value) => Self::String(value.to_vec()),
@@ -136,7 +136,7 @@ impl Owned {
         }
     }
 
-    /// The value as the tables take it.
+    /// Borrows the value.
     pub(crate) fn as_value(&self) -> Value<'_> {
         match self {
             Self::String(value) => Value::String(value),
@@ -161,33 +161,33 @@ pub(crate) enum Large {
     Stream(Box<StreamTree>),
 }
 
-/// To change one entry of a tree costs as much as to put so many into a new one.
+/// Changing one entry of a tree costs as much as adding this many entries to a new tree.
 const BUILT_PER_CHANGE: usize = 16;
 
-/// What it costs to remove `count` of `len` entries, in entries gone through: they are removed one
-/// by one, or the others are put into a new tree.
+/// The cost of removing `count` of `len` entries, in entries visited: the cheaper of removing them
+/// one by one and building a new tree from the rest.
 pub(crate) fn removal_work(len: usize, count: usize) -> usize {
     count.saturating_mul(BUILT_PER_CHANGE).min(len)
 }
 
-/// What the entries of a collection add up to.
+/// The totals over a collection's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sums {
-    /// Bytes of memory, about.
+    /// Approximate bytes of memory.
     pub(crate) bytes: u64,
-    /// A word that stands for all entries.
+    /// A hash of all entries.
     pub(crate) digest: u64,
 }
 
 impl Sums {
-    /// What one entry adds.
+    /// The contribution of one entry.
     fn of(word: u64, entry: &[Element<'_>]) -> Self {
         let bytes = entry.iter().map(|element| element_bytes(*element)).sum::<u64>();
         let digest = entry.iter().fold(word, |word, element| element.chain(word));
         Self { bytes: bytes + size_of::<u64>() as u64, digest }
     }
 
-    /// Both together.
+    /// The sum of both totals.
     fn with(self, other: Self) -> Self {
         self.changed(Self::default(), other)
     }
@@ -200,7 +200,7 @@ impl Sums {
     }
 }
 
-/// Bytes that an element takes in a tree: its payload, its code, and what is not used around it.
+/// Bytes that an element takes in a tree: its payload, its code, and overhead.
 fn element_bytes(element: Element<'_>) -> u64 {
     const ALLOCATION: u64 = 32;
     match element {
@@ -210,7 +210,7 @@ fn element_bytes(element: Element<'_>) -> u64 {
 }
 
 impl Large {
-    /// An empty one of a kind, to be loaded.
+    /// An empty collection of this kind, for loading a snapshot.
     pub(crate) fn new(kind: Kind) -> Self {
         match kind {
             Kind::Hash => Self::Hash(HashTree::default()),
@@ -236,7 +236,7 @@ impl Large {
         }
     }
 
-    /// Number of entries; the expiries of fields count as such, and all rows of a stream.
+    /// Number of entries, counting each field expiry and each snapshot row of a stream as one.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Hash(hash) => hash.lens().0 + hash.lens().1,
@@ -247,7 +247,7 @@ impl Large {
         }
     }
 
-    /// What its entries add up to.
+    /// The totals over the entries.
     pub(crate) fn sums(&self) -> Sums {
         match self {
             Self::Hash(hash) => hash.sums(),
@@ -258,13 +258,13 @@ impl Large {
         }
     }
 
-    /// The word that it adds to the digest of a key.
+    /// The collection's contribution to the digest of its key.
     pub(crate) fn digest(&self, key_hash: u64) -> u64 {
         of_words(key_hash, self.sums().digest, (self.len() as u64) << 8 | self.kind() as u64)
     }
 
-    /// Gives the entries from a position on to `see`, until that returns `false`: the score as a
-    /// word (0 if there is none), and the elements that a snapshot carries.
+    /// Passes the entries from a position on to `see`, until `see` returns `false`. Each call gets
+    /// the encoded score (0 if there is none) and the elements that a snapshot stores.
     pub(crate) fn visit(&self, position: usize, mut see: impl FnMut(u64, &[Element<'_>]) -> bool) {
         match self {
             Self::Hash(hash) => {
@@ -289,8 +289,8 @@ impl Large {
         };
     }
 
-    /// Adds an entry behind all others, as [`Large::visit`] has given it; `None` if it does not
-    /// belong there.
+    /// Appends an entry in the form that [`Large::visit`] produces; `None` if the entry is invalid
+    /// or out of order.
     pub(crate) fn push_loaded(
         &mut self,
         hasher: &KeyHasher,
@@ -315,7 +315,7 @@ impl Large {
         }
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(crate) fn dismantle(&mut self) -> bool {
         match self {
             Self::Hash(hash) => hash.dismantle(),
@@ -359,26 +359,26 @@ pub(crate) enum Form<T> {
 
 /// A collection that is being changed.
 pub(crate) trait Collection: Sized {
-    /// Its kind.
+    /// The collection's kind.
     const KIND: Kind;
-    /// Its large form.
+    /// The collection's tree form.
     type Tree: Into<Large> + TryFrom<Large>;
 
-    /// Whether it is what a kind stands for.
+    /// Whether this type can open a value of this kind.
     fn takes(kind: Kind) -> bool {
         kind == Self::KIND
     }
 
-    /// Begins a change.
+    /// Begins an edit.
     fn open(hasher: &KeyHasher, form: Form<Self::Tree>) -> Self;
 
-    /// Ends it: the new state, and whether anything is different.
+    /// Ends the edit; returns the new state, and whether anything changed.
     fn close(self) -> (Form<Self::Tree>, bool);
 
-    /// Whether it has no entry, so that its key goes.
+    /// Whether the collection is empty, so that its key must be removed.
     fn is_empty(&self) -> bool;
 
-    /// Trees that the change has taken off, to be freed little by little.
+    /// Takes the trees that the edit has removed, to be freed incrementally.
     fn take_garbage(&mut self) -> Vec<Large> {
         Vec::new()
     }

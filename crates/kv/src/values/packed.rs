@@ -1,4 +1,4 @@
-//! The form of a small collection: one byte string, which the tables keep like any string.
+//! The packed form of a small collection: one byte string, which the tables store like any string.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -14,10 +14,10 @@ use super::tree::gap;
 /// Bytes before the codes.
 const HEADER: usize = 3;
 
-/// Most bytes of a packed string: a change copies and hashes all of it.
+/// Maximum bytes of a packed string: every change copies and hashes the whole string.
 const BYTES_MAX: usize = 4 << 10;
 
-/// Most elements.
+/// Maximum number of elements in a packed string.
 pub(super) const ELEMENTS_MAX: usize = 256;
 
 /// The packed string of an empty collection, which is never stored.
@@ -32,7 +32,7 @@ pub(crate) fn row(packed: &[u8]) -> Row<'_> {
     Row { codes, payloads, long: &[] }
 }
 
-/// Whether these elements have room in a packed string, in place of `count` old ones.
+/// Whether these elements fit into a packed string, in place of `count` old ones.
 pub(crate) fn has_room(packed: &[u8], count: usize, new: &[Element<'_>]) -> bool {
     let bytes: usize = new.iter().map(|element| 1 + element.place_len()).sum();
     !new.iter().any(|element| element.is_long())
@@ -40,8 +40,8 @@ pub(crate) fn has_room(packed: &[u8], count: usize, new: &[Element<'_>]) -> bool
         && row(packed).len() - count + new.len() <= ELEMENTS_MAX
 }
 
-/// Puts `new` in place of `count` elements from `index` on. Panics if there are too many for a
-/// packed string ([`has_room`]).
+/// Replaces `count` elements from `index` on with `new`. Panics if there are too many for a packed
+/// string ([`has_room`]).
 pub(crate) fn splice(packed: &mut Vec<u8>, index: usize, count: usize, new: &[Element<'_>]) {
     let row = row(packed);
     let (codes, elements) = (row.codes, row.len() - count + new.len());
@@ -64,7 +64,7 @@ pub(crate) fn splice(packed: &mut Vec<u8>, index: usize, count: usize, new: &[El
     packed[1..HEADER].copy_from_slice(&elements.to_le_bytes());
 }
 
-/// The kind of the collection, if these bytes are the packed string of one that is not empty.
+/// The collection's kind, if these bytes are a valid, non-empty packed string.
 pub(crate) fn kind_of(packed: &[u8]) -> Option<Kind> {
     let (&[kind, low, high], rest) = packed.split_first_chunk()?;
     let count = usize::from(u16::from_le_bytes([low, high]));

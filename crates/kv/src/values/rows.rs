@@ -1,4 +1,4 @@
-//! The entries of a collection in either of its forms, in their order.
+//! Ordered access to the entries of a collection, in either of its forms.
 
 use super::element::{Element, Elements, Row};
 use super::tree::Tree;
@@ -26,7 +26,7 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
         self.entries(position).next().expect("a position below the length").1
     }
 
-    /// The entries from a position on, with their words (0 in a packed string and in a list).
+    /// The entries from a position on, with their sort words (0 in a packed string and in a list).
     pub(crate) fn entries(self, position: usize) -> Entries<'a, WIDTH> {
         match self {
             Self::Packed(row) => {
@@ -37,8 +37,8 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
         }
     }
 
-    /// The elements of the entries from a position on. To go through them as a whole
-    /// (`try_for_each`) is quicker than to ask for each.
+    /// The elements of the entries from a position on. Internal iteration (`try_for_each`) is
+    /// faster than calling `next`.
     pub(crate) fn elements(self, position: usize) -> impl Iterator<Item = Element<'a>> {
         let mut position = position;
         let of_leaf = std::iter::from_fn(move || {
@@ -58,7 +58,7 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
         of_leaf.flatten()
     }
 
-    /// The entries at these positions, which ascend.
+    /// The entries at these ascending positions.
     pub(crate) fn pick(
         self,
         positions: &[usize],
@@ -71,7 +71,7 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
         })
     }
 
-    /// The entries at positions in any order, some of them several times.
+    /// The entries at these positions, which may be unordered and may repeat.
     pub(crate) fn draw(self, positions: &[usize]) -> Vec<[Element<'a>; WIDTH]> {
         let mut sorted: Vec<(usize, usize)> = positions.iter().copied().zip(0..).collect();
         sorted.sort_unstable();
@@ -94,14 +94,14 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
     }
 }
 
-/// Entries in their order, with their words.
+/// An iterator over entries in order, with their sort words.
 #[derive(Clone, Debug)]
 pub(crate) struct Entries<'a, const WIDTH: usize> {
     tree: Option<&'a Tree<WIDTH>>,
-    /// Words and elements of the present leaf.
+    /// The sort words and elements of the current leaf.
     words: std::slice::Iter<'a, u64>,
     elements: Elements<'a>,
-    /// The position of the first entry behind that leaf.
+    /// The position of the first entry after the current leaf.
     behind: usize,
 }
 
@@ -127,7 +127,7 @@ impl<'a, const WIDTH: usize> Iterator for Entries<'a, WIDTH> {
         Some((word, std::array::from_fn(|_| self.elements.next().expect("entries are whole"))))
     }
 
-    /// Goes past entries without looking at each.
+    /// Skips entries without decoding them.
     fn nth(&mut self, count: usize) -> Option<Self::Item> {
         let here = self.elements.len() / WIDTH;
         if count < here {
@@ -147,13 +147,13 @@ impl<'a, const WIDTH: usize> Iterator for Entries<'a, WIDTH> {
     }
 }
 
-/// Entries against their order, with their words.
+/// An iterator over entries in reverse order, with their sort words.
 #[derive(Clone, Debug)]
 pub(crate) struct EntriesBack<'a, const WIDTH: usize> {
     rows: Rows<'a, WIDTH>,
-    /// How many entries stand before those that are decoded.
+    /// Number of entries before the decoded ones.
     left: usize,
-    /// Entries of the present leaf, which are given from the end on.
+    /// The decoded entries of the current leaf, returned from the last one on.
     decoded: Vec<(u64, [Element<'a>; WIDTH])>,
 }
 

@@ -1,8 +1,7 @@
 //! Unions, intersections and differences of sets.
 //!
-//! Trees order their members by one hash, so several of them are gone through side by side, as
-//! sorted lists are merged. A set that is much larger than the one gone through is asked for each
-//! member instead.
+//! All trees order their members by the same hash, so several trees are combined by a merge join.
+//! If a set is much larger than the set being scanned, each member is looked up in it instead.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -13,23 +12,23 @@ use super::element::Element;
 use super::keyed::{Set, SetEdit};
 use super::rows::Entries;
 
-/// A member with its hash; 0 if it stands in a packed string.
+/// A member with its hash; the hash is 0 for a member of a packed string.
 pub(crate) type Member<'a> = (u64, Element<'a>);
 
-/// To find a member in a tree costs as much as to pass so many.
+/// One lookup in a tree costs as much as scanning this many members.
 const PASSED_PER_SEARCH: usize = 8;
 
-/// More members were gone through than allowed.
+/// The operation exceeded its limit of members to visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooMany;
 
-/// A set in which members are looked up in the order of a base.
+/// A set that is probed for members in the order of a base set.
 enum Other<'a> {
-    /// Gone through beside the base.
+    /// A tree that is scanned in step with the base.
     Beside(Peekable<Entries<'a, 1>>),
-    /// The same for a packed string, put into the order of the base.
+    /// A packed string, sorted into the base's order and scanned in step with the base.
     Sorted(Peekable<IntoIter<Member<'a>>>),
-    /// Asked for each member.
+    /// A set in which each member is looked up.
     Asked(Set<'a>),
 }
 
@@ -46,7 +45,7 @@ impl<'a> Other<'a> {
         }
     }
 
-    /// Whether it has a member; adds to `passed` what that has cost.
+    /// Whether the set has a member; adds the cost to `passed`.
     fn has(&mut self, member: Member<'a>, passed: &mut usize) -> bool {
         match self {
             Self::Beside(entries) => {
@@ -61,7 +60,7 @@ impl<'a> Other<'a> {
     }
 }
 
-/// Goes past all that is less than what is looked for, and says whether that is next.
+/// Skips all items below the target, and returns whether the next item is the target.
 fn reach<I: Iterator>(
     items: &mut Peekable<I>,
     compare: impl Fn(&I::Item) -> Ordering,
@@ -81,8 +80,8 @@ fn hashed(set: Set<'_>) -> impl Iterator<Item = Member<'_>> {
     })
 }
 
-/// Gives `see` the members of a set that are in all the others (`is_in_others`), or in none of
-/// them, until it returns `false`. Goes through `most` members.
+/// Passes to `see` the members of `base` that are in all other sets (`is_in_others`), or in none of
+/// them, until `see` returns `false`. Visits at most `most` members.
 pub(crate) fn sift<'a>(
     base: Set<'a>,
     others: impl Iterator<Item = Set<'a>>,
@@ -107,7 +106,7 @@ pub(crate) fn sift<'a>(
     Ok(())
 }
 
-/// The members of all sets together, in the order of their hashes. Goes through `most` members.
+/// The union of the sets, in hash order. Visits at most `most` members.
 pub(crate) fn union<'a>(sets: &[Set<'a>], most: usize) -> Result<Vec<Member<'a>>, TooMany> {
     let count = sets.iter().map(|set| set.len()).sum();
     if count > most {
@@ -117,15 +116,15 @@ pub(crate) fn union<'a>(sets: &[Set<'a>], most: usize) -> Result<Vec<Member<'a>>
     for set in sets {
         members.extend(hashed(*set));
     }
-    // Members of a tree are sorted already, which a stable sort makes use of.
+    // The members of each tree are already sorted, and a stable sort exploits such runs.
     members.sort();
     members.dedup();
     Ok(members)
 }
 
-/// The largest of some sets with the members of the others put in or taken out: cheap where there
-/// are few of these, since the tree is shared. `None` if there is no tree, or if to build one is
-/// cheaper, or if the changes cost as much as to go through `most` members.
+/// A copy-on-write clone of the largest set, with the other sets' members added or removed: cheap
+/// if these are few. `None` if the largest set is not a tree, if building a new tree is cheaper, or
+/// if the changes cost as much as visiting `most` members.
 pub(crate) fn changed<'a>(
     largest: Set<'a>,
     others: impl Iterator<Item = Set<'a>> + Clone,
@@ -210,7 +209,7 @@ mod tests {
             });
             assert_eq!(sifted, Ok(()));
             check(found.iter().map(|&(_, member)| member), &expected);
-            // What was found can be stored, and is the same set as one that has grown.
+            // The result can be stored, and equals a set that was built member by member.
             let stored = SetEdit::of_members(&hasher, found.into_iter());
             check(stored.view().rows().entries(0).map(|(_, [member])| member), &expected);
             assert!(expected.iter().all(|member| stored.view().contains(member)));

@@ -1,7 +1,7 @@
 //! Sorted sets: members with scores, in the order of (score, member).
 //!
-//! In a packed string a member and its score stand side by side. The large form is two trees: one
-//! by score, which gives order and ranks, and one by the hash of the member, which gives scores.
+//! A packed string stores each member next to its score. The large form is two trees: one by score,
+//! for order and ranks, and one by the member's hash, for looking up scores.
 
 use std::ops::Range;
 
@@ -13,22 +13,22 @@ use super::tree::{Leaf, Place, Tree};
 use super::{Collection, Form, Kind, Large, Sums, Value, element_bytes};
 use crate::keyspace::KeyHasher;
 
-/// From here on not every integer is a double.
+/// Above this value, doubles can't represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// More members never are a packed string.
+/// Maximum number of members in a packed string.
 const PACKED_MEMBERS_MAX: usize = packed::ELEMENTS_MAX / 2;
 
-/// To rebuild a tree costs as much for each member that stays as to remove one from it costs for
-/// this many.
+/// Removing one member from a tree costs as much as rebuilding the tree costs for this many
+/// remaining members.
 const REBUILT_PER_REMOVED: usize = 16;
 
-/// A sorted set in trees.
+/// A sorted set in tree form.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScoredTree {
-    /// The word is the score, the element the member.
+    /// The sort word is the score, the element is the member.
     by_score: Tree<1>,
-    /// The word is the hash of the member, the elements are member and score.
+    /// The sort word is the member's hash, the elements are member and score.
     by_member: Tree<2>,
     sums: Sums,
 }
@@ -52,11 +52,11 @@ pub(crate) struct SortedSetEdit {
     hasher: KeyHasher,
     form: Form<ScoredTree>,
     is_changed: bool,
-    /// What was cut off.
+    /// Removed parts, to be freed later.
     garbage: Vec<Large>,
 }
 
-/// A member with its score that is to become part of a new sorted set.
+/// A member with its score, as input for a new sorted set.
 pub(crate) trait Gathered {
     /// The hash of the member.
     fn hash(&self) -> u64;
@@ -84,7 +84,7 @@ fn hash_and_member(it: &impl Gathered) -> (u64, &[u8]) {
     (it.hash(), it.member())
 }
 
-/// Puts members in the order that they have in a sorted set.
+/// Sorts members by (score, member).
 pub(crate) fn sort_by_score(members: &mut [impl Gathered]) {
     members.sort_unstable_by(|a, b| {
         let words = word_of_score(a.score()).cmp(&word_of_score(b.score()));
@@ -92,25 +92,25 @@ pub(crate) fn sort_by_score(members: &mut [impl Gathered]) {
     });
 }
 
-/// The word that stands for a score: words have the order of the scores.
+/// Encodes a score as an integer (a sort word) that preserves the order of scores.
 pub(crate) fn word_of_score(score: f64) -> u64 {
-    // There is one zero.
+    // Normalize -0 to 0.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// The score that a word stands for.
+/// Decodes a sort word to its score.
 pub(crate) fn score_of_word(word: u64) -> f64 {
     f64::from_bits(if word >> 63 == 1 { word & !(1 << 63) } else { !word })
 }
 
-/// A score as an element: an integer if it is one, else its eight bytes.
+/// A score as an element: an integer if the score is integral, else its eight bytes.
 fn element_of(score: f64, bits: &mut [u8; 8]) -> Element<'_> {
     *bits = score.to_bits().to_le_bytes();
     element_of_bits(bits)
 }
 
-/// The same for a score that is given as its eight bytes.
+/// Like `element_of`, for a score that is given as its eight bytes.
 fn element_of_bits(bits: &[u8; 8]) -> Element<'_> {
     let score = f64::from_bits(u64::from_le_bytes(*bits));
     if score.fract() == 0.0 && score.abs() < EXACT_MAX {
@@ -119,7 +119,7 @@ fn element_of_bits(bits: &[u8; 8]) -> Element<'_> {
     Element::Text(bits)
 }
 
-/// The score that an element of a packed string is.
+/// Decodes a score from an element of a packed string.
 pub(crate) fn score_of(element: Element<'_>) -> f64 {
     match element {
         Element::Integer(value) => value as f64,
@@ -130,17 +130,17 @@ pub(crate) fn score_of(element: Element<'_>) -> f64 {
 }
 
 impl<'a> SortedSet<'a> {
-    /// The one in a packed string.
+    /// Views a packed string.
     pub(super) fn packed(hasher: &'a KeyHasher, packed: &'a [u8]) -> Self {
         Self { hasher, form: Scored::Packed(packed) }
     }
 
-    /// The one in trees.
+    /// Views a pair of trees.
     pub(super) fn tree(hasher: &'a KeyHasher, tree: &'a ScoredTree) -> Self {
         Self { hasher, form: Scored::Tree(tree) }
     }
 
-    /// The sorted set that a value is, if it is one.
+    /// Views a value as a sorted set; `None` for another type.
     pub(crate) fn of(hasher: &'a KeyHasher, value: Value<'a>) -> Option<Self> {
         let form = match value {
             Value::Packed(Kind::SortedSet, packed) => Scored::Packed(packed),
@@ -158,7 +158,7 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Whether it is a packed string, which is gone through in no time.
+    /// Whether the set is a packed string, which is cheap to scan.
     pub(crate) fn is_small(self) -> bool {
         matches!(self.form, Scored::Packed(_))
     }
@@ -179,8 +179,8 @@ impl<'a> SortedSet<'a> {
         score.map(score_of)
     }
 
-    /// How many members stand before the place of this score and member, whether or not there is
-    /// one. The empty member stands before all others of its score.
+    /// The number of members that sort before this score and member, which need not exist. The
+    /// empty member sorts before all others with the same score.
     pub(crate) fn position(self, score: f64, member: &[u8]) -> usize {
         match self.form {
             Scored::Packed(_) => self.count_while(|at, other| (at, other) < (score, member)),
@@ -250,7 +250,7 @@ fn text_of(member: Element<'_>) -> &[u8] {
     }
 }
 
-/// Scores and members, as both forms have them.
+/// An iterator over scores and members, for either form.
 #[derive(Clone, Debug)]
 pub(crate) enum Scores<P, T> {
     /// Of a packed string.
@@ -280,7 +280,8 @@ where
 }
 
 impl ScoredTree {
-    /// Gives a member the score that `decide` makes of the one it has, if any; gives back both.
+    /// Sets a member's score to `decide(old score)`; returns the old score, and the new one if it
+    /// differs.
     fn update(
         &mut self,
         hasher: &KeyHasher,
@@ -308,14 +309,14 @@ impl ScoredTree {
         (old, new)
     }
 
-    /// Removes a member and gives its score.
+    /// Removes a member and returns its score.
     fn remove(&mut self, hasher: &KeyHasher, member: &[u8]) -> Option<f64> {
         let old = remove_member(&mut self.by_member, hasher, member)?;
         self.remove_scored(old, member);
         Some(old)
     }
 
-    /// Removes the member at a position, which `see` gets with its score.
+    /// Removes the member at a position, and passes it with its score to `see`.
     fn remove_at<R>(
         &mut self,
         hasher: &KeyHasher,
@@ -336,10 +337,10 @@ impl ScoredTree {
         result
     }
 
-    /// A sorted set of these members, each of which is there once.
+    /// Builds a sorted set from distinct members.
     fn from_gathered(members: &mut [impl Gathered]) -> Self {
         let mut set = Self::default();
-        // Large sources give them in this order.
+        // Large sources already deliver their members in hash order.
         let compare = |a: &_, b: &_| hash_and_member(a).cmp(&hash_and_member(b));
         if !members.is_sorted_by(|a, b| compare(a, b).is_lt()) {
             members.sort_unstable_by(compare);
@@ -357,7 +358,7 @@ impl ScoredTree {
         set
     }
 
-    /// Removes the members at these positions, and gives the trees that are to be freed.
+    /// Removes the members at these positions, and returns the trees to free.
     fn remove_range(&mut self, hasher: &KeyHasher, positions: Range<usize>) -> Vec<Large> {
         let is_small_part = positions.len() * REBUILT_PER_REMOVED < self.by_score.len();
         let mut gone = Rows::Tree(&self.by_score).entries(positions.start).take(positions.len());
@@ -378,7 +379,7 @@ impl ScoredTree {
         self.sums = self.sums.changed(sums, Sums::default());
         let mut garbage = Self::default();
         if is_small_part {
-            // In their order they are found side by side.
+            // In hash order, consecutive lookups hit neighbouring entries.
             members.sort_unstable();
             for (hash, member) in members {
                 let place = Place::Key(hash, member);
@@ -400,8 +401,8 @@ impl ScoredTree {
         [garbage, behind].into_iter().map(Large::from).collect()
     }
 
-    /// Removes positions of the tree by scores. `garbage` gets those that were cut off, and the
-    /// result is what was copied.
+    /// Removes these positions from the tree by score. `garbage` receives the entries that were
+    /// split off; the result is the part that was copied, which is garbage too.
     fn cut_scored(
         &mut self,
         positions: Range<usize>,
@@ -446,7 +447,7 @@ impl ScoredTree {
         self.sums = self.sums.changed(sums_of(word, element), Sums::default());
     }
 
-    /// Adds a member behind all others, if it belongs there.
+    /// Appends a member from a snapshot; `None` if the member is invalid or out of order.
     pub(super) fn push_loaded(
         &mut self,
         hasher: &KeyHasher,
@@ -478,7 +479,7 @@ impl ScoredTree {
         &self.by_score
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         self.by_score.dismantle() && self.by_member.dismantle()
     }
@@ -488,7 +489,7 @@ impl ScoredTree {
     }
 }
 
-/// Removes a member from the tree by members, and gives its score.
+/// Removes a member from the tree by member, and returns its score.
 fn remove_member(tree: &mut Tree<2>, hasher: &KeyHasher, member: &[u8]) -> Option<f64> {
     let element = Element::Text(member);
     tree.edit(Place::Key(word_of(hasher, element), element), |leaf, at, is_there| {
@@ -501,7 +502,7 @@ fn remove_member(tree: &mut Tree<2>, hasher: &KeyHasher, member: &[u8]) -> Optio
     })
 }
 
-/// What a member adds, which stands in both trees.
+/// The contribution of one member, which is stored in both trees.
 fn sums_of(word: u64, member: Element<'_>) -> Sums {
     let mut sums = Sums::of(word, &[member]);
     sums.bytes += element_bytes(member) + 2 * size_of::<u64>() as u64;
@@ -509,12 +510,12 @@ fn sums_of(word: u64, member: Element<'_>) -> Sums {
 }
 
 impl SortedSetEdit {
-    /// One without members.
+    /// An empty sorted set.
     pub(crate) fn empty(hasher: &KeyHasher) -> Self {
         Self::open(hasher, Form::Packed(packed::empty(Kind::SortedSet)))
     }
 
-    /// One of these members, each of which is there once.
+    /// Builds a sorted set from distinct members.
     pub(crate) fn from_gathered(hasher: &KeyHasher, members: &mut [impl Gathered]) -> Self {
         let mut set = Self::empty(hasher);
         if members.len() > PACKED_MEMBERS_MAX {
@@ -527,13 +528,13 @@ impl SortedSetEdit {
         set
     }
 
-    /// One of the members at these positions of another.
+    /// Builds a sorted set from the members at these positions of `set`.
     pub(crate) fn part_of(set: SortedSet<'_>, positions: Range<usize>) -> Self {
         if let Scored::Tree(tree) = set.form
             && positions.len() * REBUILT_PER_REMOVED > tree.by_score.len()
             && positions.len() > PACKED_MEMBERS_MAX
         {
-            // Both share what stays until one is changed.
+            // Both sets share the remaining nodes, copy on write.
             let mut part = Self::open(set.hasher, Form::Tree(tree.clone()));
             part.remove_range(positions.end..set.len());
             part.remove_range(0..positions.start);
@@ -545,7 +546,7 @@ impl SortedSetEdit {
         Self::from_gathered(set.hasher, &mut members)
     }
 
-    /// The present state.
+    /// A view of the current state.
     pub(crate) fn view(&self) -> SortedSet<'_> {
         let form = match &self.form {
             Form::Packed(packed) => Scored::Packed(packed),
@@ -554,13 +555,13 @@ impl SortedSetEdit {
         SortedSet { hasher: &self.hasher, form }
     }
 
-    /// Gives a member a score, which is a number, and gives back the one it had.
+    /// Sets a member's score, which must not be NaN, and returns the old score.
     pub(crate) fn put(&mut self, score: f64, member: &[u8]) -> Option<f64> {
         self.update(member, |_| Some(score))
     }
 
-    /// Gives a member the score that `decide` makes of the one it has, if any, and gives that back.
-    /// Nothing changes if there is no new one.
+    /// Sets a member's score to `decide(old score)`, and returns the old score. Changes nothing if
+    /// `decide` returns `None`.
     pub(crate) fn update(
         &mut self,
         member: &[u8],
@@ -596,7 +597,7 @@ impl SortedSetEdit {
         old
     }
 
-    /// Removes a member and gives its score.
+    /// Removes a member and returns its score.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let old = match &mut self.form {
             Form::Packed(packed) => {
@@ -612,7 +613,8 @@ impl SortedSetEdit {
         Some(old)
     }
 
-    /// Removes the member at a position, which `see` gets with its score. Panics if there is none.
+    /// Removes the member at a position, and passes it with its score to `see`. Panics if there is
+    /// none.
     pub(crate) fn remove_at<R>(&mut self, position: usize, see: impl FnOnce(f64, &[u8]) -> R) -> R {
         self.is_changed = true;
         match &mut self.form {
@@ -641,7 +643,7 @@ impl SortedSetEdit {
         }
     }
 
-    /// Whether it is a tree.
+    /// Whether the set is a tree.
     pub(super) fn is_tree(&self) -> bool {
         matches!(self.form, Form::Tree(_))
     }

@@ -1,18 +1,18 @@
-//! Streams: entries by their ids, and groups that read them together.
+//! Streams: entries ordered by id, and consumer groups.
 //!
-//! A stream is always a tree, and may be empty: its key goes only when somebody removes it.
+//! A stream is always a tree, and may be empty: its key exists until it is deleted explicitly.
 //!
-//! In a snapshot it has these rows, in this order; see [`Large::visit`]. All but the entries begin
-//! with an integer, which says what they are.
+//! A snapshot stores a stream as these rows, in this order; see [`Large::visit`]. Every row except
+//! an entry begins with an integer tag.
 //!
-//! | integer | word | elements behind it |
+//! | tag | word | elements after the tag |
 //! |---|---|---|
-//! | 0 | 0 | what is said of the stream as a whole ([`Head`]) |
+//! | 0 | 0 | the stream's metadata ([`Head`]) |
 //! | 1 | number of a shape, from 0 on | names of fields ([`record`]) |
-//! | none | time of an entry | the other part of its id, its fields |
+//! | none | time part of an entry's id | the id's sequence part, the entry's fields |
 //! | 2 | 0 | name of a group, its last id, entries read, and number of the next consumer |
 //! | 3 | number of a consumer of that group | its name, its times |
-//! | 4 | time of a pending entry of that group | the other part of its id, its delivery |
+//! | 4 | time part of a pending entry's id in that group | the sequence part, the delivery |
 
 mod commands;
 mod entries;
@@ -35,17 +35,17 @@ use super::element::Element;
 use super::{Collection, Form, Kind, Large, Sums, Value};
 use crate::keyspace::KeyHasher;
 
-/// Memory of a stream without entries, about, in bytes.
+/// Approximate bytes of memory of an empty stream.
 const STREAM_BYTES: u64 = 400;
 
-/// What a row of a snapshot is, if it is no entry.
+/// The tags of the snapshot rows other than entries.
 const HEAD: i64 = 0;
 const SHAPE: i64 = 1;
 const GROUP: i64 = 2;
 const CONSUMER: i64 = 3;
 const PENDING: i64 = 4;
 
-/// How many elements a row of a snapshot has that begins with this one.
+/// The number of elements in a snapshot row that begins with this element.
 pub(crate) fn row_width(first: Element<'_>) -> usize {
     if matches!(first, Element::Integer(GROUP..)) { 3 } else { 2 }
 }
@@ -56,16 +56,16 @@ type Groups = BTreeMap<Arc<[u8]>, Group>;
 /// A stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamTree {
-    /// Whether its head is there, which comes first when it is loaded.
+    /// Whether the head is present; it is the first row when a snapshot is loaded.
     has_head: bool,
     entries: Entries,
     groups: Arc<Groups>,
-    /// What the groups add up to, and how many rows they have.
+    /// The totals over the groups; `groups_rows` counts their snapshot rows.
     groups_sums: Sums,
     groups_rows: usize,
 }
 
-/// The stream that a value is, if it is one.
+/// Views a value as a stream; `None` for another type.
 pub(crate) fn stream_of(value: Value<'_>) -> Option<&StreamTree> {
     match value {
         Value::Large(Large::Stream(stream)) => Some(stream),
@@ -78,7 +78,7 @@ pub(crate) fn stream_of(value: Value<'_>) -> Option<&StreamTree> {
 pub(crate) struct StreamEdit {
     stream: Box<StreamTree>,
     is_changed: bool,
-    /// What was cut off.
+    /// Removed parts, to be freed later.
     garbage: Vec<Large>,
 }
 
@@ -98,7 +98,7 @@ impl StreamTree {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    /// What all of it adds up to.
+    /// The totals over the whole stream.
     pub(super) fn sums(&self) -> Sums {
         let Sums { bytes, digest } = self.entries.sums();
         let (groups, bytes) = (self.groups_sums, STREAM_BYTES + bytes);
@@ -111,13 +111,13 @@ impl StreamTree {
         usize::from(self.has_head) + entries + self.groups_rows
     }
 
-    /// Gives rows of a snapshot to `see`, from a position on, until that returns `false`.
+    /// Passes the snapshot rows from a position on to `see`, until `see` returns `false`.
     pub(super) fn visit(
         &self,
         mut position: usize,
         see: &mut dyn FnMut(u64, &[Element<'_>]) -> bool,
     ) -> bool {
-        // From where on the next part is given, which has so many rows.
+        // The number of rows to skip in the next section, which has `len` rows.
         let mut from = |len: usize| {
             let skipped = position.min(len);
             position -= skipped;
@@ -145,8 +145,8 @@ impl StreamTree {
             })
     }
 
-    /// Adds a row behind all others, as [`StreamTree::visit`] has given it; `None` if it does not
-    /// belong there.
+    /// Appends a row in the form that [`StreamTree::visit`] produces; `None` if the row is invalid
+    /// or out of order.
     pub(super) fn push_loaded(&mut self, word: u64, row: &[Element<'_>]) -> Option<()> {
         match *row {
             [Element::Integer(HEAD), Element::Text(head)] if !self.has_head && word == 0 => {
@@ -201,12 +201,12 @@ impl StreamTree {
         Some(())
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         if !self.entries.dismantle() {
             return false;
         }
-        // Others that share the groups free them.
+        // If the groups are shared, their last owner frees them.
         let Some(groups) = Arc::get_mut(&mut self.groups) else { return true };
         if groups.last_entry().is_some_and(|mut last| last.get_mut().dismantle()) {
             groups.pop_last();
@@ -216,12 +216,12 @@ impl StreamTree {
 }
 
 impl StreamEdit {
-    /// The present state.
+    /// A view of the current state.
     pub(crate) fn view(&self) -> &StreamTree {
         &self.stream
     }
 
-    /// Adds an entry with an id above that of any before.
+    /// Appends an entry whose id is above all earlier ids.
     pub(crate) fn append<'a>(
         &mut self,
         id: StreamId,
@@ -231,14 +231,14 @@ impl StreamEdit {
         self.stream.entries.append(id, fields);
     }
 
-    /// Removes an entry; says whether it was there.
+    /// Removes an entry; returns whether it existed.
     pub(crate) fn remove(&mut self, id: StreamId) -> bool {
         let was_there = self.stream.entries.remove(id);
         self.is_changed |= was_there;
         was_there
     }
 
-    /// Removes the first entries. Costs as much as to go through these or through the others.
+    /// Removes the first `count` entries. Scans these or the remaining ones, whichever are fewer.
     pub(crate) fn remove_front(&mut self, count: usize) {
         self.is_changed |= count > 0;
         if let Some(entries) = self.stream.entries.remove_front(count) {
@@ -246,7 +246,7 @@ impl StreamEdit {
         }
     }
 
-    /// Changes what is said of the stream as a whole.
+    /// Sets the stream's metadata.
     pub(crate) fn set_head(&mut self, head: Head) {
         self.is_changed |= self.stream.entries.head != head;
         self.stream.entries.head = head;
@@ -261,7 +261,7 @@ impl StreamEdit {
         self.is_changed = true;
     }
 
-    /// Removes a group; says whether it was there.
+    /// Removes a group; returns whether it existed.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         if self.stream.group(name).is_none() {
             return false;
@@ -275,7 +275,7 @@ impl StreamEdit {
         true
     }
 
-    /// Lets `change` change a group, which gets the entries too. `None` if there is no such group.
+    /// Calls `change` with the entries and a group to edit. `None` if there is no such group.
     pub(crate) fn change_group<R>(
         &mut self,
         name: &[u8],

@@ -1,4 +1,4 @@
-//! A value as the texts that clients know, whatever its form.
+//! A value as the texts that clients see, independent of its stored form.
 
 use super::element::{Digits, Element};
 use super::hash::packed_fields;
@@ -8,8 +8,8 @@ use super::{Kind, Large, Rows, Value, packed};
 use crate::words::{chain, of_words};
 
 impl Value<'_> {
-    /// A word that stands for the contents alone: not for the form, nor for the order of fields and
-    /// members, nor for the times at which fields expire. It is the same in all clusters.
+    /// A hash of the contents only, equal in all clusters. It ignores the form, the order of fields
+    /// and members, and the expiry times of fields.
     pub(crate) fn contents_digest(&self) -> u64 {
         if let Some(stream) = stream_of(*self) {
             return stream.contents_digest();
@@ -26,9 +26,9 @@ impl Value<'_> {
         chain(0, value)
     }
 
-    /// Gives the texts of each entry of a collection, in the order in which commands take them: of
-    /// a sorted set the score first. Those of a hash come without the times at which they expire.
-    /// Streams have commands instead.
+    /// Passes the texts of each entry of a collection to `see`, in the order in which commands take
+    /// them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
+    /// produce commands instead.
     pub(crate) fn each_entry(&self, see: &mut dyn FnMut(&[&[u8]])) {
         let mut give = |entry: &[Element<'_>], score: Option<f64>| {
             let mut rooms: [Digits; 2] = [[0; 20]; 2];
@@ -61,7 +61,7 @@ impl Value<'_> {
                 });
             }
             Self::Large(large) => large.visit(0, |word, entry| {
-                // Behind the fields of a hash stand those that expire.
+                // The field expiries follow the fields of a hash; stop there.
                 if large.kind() == Kind::ExpiringHash && word != 0 {
                     return false;
                 }
@@ -73,7 +73,7 @@ impl Value<'_> {
     }
 }
 
-/// A score in digits that read back as the same number.
+/// Formats a score so that it parses back to the same number.
 fn score_text(score: f64) -> String {
     if score.is_infinite() {
         if score > 0.0 { "inf" } else { "-inf" }.into()

@@ -1,15 +1,15 @@
-//! A counted copy-on-write B+tree: the form of all collections that are not small.
+//! A counted copy-on-write B+tree: the form of all large collections.
 //!
 //! A clone takes constant time. Clones share their nodes, and a change copies the shared nodes on
-//! its path, so that a snapshot can go on reading the state that it began with.
+//! its path, so a snapshot can keep reading the state at its start.
 //!
-//! An *entry* is `WIDTH` elements, the first of which is its key. Entries are ordered by a word and
-//! then by their key. The word is the hash of the key in hashes and sets, and the score in sorted
-//! sets. The entries of a list have no words: their order is that of their positions.
+//! An *entry* is `WIDTH` elements, the first of which is its key. Entries are ordered by a 64-bit
+//! *sort word*, then by their key. The sort word is the key's hash in hashes and sets, and the
+//! score in sorted sets. The entries of a list have no sort words: they are ordered by position.
 //!
-//! Invariants: all leaves are at one depth, and none but the root is empty; `lens` of an inner node
-//! has the number of entries under each child; the entries under a child are not below its
-//! separator, and are below that of the next child. The separator of a first child is never used.
+//! Invariants: all leaves are at the same depth, and only the root may be empty; `lens` of an inner
+//! node holds the number of entries under each child; the entries under a child are at or above its
+//! separator, and below the next child's separator. The separator of a first child is never used.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
 
-/// A leaf is split when its payloads have more bytes. Lists, in which nothing is searched, have
-/// leaves twice as long. Tests have small nodes, and so deep trees.
+/// A leaf is split when its payloads exceed this many bytes. Lists need no search, so their leaves
+/// are twice as long. Tests use small nodes to get deep trees.
 const LEAF_BYTES: usize = if cfg!(test) { 200 } else { 2 << 10 };
 
 /// A leaf with more entries is split, however short they are.
@@ -27,7 +27,7 @@ const LEAF_ENTRIES: usize = 512;
 /// An inner node with more children is split.
 const CHILDREN_MAX: usize = if cfg!(test) { 6 } else { 64 };
 
-/// A node that is so full is split.
+/// The fill level above which a node is split.
 const FULL: usize = 256;
 
 /// The elements of a leaf.
@@ -43,7 +43,7 @@ impl OwnedRow {
         Row { codes: &self.codes, payloads: &self.payloads, long: &self.long }
     }
 
-    /// Puts `new` in place of `count` elements from `index` on.
+    /// Replaces `count` elements from `index` on with `new`.
     fn splice(&mut self, index: usize, count: usize, new: &[Element<'_>]) {
         let (before, old) = (&self.codes[..index], &self.codes[index..index + count]);
         let is_at_end = index == self.codes.len();
@@ -97,8 +97,8 @@ impl OwnedRow {
     }
 }
 
-/// Makes room for `len` items in place of some. The capacity grows by eighths instead of doubling:
-/// a tree has very many of these vectors, and all are short.
+/// Replaces the range `old` with a gap of `len` items. The capacity grows by eighths instead of
+/// doubling: a tree has very many of these vectors, and all are short.
 pub(super) fn gap<T: Copy + Default>(all: &mut Vec<T>, old: Range<usize>, len: usize) -> &mut [T] {
     let (end, old_len, new_len) = (old.start + len, all.len(), all.len() - old.len() + len);
     if new_len > all.capacity() {
@@ -115,15 +115,15 @@ pub(super) fn gap<T: Copy + Default>(all: &mut Vec<T>, old: Range<usize>, len: u
     &mut all[old.start..end]
 }
 
-/// Takes the items from `at` on. Both parts are copied, since an allocator seldom gives back the
-/// end of an allocation.
+/// Splits off the items from `at` on. Both parts are copied, since an allocator seldom releases the
+/// tail of an allocation.
 fn cut<T: Copy>(items: &mut Vec<T>, at: usize) -> Vec<T> {
     let upper = items[at..].to_vec();
     *items = items[..at].to_vec();
     upper
 }
 
-/// Entries in their order; see the module.
+/// An ordered sequence of entries; see the module's documentation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tree<const WIDTH: usize> {
     root: Arc<Node<WIDTH>>,
@@ -136,17 +136,17 @@ enum Node<const WIDTH: usize> {
     Inner(Inner<WIDTH>),
 }
 
-/// A leaf: entries that stand one after the other.
+/// A leaf: consecutive entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leaf<const WIDTH: usize> {
     words: Vec<u64>,
     row: OwnedRow,
 }
 
-/// An inner node. What a search reads stands together.
+/// An inner node. The data that a search reads is stored contiguously.
 #[derive(Clone, Debug, Default)]
 struct Inner<const WIDTH: usize> {
-    /// The words of the separators.
+    /// The sort words of the separators.
     words: Vec<u64>,
     lens: Vec<usize>,
     children: Vec<Child<WIDTH>>,
@@ -154,7 +154,7 @@ struct Inner<const WIDTH: usize> {
 
 #[derive(Clone, Debug)]
 struct Child<const WIDTH: usize> {
-    /// The key of the separator, if the child before has the same word too.
+    /// The separator's key; needed only if the previous child has the same sort word.
     key: Option<OwnedKey>,
     node: Arc<Node<WIDTH>>,
 }
@@ -185,13 +185,14 @@ impl OwnedKey {
 /// The place of an entry in a tree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Place<'a> {
-    /// Behind so many other entries.
+    /// By position: the number of entries before it.
     At(usize),
-    /// That of a word and a key.
+    /// By sort word and key.
     Key(u64, Element<'a>),
 }
 
-/// What a change has done to a node: by how many entries it has grown, and in which entry or child.
+/// The effect of an edit on a node: the change in its number of entries, and the index of the
+/// edited entry or child.
 struct Changed<R> {
     grown: isize,
     at: usize,
@@ -217,7 +218,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         self.len
     }
 
-    /// The entry of a word and a key.
+    /// The entry with this sort word and key.
     pub(crate) fn get(&self, word: u64, key: Element<'_>) -> Option<[Element<'_>; WIDTH]> {
         let place = Place::Key(word, key);
         let (leaf, _) = self.descend(place, |_| {});
@@ -233,7 +234,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         leaf.entries(index).next().filter(|_| is_there).map(|(_, entry)| entry)
     }
 
-    /// The number of entries before a place, and whether there is an entry.
+    /// The number of entries before a place, and whether an entry exists at that place.
     pub(crate) fn rank(&self, place: Place<'_>) -> (usize, bool) {
         let mut rank = 0;
         let (leaf, place) = self.descend(place, |passed| rank += passed.iter().sum::<usize>());
@@ -241,15 +242,15 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         (rank + index, is_there)
     }
 
-    /// The leaf that has the entry at a position, and the number of the entry in there.
+    /// The leaf that holds the entry at a position, and the entry's index in that leaf.
     pub(super) fn leaf_at(&self, position: usize) -> (&Leaf<WIDTH>, usize) {
         let (leaf, place) = self.descend(Place::At(position), |_| {});
         (leaf, leaf.find(place).0)
     }
 
-    /// Changes the leaf that has a place. `change` gets the leaf, the index of the entry in the
-    /// leaf and whether it is there; it returns by how many entries the leaf has grown there: -1,
-    /// 0, 1, or more if the last one is what made it too full.
+    /// Edits the leaf that covers a place. `change` gets the leaf, the entry's index in the leaf,
+    /// and whether the entry exists. It returns the change in the number of entries: -1, 0, 1, or
+    /// more if only the last added entry overfills the leaf.
     pub(crate) fn edit<R>(
         &mut self,
         place: Place<'_>,
@@ -271,7 +272,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         changed.result
     }
 
-    /// Adds entries behind all others, a leaf at a time. Those of a list have no words.
+    /// Appends entries, a leaf at a time. The entries of a list have no sort words.
     pub(crate) fn extend<'a>(
         &mut self,
         entries: impl Iterator<Item = (Option<u64>, [Element<'a>; WIDTH])>,
@@ -291,7 +292,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         }
     }
 
-    /// Takes off the entries from a position on. No entry is looked at but those of one leaf.
+    /// Splits off the entries from a position on. Reads the entries of one leaf only.
     pub(crate) fn split_off(&mut self, position: usize) -> Self {
         if position == 0 {
             return std::mem::take(self);
@@ -316,14 +317,14 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         }
     }
 
-    /// Frees one leaf, or lets go of a part that other trees share; says whether the tree may be
-    /// dropped now. Dropping a large tree at once would take long.
+    /// Frees one leaf, or releases a subtree that other trees share; returns whether the tree may
+    /// be dropped now. Dropping a large tree at once would take long.
     pub(crate) fn dismantle(&mut self) -> bool {
         free_leaf(&mut self.root)
     }
 
-    /// The leaf that has a place, and the place within the leaf. `pass` gets the number of entries
-    /// under each child that stands before the path.
+    /// The leaf that covers a place, and the place within that leaf. `pass` gets the entry counts
+    /// of the children to the left of the path.
     fn descend<'a>(
         &self,
         mut place: Place<'a>,
@@ -348,12 +349,12 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
         self.row.codes.len() / WIDTH
     }
 
-    /// The words and the elements of the entries from `index` on.
+    /// The sort words and the elements of the entries from `index` on.
     pub(super) fn parts(&self, index: usize) -> (&[u64], Elements<'_>) {
         (self.words.get(index..).unwrap_or(&[]), self.row.row().from(index * WIDTH))
     }
 
-    /// The entries from `index` on, with their words.
+    /// The entries from `index` on, with their sort words.
     pub(crate) fn entries(
         &self,
         index: usize,
@@ -365,7 +366,7 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
         })
     }
 
-    /// Puts an entry in place of the one there, or before it. Entries of a list have no word.
+    /// Replaces the entry at `at`, or inserts before it. Entries of a list have no sort word.
     pub(crate) fn put(
         &mut self,
         at: usize,
@@ -380,8 +381,7 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
         self.row.splice(at * WIDTH, replaced * WIDTH, &new);
     }
 
-    /// Puts an entry behind all others. Many may follow, for which there is more room than needed
-    /// until [`Leaf::shrink`].
+    /// Appends an entry. Over-allocates for further entries, until [`Leaf::shrink`].
     fn push(&mut self, word: Option<u64>, new: &[Element<'_>; WIDTH]) {
         self.words.extend(word);
         for &element in new {
@@ -404,7 +404,7 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
         self.row.splice(index * WIDTH, WIDTH, &[]);
     }
 
-    /// Takes off the entries from `index` on.
+    /// Splits off the entries from `index` on.
     fn split_off(&mut self, index: usize) -> Self {
         let row = self.row.split_off(index * WIDTH);
         let index = index.min(self.words.len());
@@ -440,7 +440,7 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
 }
 
 impl<const WIDTH: usize> Inner<WIDTH> {
-    /// The number of the child that has a place, which becomes the place within that child.
+    /// The index of the child that covers `place`; makes `place` relative to that child.
     fn choose(&self, place: &mut Place<'_>) -> usize {
         match place {
             Place::At(position) => {
@@ -471,7 +471,7 @@ impl<const WIDTH: usize> Inner<WIDTH> {
         self.children.insert(number, upper.child);
     }
 
-    /// Takes off the children from this number on.
+    /// Splits off the children from this index on.
     fn split_off(&mut self, number: usize) -> Self {
         Self {
             words: self.words.split_off(number),
@@ -559,8 +559,8 @@ fn edit<const WIDTH: usize, R>(
     }
 }
 
-/// Splits a node that has changed `at` this entry or child: in the middle, or at the very end, so
-/// that appending leaves full nodes behind.
+/// Splits a node that was edited at index `at`: in the middle, or at the edited end, so that
+/// appending leaves full nodes behind.
 fn split<const WIDTH: usize>(node: &mut Arc<Node<WIDTH>>, at: usize) -> Upper<WIDTH> {
     let border = |len: usize| match at {
         0 => 1,
@@ -585,7 +585,7 @@ fn split<const WIDTH: usize>(node: &mut Arc<Node<WIDTH>>, at: usize) -> Upper<WI
     }
 }
 
-/// Takes off the entries from a position on, of a node that has some before it and some behind.
+/// Splits off the entries from a position on; the node must have entries on both sides.
 fn split_before<const WIDTH: usize>(
     node: &mut Arc<Node<WIDTH>>,
     position: usize,

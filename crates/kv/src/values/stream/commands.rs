@@ -1,13 +1,13 @@
-//! The commands that make a stream again.
+//! The commands that recreate a stream.
 
 use super::{Group, StreamId, StreamTree};
 use crate::values::element::Element;
 use crate::words::{chain, of_words};
 
 impl StreamTree {
-    /// Gives the commands to `give` that make this stream in a key that is not there. `wall_ms`
-    /// gives the time of day for one of the shard's clock. What can't be told by commands is left
-    /// out: when consumers have asked, and pending entries that are no longer in the stream.
+    /// Passes to `give` the commands that recreate this stream at a new key. `wall_ms` converts the
+    /// shard's clock to wall-clock time. Omits the state that commands can't express: when
+    /// consumers were last seen, and pending entries that are no longer in the stream.
     pub(crate) fn commands(
         &self,
         key: &[u8],
@@ -65,7 +65,7 @@ impl StreamTree {
         }
     }
 
-    /// A word that stands for all that these commands tell, but for times.
+    /// A hash of these commands, ignoring times.
     pub(crate) fn contents_digest(&self) -> u64 {
         let mut sum = 0;
         self.commands(b"", |_| 0, &mut |words| {

@@ -1,4 +1,4 @@
-//! The entries of a stream, and what is known of those that are gone.
+//! The entries of a stream, and the metadata that outlives removed entries.
 
 use super::StreamId;
 use super::id::{Numbers, read, write};
@@ -12,18 +12,19 @@ use crate::values::tree::Place;
 /// The entries of a stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
-    /// The word is the time of the id, the key its other part, and the value a record.
+    /// The sort word is the id's time part, the key is its sequence part, and the value is a
+    /// record.
     records: Summed,
     pub(super) shapes: Shapes,
     pub(super) head: Head,
 }
 
-/// What is said of a stream as a whole.
+/// The metadata of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// The id of the last entry that was added: the next one has a higher one.
+    /// The id of the last entry that was added; the next id must be higher.
     pub(crate) last_id: StreamId,
-    /// The highest id that was removed by its name.
+    /// The highest id that was deleted explicitly, rather than trimmed.
     pub(crate) max_deleted_id: StreamId,
     /// How many entries were ever added.
     pub(crate) entries_added: u64,
@@ -44,7 +45,7 @@ impl Head {
 }
 
 impl Entries {
-    /// What is said of the stream as a whole.
+    /// The stream's metadata.
     pub(crate) fn head(&self) -> Head {
         self.head
     }
@@ -54,12 +55,12 @@ impl Entries {
         self.records.len()
     }
 
-    /// The id of the first entry that is there.
+    /// The id of the first existing entry.
     pub(crate) fn first_id(&self) -> Option<StreamId> {
         self.from(0).next().map(|(id, _)| id)
     }
 
-    /// The id of the last entry that is there.
+    /// The id of the last existing entry.
     pub(crate) fn top_id(&self) -> Option<StreamId> {
         self.from(self.len().checked_sub(1)?).next().map(|(id, _)| id)
     }
@@ -74,7 +75,7 @@ impl Entries {
         id.next().map_or(self.len(), |next| self.position(next))
     }
 
-    /// The fields of an entry, if it is there.
+    /// The fields of an entry, if it exists.
     pub(crate) fn get(&self, id: StreamId) -> Option<Fields<'_>> {
         self.records.get(id.ms, &write([id.seq])).map(|record| self.shapes.fields(record))
     }
@@ -109,7 +110,7 @@ impl Entries {
         self.head.entries_added = self.head.entries_added.wrapping_add(1);
     }
 
-    /// Removes an entry; says whether it was there.
+    /// Removes an entry; returns whether it existed.
     pub(super) fn remove(&mut self, id: StreamId) -> bool {
         self.remove_at(Place::Key(id.ms, Element::Text(&write([id.seq]))))
     }
@@ -122,10 +123,9 @@ impl Entries {
         shape.is_some()
     }
 
-    /// Removes the first entries, and gives what was cut off. Costs as much as to go through the
-    /// smaller part.
+    /// Removes the first `count` entries, and returns the part to free. Scans the smaller part.
     pub(super) fn remove_front(&mut self, count: usize) -> Option<Self> {
-        // To remove a single one is cheaper than to cut a leaf in two.
+        // Removing a single entry is cheaper than splitting a leaf.
         if count <= 1 {
             let _ = count == 1 && self.remove_at(Place::At(0));
             return None;
@@ -145,7 +145,7 @@ impl Entries {
         Some(Self { records: gone, ..Self::default() })
     }
 
-    /// Adds an entry of a snapshot behind all others; `None` if it does not belong there.
+    /// Appends an entry from a snapshot; `None` if the entry is invalid or out of order.
     pub(super) fn push_loaded(&mut self, ms: u64, seq: &[u8], record: &[u8]) -> Option<()> {
         read::<1>(seq)?;
         self.shapes.note_loaded(record)?;
@@ -157,14 +157,14 @@ impl Entries {
         self.records.rows()
     }
 
-    /// What entries, shapes and head add up to.
+    /// The totals over entries, shapes and head.
     pub(super) fn sums(&self) -> Sums {
         let head = Sums::of(0, &[Element::Text(&self.head.write())]);
         let shapes = self.shapes.sums();
         self.records.sums().changed(Sums::default(), shapes).changed(Sums::default(), head)
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         self.records.dismantle()
     }

@@ -1,7 +1,7 @@
-//! A consumer group: who reads a stream together, and which entries they have not acknowledged.
+//! A consumer group: its consumers, and the entries that they have not acknowledged.
 //!
-//! Consumers have numbers, so that a pending entry does not repeat a name. They are found by name
-//! and by number, and pending entries by their ids and by their consumers.
+//! Consumers have numbers, so that a pending entry need not repeat a name. Consumers are indexed by
+//! name and by number, pending entries by id and by consumer.
 
 use super::StreamId;
 use super::id::{Numbers, read, write};
@@ -11,18 +11,18 @@ use crate::values::rows::Rows;
 use crate::values::tree::{Place, Tree};
 use crate::values::{Sums, removal_work};
 
-/// Memory of a group without consumers, about, in bytes.
+/// Approximate bytes of memory of a group without consumers.
 const GROUP_BYTES: u64 = 700;
 
-/// What the second place of a pending entry takes, about, in bytes.
+/// Approximate bytes of a pending entry in the index by consumer.
 const OWNED_BYTES: u64 = 20;
 
 /// A consumer group. Times are Unix milliseconds of the shard's clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
-    /// The last entry that was given to a consumer.
+    /// The id of the last entry that was delivered to a consumer.
     pub(crate) last_id: StreamId,
-    /// How many entries were ever added up to that one, if it is known.
+    /// The number of entries ever added up to `last_id`, if known.
     pub(crate) entries_read: Option<u64>,
     next_number: u64,
     /// Numbers of consumers by name.
@@ -31,7 +31,7 @@ pub(crate) struct Group {
     consumers: Summed,
     /// Pending entries by id.
     pending: Summed,
-    /// Their ids by the number of the consumer.
+    /// The ids of pending entries by consumer number.
     owned: Tree<1>,
 }
 
@@ -42,20 +42,20 @@ pub(crate) struct Consumer<'a> {
     pub(crate) name: &'a [u8],
     /// Its number in the group.
     pub(crate) number: u64,
-    /// When it last asked for entries.
+    /// When the consumer last asked for entries.
     pub(crate) seen_ms: u64,
-    /// When it last got some, if ever.
+    /// When the consumer last received entries, if ever.
     pub(crate) active_ms: Option<u64>,
 }
 
-/// What is known of an entry that was given to a consumer and not acknowledged.
+/// The state of an entry that was delivered to a consumer and not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {
     /// The number of the consumer.
     pub(crate) consumer: u64,
-    /// When it was given the last time.
+    /// The time of the last delivery.
     pub(crate) at_ms: u64,
-    /// How often it was given.
+    /// The number of deliveries.
     pub(crate) count: u64,
 }
 
@@ -85,7 +85,7 @@ impl<'a> Consumer<'a> {
     }
 }
 
-/// The first bytes of a name as a word, which has their order.
+/// The first eight bytes of a name as an order-preserving sort word.
 fn word_of(name: &[u8]) -> u64 {
     let mut start = [0; 8];
     let len = name.len().min(8);
@@ -94,7 +94,7 @@ fn word_of(name: &[u8]) -> u64 {
 }
 
 impl Group {
-    /// A group that goes on behind this entry.
+    /// A group that reads the entries after `last_id`.
     pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> Self {
         Self { last_id, entries_read, ..Self::default() }
     }
@@ -128,7 +128,7 @@ impl Group {
         self.consumers.len()
     }
 
-    /// Sets what is known of a consumer, who is there from now on; gives its number.
+    /// Creates a consumer or updates its times; returns its number.
     pub(crate) fn note_consumer(
         &mut self,
         name: &[u8],
@@ -176,7 +176,7 @@ impl Group {
         read(text(seq)).map(|[seq]| StreamId { ms, seq })
     }
 
-    /// What is known of a pending entry.
+    /// The delivery state of a pending entry.
     pub(crate) fn delivery(&self, id: StreamId) -> Option<Delivery> {
         self.pending.get(id.ms, &write([id.seq])).map(Delivery::of)
     }
@@ -204,7 +204,7 @@ impl Group {
         })
     }
 
-    /// Notes that an entry was given to a consumer, whoever had it before.
+    /// Records a delivery to a consumer, and moves the entry away from any previous consumer.
     pub(crate) fn deliver(&mut self, id: StreamId, delivery: Delivery) {
         let before = self.delivery(id).map(|delivery| delivery.consumer);
         self.pending.put(id.ms, &write([id.seq]), &delivery.write());
@@ -235,7 +235,7 @@ impl Group {
         });
     }
 
-    /// An entry is pending no more; says whether it was.
+    /// Acknowledges an entry; returns whether it was pending.
     pub(crate) fn acknowledge(&mut self, id: StreamId) -> bool {
         let place = Place::Key(id.ms, Element::Text(&write([id.seq])));
         let Some(delivery) = self.pending.remove(place, Delivery::of) else { return false };
@@ -243,12 +243,12 @@ impl Group {
         true
     }
 
-    /// What it costs to remove a consumer with so many pending entries, in entries gone through.
+    /// The cost of removing a consumer with `owned` pending entries, in entries visited.
     pub(crate) fn removal_work(&self, owned: usize) -> usize {
         removal_work(self.pending.len(), owned)
     }
 
-    /// Removes a consumer with its pending entries, and gives what was cut off.
+    /// Removes a consumer with its pending entries, and returns the part to free.
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> Option<Self> {
         let number = self.consumer(name)?.number;
         let mut garbage = None;
@@ -289,11 +289,11 @@ impl Group {
         Some(Self { next_number, ..group })
     }
 
-    /// What is in it adds up to, with its name.
+    /// The totals over the group and its name.
     pub(super) fn sums(&self, name: &[u8]) -> Sums {
         let head = Sums::of(word_of(name), &[Element::Text(name), Element::Text(&self.head())]);
         let (consumers, pending) = (self.consumers.sums(), self.pending.sums());
-        // Entries of two groups can't be exchanged unnoticed.
+        // Mix in the head, so that swapping entries between two groups changes the digest.
         let inner = consumers.digest.wrapping_mul(3).wrapping_add(pending.digest);
         let bytes = head.bytes + 2 * consumers.bytes + pending.bytes;
         Sums {
@@ -317,7 +317,7 @@ impl Group {
         self.pending.rows()
     }
 
-    /// Adds a consumer of a snapshot; `None` if it does not belong there.
+    /// Appends a consumer from a snapshot; `None` if it is invalid or out of order.
     pub(super) fn push_loaded_consumer(
         &mut self,
         number: u64,
@@ -335,7 +335,7 @@ impl Group {
         self.consumers.push_loaded(number, name, times)
     }
 
-    /// Adds a pending entry of a snapshot; `None` if it does not belong there.
+    /// Appends a pending entry from a snapshot; `None` if it is invalid or out of order.
     pub(super) fn push_loaded_pending(
         &mut self,
         ms: u64,
@@ -349,7 +349,7 @@ impl Group {
         Some(())
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         self.pending.dismantle()
             && self.owned.dismantle()

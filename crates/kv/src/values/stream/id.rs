@@ -1,34 +1,34 @@
-//! Ids of entries, and numbers as texts that have their order.
+//! Stream ids, and an order-preserving variable-length encoding of numbers.
 //!
 //! | first byte | number |
 //! |---|---|
-//! | 0 to 247 | itself |
-//! | 247 + n | the next n bytes, 1 to 8, big-endian, as few as hold it |
+//! | 0 to 247 | that byte |
+//! | 247 + n | the next n bytes, 1 to 8, big-endian, as few as possible |
 
 use std::fmt;
 
 use smallvec::SmallVec;
 
-/// The largest number that is one byte.
+/// The largest number that is encoded in one byte.
 const ONE_BYTE_MAX: u8 = 247;
 
-/// The id of an entry: the time at which it was added, and a number among those of that time.
+/// The id of an entry: the time at which it was added, and a sequence number within that time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamId {
     /// Unix milliseconds.
     pub(crate) ms: u64,
-    /// Which one of them.
+    /// The sequence number within the millisecond.
     pub(crate) seq: u64,
 }
 
 impl StreamId {
-    /// The lowest one, which no entry has.
+    /// The lowest id, which no entry has.
     pub(crate) const ZERO: Self = Self { ms: 0, seq: 0 };
 
-    /// The highest one.
+    /// The highest id.
     pub(crate) const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
-    /// The next higher one, if there is any.
+    /// The next higher id, if there is any.
     pub(crate) fn next(self) -> Option<Self> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -36,7 +36,7 @@ impl StreamId {
         }
     }
 
-    /// The next lower one, if there is any.
+    /// The next lower id, if there is any.
     pub(crate) fn previous(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -51,7 +51,7 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// Some numbers as a text.
+/// A sequence of encoded numbers.
 pub(super) type Numbers = SmallVec<[u8; 32]>;
 
 /// Writes numbers one after the other.
@@ -70,7 +70,7 @@ pub(super) fn write<const COUNT: usize>(numbers: [u64; COUNT]) -> Numbers {
     text
 }
 
-/// Reads exactly so many numbers; `None` if [`write()`] has not written them.
+/// Decodes exactly `COUNT` numbers; `None` if the bytes are not an output of [`write()`].
 pub(super) fn read<const COUNT: usize>(mut text: &[u8]) -> Option<[u64; COUNT]> {
     let mut numbers = [0; COUNT];
     for number in &mut numbers {

@@ -1,33 +1,33 @@
-//! How many of all entries a group has read, and how many it has yet to read.
+//! A consumer group's counter of read entries, and its lag.
 //!
-//! Both are counted with the entries that were trimmed since, so they can't be told where single
-//! ones were removed behind the last one that was read.
+//! Both numbers include entries that were trimmed since. So they are unknown if single entries were
+//! deleted after the last entry that the group has read.
 
 use super::{Entries, Group, Head, StreamId};
 
-/// What decides how many entries were added up to one.
+/// The inputs for computing how many entries were added up to a given id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reads {
     head: Head,
     len: u64,
-    /// The first entry that is there, or zero.
+    /// The id of the first existing entry, or zero.
     first_id: StreamId,
 }
 
 impl Reads {
-    /// Of a stream with these entries.
+    /// Collects the inputs from a stream's entries.
     pub(crate) fn of(entries: &Entries) -> Self {
         let first_id = entries.first_id().unwrap_or(StreamId::ZERO);
         Self { head: entries.head(), len: entries.len() as u64, first_id }
     }
 
-    /// Whether an entry was removed from within those that are there, at this id or later.
+    /// Whether an entry at this id or later was deleted from among the existing entries.
     fn has_gap_from(&self, id: StreamId) -> bool {
         let gap = self.head.max_deleted_id;
         self.len > 0 && gap != StreamId::ZERO && self.first_id <= gap && id <= gap
     }
 
-    /// How many entries were ever added up to this id, if that can be told.
+    /// The number of entries ever added up to this id, if it can be determined.
     pub(crate) fn up_to(&self, id: StreamId) -> Option<u64> {
         let Head { last_id, max_deleted_id, entries_added } = self.head;
         if entries_added == 0 {
@@ -43,7 +43,7 @@ impl Reads {
         Some(entries_added.wrapping_sub(self.len) + u64::from(id == self.first_id))
     }
 
-    /// A group is given an entry behind all that it was given before.
+    /// Advances a group past a newly delivered entry.
     pub(crate) fn advance(&self, group: &mut Group, id: StreamId) {
         group.entries_read = match group.entries_read {
             Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
@@ -53,7 +53,7 @@ impl Reads {
         group.last_id = id;
     }
 
-    /// How many entries a group has yet to read, if that can be told.
+    /// The number of entries that a group has yet to read, if it can be determined.
     pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
         let added = self.head.entries_added;
         if added == 0 {

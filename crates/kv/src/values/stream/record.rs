@@ -1,31 +1,31 @@
-//! The fields of an entry as one text.
+//! The fields of a stream entry, encoded as one byte string (a *record*).
 //!
-//! The names of fields are seldom others than those of the entries before: then they stand once in
-//! the stream, as a *shape*, and the entry has the number of the shape and its values.
+//! Consecutive entries usually have the same field names. So the stream stores such a list of names
+//! once, as a *shape*, and an entry holds only the shape's number and the values.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | number of the shape, from 1 on; 0 if the names stand here |
+//! | 1 | number of the shape, from 1 on; 0 if the names are inline |
 //! | … | the values in order, or names and values in turn |
 //!
-//! Each of these is a code as in a [row](super::super::element), the length if the text has more
-//! than 239 bytes (4 bytes, little-endian), and the payload.
+//! Each name and value is a code as in a [row](super::super::element), the length if the text has
+//! more than 239 bytes (4 bytes, little-endian), and the payload.
 
 use std::sync::Arc;
 
 use crate::values::Sums;
 use crate::values::element::{Element, LONG, payload_len};
 
-/// Most shapes of a stream.
+/// Maximum number of shapes in a stream.
 const SHAPES_MAX: usize = 32;
 
-/// The names of a longer list stand in each entry.
+/// Maximum bytes of a shape; a longer list of names is stored in each entry.
 const SHAPE_BYTES_MAX: usize = 1 << 10;
 
 /// The shapes of a stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shapes {
-    /// One without names is free.
+    /// A shape without names is a free slot.
     all: Vec<Shape>,
     sums: Sums,
 }
@@ -33,18 +33,18 @@ pub(super) struct Shapes {
 #[derive(Clone, Debug, Default)]
 struct Shape {
     names: Arc<[u8]>,
-    /// How many names.
+    /// Number of names.
     len: usize,
-    /// How many entries have it.
+    /// Number of entries that use the shape.
     uses: u64,
 }
 
-/// How many entries have each shape, by its number; the first one counts those without.
+/// The number of entries per shape number; index 0 counts the entries without a shape.
 pub(super) type Uses = [u64; SHAPE_NUMBERS];
 pub(super) const SHAPE_NUMBERS: usize = SHAPES_MAX + 1;
 
 impl Shapes {
-    /// The record of an entry with these fields, which counts as a use of its shape.
+    /// Encodes an entry's fields as a record, and counts a use of its shape.
     pub(super) fn record<'a>(
         &mut self,
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
@@ -65,7 +65,7 @@ impl Shapes {
         record
     }
 
-    /// The number of the shape with these names, which is used once more; 0 if there can be none.
+    /// Finds or adds the shape with these names, and counts a use; 0 if no shape is possible.
     fn obtain(&mut self, names: &[u8], len: usize) -> u8 {
         if names.len() > SHAPE_BYTES_MAX {
             return 0;
@@ -93,7 +93,7 @@ impl Shapes {
         self.sums = self.sums.changed(Sums::default(), sums_of(at, names));
     }
 
-    /// So many entries are gone that have the shape of this number.
+    /// Releases `uses` uses of the shape with this number.
     pub(super) fn release(&mut self, number: usize, uses: u64) {
         let Some(at) = number.checked_sub(1).filter(|_| uses > 0) else { return };
         let shape = &mut self.all[at];
@@ -104,7 +104,7 @@ impl Shapes {
         }
     }
 
-    /// Only so many entries are left.
+    /// Lowers the use counts to those of the remaining entries.
     pub(super) fn keep(&mut self, uses: &Uses) {
         for at in 0..self.all.len() {
             let gone = self.all[at].uses - uses[at + 1];
@@ -112,14 +112,14 @@ impl Shapes {
         }
     }
 
-    /// Adds a shape of a snapshot; `None` if it can't be one.
+    /// Adds a shape from a snapshot; `None` if the shape is invalid.
     pub(super) fn push_loaded(&mut self, at: u64, names: &[u8]) -> Option<()> {
         let (at, len) = (usize::try_from(at).ok()?, count(names)?);
         let is_next = self.all.len() <= at && at < SHAPES_MAX;
         (is_next && len > 0).then(|| self.add(at, names, len))
     }
 
-    /// Counts a use by a loaded record; `None` if that is none.
+    /// Counts a use by a record from a snapshot; `None` if the record is invalid.
     pub(super) fn note_loaded(&mut self, record: &[u8]) -> Option<()> {
         let (&number, elements) = record.split_first()?;
         let len = count(elements)?;
@@ -133,7 +133,7 @@ impl Shapes {
         is_whole.then_some(())
     }
 
-    /// What the shapes add up to.
+    /// The totals over the shapes.
     pub(super) fn sums(&self) -> Sums {
         self.sums
     }
@@ -166,7 +166,7 @@ fn sums_of(at: usize, names: &[u8]) -> Sums {
 /// The fields of an entry, each a name and a value.
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
-    /// Names that stand apart.
+    /// The names, if they are stored in a shape.
     names: Option<Elements<'a>>,
     values: Elements<'a>,
     left: usize,
@@ -188,7 +188,7 @@ impl<'a> Iterator for Fields<'a> {
 
 impl ExactSizeIterator for Fields<'_> {}
 
-/// Elements one after the other.
+/// An iterator over consecutive encoded elements.
 #[derive(Clone, Debug)]
 struct Elements<'a> {
     rest: &'a [u8],
@@ -215,7 +215,7 @@ fn put(element: Element<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// The first element, and what is behind it; `None` if there is no whole one.
+/// Splits off the first element; `None` if it is incomplete or invalid.
 fn take(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
     let (&code, mut rest) = bytes.split_first()?;
     let len = if code == LONG {
@@ -229,7 +229,7 @@ fn take(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
     (code <= LONG + 8).then(|| (Element::decode(code, payload), rest))
 }
 
-/// How many elements these bytes are; `None` if they end within one.
+/// The number of elements in these bytes; `None` if the bytes end inside an element.
 fn count(mut bytes: &[u8]) -> Option<usize> {
     let mut count = 0;
     while !bytes.is_empty() {

@@ -1,11 +1,11 @@
-//! A tree of texts that knows what its entries add up to.
+//! A tree of texts that maintains the totals over its entries.
 
 use crate::values::Sums;
 use crate::values::element::Element;
 use crate::values::rows::Rows;
 use crate::values::tree::{Leaf, Place, Tree};
 
-/// Entries by a word and a key, each with a value.
+/// Key-value entries, ordered by sort word and key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Summed {
     tree: Tree<2>,
@@ -25,7 +25,7 @@ impl Summed {
         Rows::Tree(&self.tree)
     }
 
-    /// How many entries stand before the place of this word and key.
+    /// The number of entries that sort before this word and key.
     pub(super) fn position(&self, word: u64, key: &[u8]) -> usize {
         self.tree.rank(Place::Key(word, Element::Text(key))).0
     }
@@ -35,7 +35,7 @@ impl Summed {
         self.tree.get(word, Element::Text(key)).map(|[_, value]| text(value))
     }
 
-    /// Sets the value of a key; says whether it is new.
+    /// Sets the value of a key; returns whether the key is new.
     pub(super) fn put(&mut self, word: u64, key: &[u8], value: &[u8]) -> bool {
         let entry = [Element::Text(key), Element::Text(value)];
         let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, is_there| {
@@ -48,7 +48,7 @@ impl Summed {
         old.is_none()
     }
 
-    /// Adds an entry behind all others.
+    /// Appends an entry.
     pub(super) fn push(&mut self, word: u64, key: &[u8], value: &[u8]) {
         let entry = [Element::Text(key), Element::Text(value)];
         let place = Place::At(self.tree.len());
@@ -56,7 +56,7 @@ impl Summed {
         self.sums = self.sums.changed(Sums::default(), Sums::of(word, &entry));
     }
 
-    /// Adds an entry behind all others; `None` if it does not belong there.
+    /// Appends an entry from a snapshot; `None` if the entry is out of order.
     pub(super) fn push_loaded(&mut self, word: u64, key: &[u8], value: &[u8]) -> Option<()> {
         if let Some(last) = self.tree.len().checked_sub(1) {
             let (last_word, [last_key, _]) = self.rows().entries(last).next()?;
@@ -68,7 +68,7 @@ impl Summed {
         Some(())
     }
 
-    /// Removes an entry, after `see` has seen its value, if it is there.
+    /// Removes an entry, if it exists, after passing its value to `see`.
     pub(super) fn remove<R>(
         &mut self,
         place: Place<'_>,
@@ -85,7 +85,7 @@ impl Summed {
         Some(seen)
     }
 
-    /// Takes off the first entries. Costs as much as to go through the smaller part.
+    /// Splits off the first `count` entries. Scans the smaller part.
     pub(super) fn take_front(&mut self, count: usize) -> Self {
         let rest = self.tree.split_off(count);
         let front = std::mem::replace(&mut self.tree, rest);
@@ -100,7 +100,7 @@ impl Summed {
         }
     }
 
-    /// Keeps the entries whose values `is_kept`; gives the tree that was there.
+    /// Keeps the entries whose values satisfy `is_kept`; returns the old tree.
     pub(super) fn retain(&mut self, is_kept: impl Fn(&[u8]) -> bool) -> Self {
         let old = std::mem::take(self);
         let entries = old.rows().entries(0).filter(|(_, [_, value])| is_kept(text(*value)));
@@ -109,7 +109,7 @@ impl Summed {
         old
     }
 
-    /// Frees a leaf; says whether the rest may be dropped.
+    /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn dismantle(&mut self) -> bool {
         self.tree.dismantle()
     }

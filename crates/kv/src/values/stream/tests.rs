@@ -19,7 +19,7 @@ impl Random {
 
 type Field = (Vec<u8>, Vec<u8>);
 
-/// The same in the simplest way.
+/// A reference model of a stream.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     entries: BTreeMap<StreamId, Vec<Field>>,
@@ -54,7 +54,7 @@ fn model_of(stream: &StreamTree) -> Model {
     Model { entries: entries.collect(), groups: groups.collect() }
 }
 
-/// What a snapshot makes of it.
+/// The stream after a round trip through snapshot rows.
 fn loaded(stream: &StreamTree) -> StreamTree {
     let (mut again, len) = (StreamTree::default(), stream.rows_len());
     assert_eq!(again.rows_len(), 0);
@@ -169,7 +169,7 @@ fn a_stream_is_as_its_model() {
     }
 }
 
-/// What is removed leaves nothing in the sums, whichever way it goes.
+/// The totals don't include removed entries, however these were removed.
 #[test]
 fn sums_are_those_of_what_is_there() {
     let field = [(&b"name"[..], &b"value"[..])];

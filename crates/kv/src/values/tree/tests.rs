@@ -24,12 +24,12 @@ impl Random {
     }
 }
 
-/// Words as of a score or a hash: `kinds` different ones, in another order than the keys.
+/// A sort word like a score or a hash: `kinds` different values, ordered unlike the keys.
 fn word(key: &[u8], kinds: u64) -> u64 {
     key.iter().fold(7, |word: u64, &byte| word.wrapping_mul(31) ^ u64::from(byte)) % kinds
 }
 
-/// What a descent relies on, for every node.
+/// Checks the invariants that a descent relies on, for every node.
 fn check<const WIDTH: usize>(node: &Node<WIDTH>, is_root: bool) -> usize {
     let inner = match node {
         Node::Inner(inner) => inner,
@@ -45,7 +45,7 @@ fn check<const WIDTH: usize>(node: &Node<WIDTH>, is_root: bool) -> usize {
     inner.lens.iter().sum()
 }
 
-/// With few and with many different words, while clones are kept.
+/// With few and with many different sort words, while clones are kept.
 #[test]
 fn a_tree_is_as_its_model() {
     for (seed, words) in [1, 3, 200, u64::MAX].into_iter().enumerate() {
