@@ -298,7 +298,7 @@ pub(crate) trait Lookup {
     /// The table that holds the key, or would hold it.
     fn table_of(&self, key: &[u8]) -> TableId;
 
-    /// The key's value and expiry, if it is there and has not expired.
+    /// The key's value and expiry, if the key exists and has not expired.
     fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
         self.keyspace().find(self.table_of(key), key, self.now_ms())
     }

@@ -562,7 +562,7 @@ impl Keyspace {
         Some(Found { value, expires_at_ms })
     }
 
-    /// The value of a key, if it is there and not expired at `now_ms`.
+    /// The value of a key, if the key exists and is not expired at `now_ms`.
     #[inline]
     pub(crate) fn find(&self, at: TableId, key: &[u8], now_ms: u64) -> Option<Entry<'_>> {
         let item = self.slots.get(at)?.find(self.hasher.hash(key), key)?;

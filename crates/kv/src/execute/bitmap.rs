@@ -1,7 +1,7 @@
-//! Strings as rows of bits. Bit 0 is the highest one of the first byte.
+//! Bitmaps: strings as arrays of bits. Bit 0 is the highest bit of the first byte.
 //!
-//! A bit beyond the end of a string is 0, and setting one pads the string with zero bytes. What a
-//! command sets is changed where it stands, whatever the length of the string.
+//! A bit beyond the end of a string is 0, and setting such a bit pads the string with zero bytes.
+//! Commands change bits in place, whatever the length of the string.
 
 use std::ops::Range;
 
@@ -14,10 +14,10 @@ use crate::args::{Args, ArgsIter};
 use crate::command::shown;
 use flotilla_resp::encode;
 
-/// Offsets end where they do in Redis, bits; what is set ends at [`MAX_VALUE_BYTES`].
+/// The limit of bit offsets, as in Redis; writes are limited further by [`MAX_VALUE_BYTES`].
 const OFFSETS: u64 = 512 << 23;
 
-/// The sources of a `BITOP` together, in bytes: so much is read in a few tens of milliseconds.
+/// Maximum total bytes of a `BITOP`'s sources; reading them takes a few tens of milliseconds.
 pub(super) const SOURCES_MAX: usize = 256 << 20;
 
 const NO_BIT: Failure = Failure::Text(b"ERR bit is not an integer or out of range");
@@ -28,13 +28,13 @@ const NOT_OF_SEVERAL: Failure =
 const SOURCES_TOO_LONG: Failure =
     Failure::Text(b"ERR the source keys have over 256 MiB together: name fewer at once");
 
-/// The bit at an offset, and the byte that has it.
+/// The bit at an offset, and the byte that contains it.
 fn bit_of(value: &[u8], offset: u64) -> (u8, u8) {
     let byte = value.get((offset / 8) as usize).copied().unwrap_or(0);
     (byte >> (7 - offset % 8) & 1, byte)
 }
 
-/// An offset in bits; `#3` means the third number of so many bits.
+/// Parses an offset in bits; `#3` means 3 times the field's width.
 fn offset_of(text: &[u8], width: Option<u32>) -> Result<u64, Failure> {
     let (text, factor) = match (text, width) {
         ([b'#', number @ ..], Some(width)) => (number, width),
@@ -82,7 +82,7 @@ pub(crate) fn bitcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     };
     let found = call.string(call.arg(1))?;
     let value = found.map_or(&[][..], |found| found.value);
-    // Two ends beyond the front would both become the first bit.
+    // Two indexes before the start would both be clamped to the first bit.
     let is_reversed = part.start < 0 && part.end.is_some_and(|end| end < 0 && part.start > end);
     let bits = if is_reversed { 0..0 } else { part.bits_of(value.len()) };
     note_work(value.len() / BYTES_PER_ELEMENT);
@@ -92,7 +92,7 @@ pub(crate) fn bitcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
 ///
-/// Behind the end of the string there are zeros, unless an end was given.
+/// The string counts as padded with zeros, unless an end was given.
 pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let bit = integer(call.arg(2))?;
     if !matches!(bit, 0 | 1) {
@@ -107,7 +107,7 @@ pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         end: call.args.get(4).map(integer).transpose()?,
     };
     let position = match call.string(call.arg(1))? {
-        // All bits of what is not there are 0.
+        // All bits of a missing key are 0.
         None => -bit,
         Some(found) => {
             note_work(found.value.len() / BYTES_PER_ELEMENT);
@@ -124,7 +124,7 @@ pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-/// Whether a part is given in bits.
+/// Parses the unit of a range; `true` for bits.
 fn unit(word: &[u8]) -> Result<bool, Failure> {
     match Keyword::of(word).as_slice() {
         b"bit" => Ok(true),
@@ -133,7 +133,7 @@ fn unit(word: &[u8]) -> Result<bool, Failure> {
     }
 }
 
-/// A part of a string; both ends belong to it, and negative ones count from the end.
+/// An inclusive range of a string; negative indexes count from the end.
 struct Part {
     start: i64,
     end: Option<i64>,
@@ -141,7 +141,7 @@ struct Part {
 }
 
 impl Part {
-    /// Its bits in a string of so many bytes.
+    /// The range as bit positions in a string of `bytes` bytes.
     fn bits_of(&self, bytes: usize) -> Range<usize> {
         let (total, width) = if self.is_in_bits { (bytes * 8, 1) } else { (bytes, 8) };
         let total = total as i64;
@@ -180,7 +180,7 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
     if bits.is_empty() {
         return None;
     }
-    // What is looked for is made a one.
+    // Flip the bits if necessary, so that the search is always for a 1.
     let flipped = |at: usize| {
         let byte = within(value[at], at * 8, &bits, !is_one);
         if is_one { byte } else { !byte }
@@ -232,7 +232,7 @@ pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         }
     }
     if call.args.len() == 4 {
-        // One source is as it is, but for NOT.
+        // A single source is copied unchanged, except by NOT.
         let is_not = combine(0, 0) != 0;
         result.iter_mut().filter(|_| is_not).for_each(|byte| *byte = !*byte);
     }
@@ -247,22 +247,22 @@ pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// What is done with a number that leaves the range of its field.
+/// How to handle a number that exceeds the range of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
-    /// Its lowest bits stay.
+    /// Keep the lowest bits.
     Wrap,
-    /// It becomes the nearest that fits.
+    /// Clamp to the field's range.
     Saturate,
-    /// Nothing is changed.
+    /// Change nothing.
     Fail,
 }
 
-/// A number that stands somewhere in a string.
+/// An integer field at a bit offset in a string.
 #[derive(Clone, Copy, Debug)]
 struct Field {
     is_signed: bool,
-    /// 1 to 64 bits, 63 if there is no sign.
+    /// 1 to 64 bits; at most 63 if unsigned.
     width: u32,
     offset: u64,
 }
@@ -274,7 +274,7 @@ enum Action {
     Add(i64, Overflow),
 }
 
-/// The parts of a `BITFIELD`, one by one.
+/// A parser for the operations of a `BITFIELD`.
 struct Actions<'a> {
     words: ArgsIter<'a>,
     overflow: Overflow,
@@ -341,13 +341,13 @@ fn field_type(text: &[u8]) -> Result<(bool, u32), Failure> {
 }
 
 impl Field {
-    /// The bytes in which it stands, and how many bits are behind it in the last one.
+    /// The field's first byte, its number of bytes, and the bits after it in its last byte.
     fn place(self) -> (usize, usize, u32) {
         let bits = (self.offset % 8) as u32 + self.width;
         ((self.offset / 8) as usize, bits.div_ceil(8) as usize, bits.wrapping_neg() % 8)
     }
 
-    /// The bytes that hold it as one number, which has zeros where the string has ended.
+    /// The bytes that hold the field, as one integer; bytes beyond the string's end are zero.
     fn window(self, value: &[u8]) -> u128 {
         let (at, len, _) = self.place();
         let bytes = (at..at + len).map(|at| value.get(at).copied().unwrap_or(0));
@@ -358,7 +358,7 @@ impl Field {
         u64::MAX >> (64 - self.width)
     }
 
-    /// The number that its lowest bits are.
+    /// Interprets the lowest bits of `bits` as a value of this field.
     fn number(self, bits: u64) -> i64 {
         let unused = 64 - self.width;
         if self.is_signed { (bits << unused) as i64 >> unused } else { (bits & self.mask()) as i64 }
@@ -368,7 +368,7 @@ impl Field {
         self.number((self.window(value) >> self.place().2) as u64)
     }
 
-    /// The bytes that hold it, with another number in it.
+    /// The bytes that hold the field, with the field set to `number`.
     fn with(self, value: &[u8], number: i64) -> Vec<u8> {
         let (_, len, behind) = self.place();
         let mask = u128::from(self.mask()) << behind;
@@ -377,7 +377,7 @@ impl Field {
         window.to_be_bytes()[size_of::<u128>() - len..].to_vec()
     }
 
-    /// A number as this field can have it.
+    /// Fits a number into the field's range, according to `overflow`.
     fn fitted(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (least, most) = if self.is_signed {
             (-1 << (self.width - 1), (1 << (self.width - 1)) - 1)
@@ -392,7 +392,7 @@ impl Field {
         }
     }
 
-    /// A number that a client has sent for it: without a sign, a negative one is a very large one.
+    /// Interprets a client's number; for an unsigned field, a negative number is very large.
     fn read(self, number: i64) -> i128 {
         if self.is_signed { i128::from(number) } else { i128::from(number as u64) }
     }
@@ -464,7 +464,7 @@ fn count_actions(args: Args<'_>) -> Result<usize, Failure> {
     Ok(count)
 }
 
-/// The length that a string has at least when these fields are written, in bytes; 0 if none is.
+/// The minimum string length that the written fields need, in bytes; 0 if no field is written.
 pub(super) fn written_end(args: Args<'_>) -> usize {
     let (mut actions, mut end) = (Actions::of(args), 0);
     while let Ok(Some((field, action))) = actions.next() {

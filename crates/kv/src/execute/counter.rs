@@ -30,7 +30,7 @@ pub(crate) fn decrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     add(call, increment, out)
 }
 
-/// Adds to the integer, which keeps its expiry.
+/// Adds to the integer; the key keeps its expiry.
 fn add(call: &mut Writing<'_>, increment: i64, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let (number, expires_at_ms) = match call.string(key)? {
@@ -48,7 +48,7 @@ const INFINITE: Failure = Failure::Text(b"ERR increment would produce NaN or Inf
 const INFINITE_INCREMENT: Failure = Failure::Text(b"ERR value is NaN or Infinity");
 const NO_FLOAT_IN_HASH: Failure = Failure::Text(b"ERR hash value is not a float");
 
-/// `INCRBYFLOAT key increment`: the number keeps its expiry.
+/// `INCRBYFLOAT key increment`: the key keeps its expiry.
 pub(crate) fn incrbyfloat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let found = call.string(call.arg(1))?;
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);

@@ -1,28 +1,28 @@
-//! Doubles as Redis reads them: what `strtod` of C takes, with `inf` and hexadecimal digits.
+//! Parsing doubles as Redis does: the syntax of C's `strtod`, with `inf` and hexadecimal digits.
 
 use super::failure::Failure;
 use super::number::parse_i64;
 use crate::command::shown;
 
-/// From here on not every integer is a double.
+/// Above this value, doubles can't represent every integer.
 const EXACT_MAX: u64 = 1 << 53;
 
 /// A number at the start of a text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Read {
     value: f64,
-    /// Bytes of the text that it has, 0 if there is none.
+    /// Bytes consumed; 0 if the text does not start with a number.
     length: usize,
-    /// It is too large for a double, or too close to 0.
+    /// Whether the number overflows or underflows a double.
     is_out_of_range: bool,
 }
 
-/// The score or other number that an argument is: a finite one in the range of doubles, or `inf`.
+/// Parses a score or another number: a finite number in the range of doubles, or `inf`.
 pub(super) fn double(text: &[u8]) -> Result<f64, Failure> {
     parse_double(text).ok_or(Failure::Text(b"ERR value is not a valid float"))
 }
 
-/// The same without the error.
+/// Like `double`, but returns `None` instead of an error.
 pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
     if let Some(value) = parse_i64(text).filter(|value| value.unsigned_abs() <= EXACT_MAX) {
         return Some(value as f64);
@@ -32,15 +32,15 @@ pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
     (is_whole && !read.is_out_of_range && !read.value.is_nan()).then_some(read.value)
 }
 
-/// A limit of a range. Redis is less strict about these: spaces may stand in front, nothing is 0,
-/// and what is out of range is infinite or 0.
+/// Parses a range limit. Redis is less strict here: leading spaces are allowed, an empty text is 0,
+/// and an out-of-range number becomes infinite or 0.
 pub(super) fn parse_limit(text: &[u8]) -> Option<f64> {
     let text = shown(text);
     let read = read(text);
     (read.length == text.len() && !read.value.is_nan()).then_some(read.value)
 }
 
-/// What an element is sorted by: like a limit, but in range.
+/// Parses a sort weight: like a range limit, but out-of-range numbers are rejected.
 pub(super) fn parse_weight(text: &[u8]) -> Option<f64> {
     let text = shown(text);
     let read = read(text);
@@ -76,7 +76,7 @@ fn read(text: &[u8]) -> Read {
     Read { value, length, ..size }
 }
 
-/// The lengths of the digits at the start, before and behind a point, and of both with the point.
+/// The number of digits before the point, the number after it, and the total length with the point.
 fn digits_len(text: &[u8], is_digit: fn(&u8) -> bool) -> (usize, usize, usize) {
     let count = |text: &[u8]| text.iter().take_while(|&byte| is_digit(byte)).count();
     let before = count(text);
@@ -115,11 +115,11 @@ fn read_decimal(text: &[u8]) -> Read {
     Read { value, length, is_out_of_range: value.is_infinite() || (value == 0.0 && has_value) }
 }
 
-/// Reads digits behind `0x`, with a power of two as the exponent.
+/// Reads the digits after `0x`, with a power of two as the exponent.
 fn read_hexadecimal(text: &[u8]) -> Read {
     let (before, behind, length) = digits_len(&text[2..], u8::is_ascii_hexdigit);
     if before + behind == 0 {
-        // Only the 0 is a number.
+        // Only the leading `0` is a number.
         return Read { value: 0.0, length: 1, is_out_of_range: false };
     }
     let (mut bits, mut power, mut is_more) = (0_u64, -4 * behind as i64, false);
@@ -127,7 +127,7 @@ fn read_hexadecimal(text: &[u8]) -> Read {
         if bits >> 60 == 0 {
             bits = bits << 4 | u64::from(digit);
         } else {
-            // What has no room only decides how a half is rounded.
+            // Digits that don't fit only decide how a tie is rounded.
             is_more |= digit != 0;
             power += 4;
         }
@@ -138,13 +138,13 @@ fn read_hexadecimal(text: &[u8]) -> Read {
     Read { value, length: 2 + length + exponent_len, is_out_of_range }
 }
 
-/// `bits` times a power of two, rounded once to the nearest double, halves to the even one.
+/// `bits` times a power of two, rounded once to the nearest double, ties to even.
 fn scaled(bits: u64, power: i64) -> f64 {
     if bits == 0 {
         return 0.0;
     }
     let (first, power) = (bits << bits.leading_zeros(), power - i64::from(bits.leading_zeros()));
-    // The exponent of the highest bit; the lowest doubles have fewer than 53 bits.
+    // The exponent of the highest bit; subnormal doubles have fewer than 53 bits.
     let highest = power.saturating_add(63);
     if highest > 1023 {
         return f64::INFINITY;
@@ -167,7 +167,7 @@ fn scaled(bits: u64, power: i64) -> f64 {
 mod tests {
     use super::*;
 
-    /// As a Redis 7.4 has taken scores and limits.
+    /// The expected results are those of Redis 7.4, for scores and limits.
     #[test]
     fn numbers_are_read_as_by_redis() {
         let taken = [

@@ -1,15 +1,15 @@
-//! `DUMP` and `RESTORE`: values as bytes that Redis servers exchange.
+//! `DUMP` and `RESTORE`: values in the serialization format of Redis.
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 1 | the type of the value |
 //! | … | the value |
 //! | 2 | version of the format, little-endian |
-//! | 8 | CRC-64 of all before, little-endian |
+//! | 8 | CRC-64 of all preceding bytes, little-endian |
 //!
-//! What is written has the oldest types, which every Redis since 5.0 reads. Only a hash with
-//! expiring fields needs one of 7.4, and a stream one of 7.0 or 7.2 if it has what older ones lack.
-//! What is read are the types of 5.0 to 7.4, but for modules.
+//! `DUMP` writes the oldest types, which every Redis since 5.0 reads. Only a hash with expiring
+//! fields needs a type of 7.4, and a stream needs a type of 7.0 or 7.2 if it has state that older
+//! types lack. `RESTORE` reads the types of 5.0 to 7.4, except for modules.
 
 mod compact;
 mod payload;
@@ -26,10 +26,10 @@ use crate::values::{
 use flotilla_resp::encode;
 use payload::{Content, Type};
 
-/// The versions that are written: of Redis 5.0, and of 7.4.
+/// The format versions that `DUMP` writes: those of Redis 5.0 and of 7.4.
 const VERSION: u16 = 9;
 const VERSION_OF_FIELD_EXPIRY: u16 = 12;
-/// That of Redis 7.0.
+/// The format version of Redis 7.0.
 const VERSION_OF_FUNCTIONS: u16 = 10;
 
 const BUSY: Failure = Failure::Text(b"BUSYKEY Target key name already exists.");
@@ -64,7 +64,7 @@ fn seal(bytes: &mut Vec<u8>, version: u16) {
     bytes.extend_from_slice(&sum.to_le_bytes());
 }
 
-/// What `FUNCTION DUMP` gives: the code of each library behind a byte that says so.
+/// The payload of `FUNCTION DUMP`: the code of each library after a marker byte.
 pub(crate) fn write_functions<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for code in codes {
@@ -75,13 +75,13 @@ pub(crate) fn write_functions<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<
     bytes
 }
 
-/// Reads that back, or says what is wrong with it.
+/// Parses the payload of `FUNCTION DUMP`, or returns the error text.
 pub(crate) fn read_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     let bytes = sealed(payload);
     payload::read_functions(bytes.ok_or("ERR DUMP payload version or checksum are wrong")?)
 }
 
-/// Writes type and value; gives the version that has this type.
+/// Writes type and value; returns the format version that the type requires.
 fn write_value(call: &Reading<'_>, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Failure> {
     let hasher = call.keyspace.hasher();
     if let Value::String(text) = value {
@@ -168,7 +168,7 @@ pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
         match Keyword::of(word).as_slice() {
             b"replace" => may_replace = true,
             b"absttl" => is_absolute = true,
-            // What is said of the use of a key is checked, and not kept.
+            // The key's access statistics are validated, but not stored.
             b"idletime" if !has_frequency => {
                 has_idle_time = true;
                 if integer(words.next().ok_or(Failure::Syntax)?)? < 0 {
@@ -196,7 +196,7 @@ pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     let unit = if is_absolute { Unit::MillisecondsAt } else { Unit::Milliseconds };
     let expires_at_ms = match ttl {
         0 => None,
-        // Redis takes what is too far away for the past.
+        // Redis treats an overflowing time as being in the past.
         _ => Some(call.shard_ms(unit, ttl).map_or(0, |at_ms| at_ms.max(0) as u64)),
     };
     call.remove(key);
@@ -210,13 +210,13 @@ pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// Checks version and sum, and reads the value.
+/// Checks version and checksum, and reads the value.
 fn read(bytes: &[u8]) -> Result<Content, Failure> {
     let content = payload::read(sealed(bytes).ok_or(WRONG_SUM)?)?.ok_or(BAD_FORMAT)?;
     if content.is_empty() { Err(BAD_FORMAT) } else { Ok(content) }
 }
 
-/// What stands before version and sum, if these are right.
+/// The bytes before version and checksum, if both are valid.
 fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     let (summed, sum) = bytes.split_last_chunk::<8>()?;
     let (value, version) = summed.split_last_chunk::<2>()?;
@@ -224,7 +224,7 @@ fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     (is_known && checksum(summed) == u64::from_le_bytes(*sum)).then_some(value)
 }
 
-/// Puts a value into a key that is not there.
+/// Stores a value at a key that does not exist.
 fn put(call: &mut Writing<'_>, key: &[u8], content: &Content) -> Result<(), Failure> {
     match content {
         Content::String(text) => {

@@ -1,4 +1,4 @@
-//! What a command has done to its keys, by the names of Redis's keyspace notifications.
+//! Keyspace notifications: derives Redis's event names from the keys that a command changed.
 
 use flotilla_shard::slot_of;
 
@@ -9,7 +9,7 @@ use crate::keyspace::{Entry, Keyspace, TableId};
 use crate::scope::Scope;
 use crate::values::stream::stream_of;
 
-/// Events after which a key may be gone: they are told all the same.
+/// Events that may empty and so remove a key; they are emitted even then.
 const TAKING: [&str; 12] = [
     "hdel",
     "lpop",
@@ -25,12 +25,12 @@ const TAKING: [&str; 12] = [
     "zremrangebyscore",
 ];
 
-/// Events that say themselves that a key is gone.
+/// Events that already imply that the key is removed.
 const REMOVING: [&str; 3] = ["del", "move_from", "rename_from"];
 
-/// A key of a command, and what it was before that.
+/// A key of a command, and the key's state before the command.
 struct Named<'a> {
-    /// Which argument it is.
+    /// The key's argument index.
     place: usize,
     at: TableId,
     key: &'a [u8],
@@ -55,7 +55,7 @@ impl StreamCounts {
     }
 }
 
-/// Executes a command, and tells what it has done.
+/// Executes a command, and emits its keyspace events.
 #[cold]
 pub(super) fn write_and_tell(
     keyspace: &mut Keyspace,
@@ -79,7 +79,7 @@ pub(super) fn write_and_tell(
     let touched = keyspace.take_touched();
     named.retain(|it| touched.contains(&(it.at, keyspace.hasher().hash(it.key))));
     if is_move(spec) {
-        // The list that gets an element comes before that which had it.
+        // The destination list's event comes before the source list's.
         named.reverse();
     }
     for it in named {
@@ -146,7 +146,7 @@ fn sets_expiry(spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "setex" | "psetex") || (spec.name == "set" && options.any(is_time))
 }
 
-/// What happens to the key that stands in this place.
+/// The event for the key at this argument index.
 fn event_of(spec: &Spec, args: Args<'_>, place: usize) -> &'static str {
     let has = |word: &[u8]| args.iter().skip(2).any(|it| it.eq_ignore_ascii_case(word));
     let is = |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
@@ -219,7 +219,7 @@ mod tests {
     use crate::command::split;
     use crate::scope::SlotSet;
 
-    /// Commands and the events that Redis 7.0 tells of them.
+    /// Commands and the events that Redis 7.0 emits for them.
     const EVENTS: &str = include_str!("../../tests/events");
 
     #[test]

@@ -1,4 +1,4 @@
-//! When a key expires.
+//! The commands for key expiry.
 
 use super::failure::Failure;
 use super::number::integer;
@@ -8,9 +8,9 @@ use crate::args::Args;
 use crate::command::shown;
 use flotilla_resp::encode;
 
-/// The reply about the time of a key that does not exist.
+/// The reply for a key that does not exist.
 const NO_KEY: i64 = -2;
-/// The reply about the time of a key that never expires.
+/// The reply for a key without an expiry.
 const NO_EXPIRY: i64 = -1;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
@@ -33,7 +33,7 @@ pub(crate) fn pexpireat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(),
     expire_by(call, Unit::MillisecondsAt, out)
 }
 
-/// Sets an expiry; one in the past deletes the key, and that too counts as done.
+/// Sets an expiry; an expiry in the past deletes the key, which also counts as success.
 fn expire_by(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
     let conditions = Conditions::parse(call.args)?;
     let key = call.arg(1);
@@ -42,15 +42,15 @@ fn expire_by(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<()
     let admitted =
         call.entry(key).is_some_and(|found| conditions.admit(found.expires_at_ms, at_ms));
     if admitted {
-        // What lies before 1970 has passed as surely as its first moment.
+        // A time before 1970 is in the past, just as time 0 is.
         call.set_expiry(key, Some(u64::try_from(at_ms).unwrap_or(0)));
     }
     encode::integer(out, i64::from(admitted));
     Ok(())
 }
 
-/// The error of a word that is no condition, which it repeats whole. Replicas would keep the text
-/// with the reply, and keep it clipped: whatever comes by the log has the text it always had.
+/// The error for an unknown condition, which echoes the whole argument. The same error from the log
+/// truncates the argument: replicas cache that reply, and its text must not change.
 pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
     match Conditions::parse(args) {
         Err(Failure::UnsupportedOption(word)) => {
@@ -63,16 +63,16 @@ pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
     }
 }
 
-/// When the new expiry is taken.
+/// The conditions under which the new expiry is set.
 #[derive(Clone, Copy, Debug, Default)]
 struct Conditions {
-    /// `NX`: the key has none.
+    /// `NX`: the key has no expiry.
     none_before: bool,
-    /// `XX`: the key has one.
+    /// `XX`: the key has an expiry.
     some_before: bool,
-    /// `GT`: it is later than the present one; none is later than any.
+    /// `GT`: the new expiry is later than the current one; no expiry counts as infinite.
     later: bool,
-    /// `LT`: it is earlier than the present one.
+    /// `LT`: the new expiry is earlier than the current one.
     earlier: bool,
 }
 
@@ -99,7 +99,7 @@ impl Conditions {
     }
 
     fn admit(self, present_ms: Option<u64>, at_ms: i64) -> bool {
-        // An expiry that was set came from a signed number, so that nothing is lost here.
+        // A stored expiry came from a signed number, so the cast loses nothing.
         let present_ms = present_ms.map(|ms| ms as i64);
         (!self.none_before || present_ms.is_none())
             && (!self.some_before || present_ms.is_some())
@@ -146,7 +146,7 @@ pub(crate) fn pexpiretime(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 impl Reading<'_> {
-    /// What the wall clock shows when the shard's clock, which may be ahead (P9), shows `at_ms`.
+    /// Converts a time of the shard's clock, which may be ahead (P9), to wall-clock time.
     pub(super) fn wall_ms(&self, at_ms: u64) -> u64 {
         at_ms.saturating_sub(self.keyspace.ahead_ms)
     }
@@ -161,7 +161,7 @@ fn reply_time(call: &Reading<'_>, shown: impl Fn(u64) -> u64, out: &mut Vec<u8>)
     encode::integer(out, reply);
 }
 
-/// Half a second and more counts as a whole one, as in Redis.
+/// Rounds to the nearest second, halves up, as in Redis.
 fn rounded_seconds(ms: u64) -> u64 {
     ms.saturating_add(500) / 1000
 }

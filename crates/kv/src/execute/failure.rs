@@ -1,4 +1,4 @@
-//! Why a command changes nothing, in Redis's words.
+//! The errors of commands, with Redis's texts. A command that fails changes nothing.
 
 use crate::command::{Rejected, Spec};
 use flotilla_resp::encode;
@@ -8,25 +8,25 @@ use flotilla_resp::encode;
 pub(crate) enum Failure {
     /// The text of a [`crate::command::Rejected`].
     Rejected(Vec<u8>),
-    /// An error that one command has, in its words.
+    /// An error specific to one command, with its text.
     Text(&'static [u8]),
-    /// The command is not one that this way of execution takes.
+    /// The command can't be executed on this path.
     NotOfShards,
     /// The keys are not all in the slot the command was sent for.
     CrossSlot,
-    /// The key has a value of another kind.
+    /// The key holds a value of another type.
     WrongType,
-    /// The options make no sense.
+    /// The options are invalid.
     Syntax,
-    /// A number is no signed 64-bit integer in its shortest form.
+    /// A number is not a signed 64-bit integer in its shortest form.
     NotInteger,
-    /// HINCRBY: the value is no such integer.
+    /// HINCRBY: the field's value is not such an integer.
     HashValueNotInteger,
-    /// HEXPIRE: a time before 1970, or before now.
+    /// HEXPIRE: a negative time, absolute or relative.
     NegativeExpire,
-    /// HEXPIRE: the word FIELDS is not where it belongs.
+    /// HEXPIRE: the keyword FIELDS is missing or misplaced.
     FieldsMissing,
-    /// HEXPIRE, HTTL and their kin: the number of fields is none.
+    /// HEXPIRE, HTTL and related commands: the number of fields is invalid.
     FieldCount {
         /// Redis has another text for commands that set an expiry.
         sets_expiry: bool,
@@ -35,17 +35,17 @@ pub(crate) enum Failure {
     FieldCountDiffers,
     /// A number is out of the range that the command takes.
     OutOfRange,
-    /// The number of arguments is none that the command allows.
+    /// The command does not allow this number of arguments.
     WrongArity(&'static Spec),
     /// A counter would leave the range of a signed 64-bit integer.
     CounterOverflow,
-    /// The smallest integer has no negative.
+    /// The smallest integer can't be negated.
     DecrementOverflow,
     /// An expiry is zero, negative where that is an error, or too far away; the command's name.
     InvalidExpire(&'static str),
-    /// EXPIRE: the word is no condition.
+    /// EXPIRE: the argument is not a known condition.
     UnsupportedOption(Vec<u8>),
-    /// EXPIRE: NX goes with no other condition.
+    /// EXPIRE: NX excludes all other conditions.
     NxWithOthers,
     /// EXPIRE: GT and LT exclude each other.
     GtWithLt,
@@ -55,32 +55,32 @@ pub(crate) enum Failure {
     TooLong,
     /// The reply would be longer than [`super::MAX_REPLY_BYTES`].
     ReplyTooLong,
-    /// The command would go through more than [`super::WORK_MAX`] elements.
+    /// The command would process more than [`super::WORK_MAX`] elements.
     TooMuchWork,
     /// KEYS: the shard has more than [`super::whole::KEYS_MAX`] keys.
     TooManyKeys,
     /// KEYS, SCAN: the pattern is longer than 1 KiB.
     PatternTooLong,
-    /// SCAN: the cursor is no number.
+    /// SCAN: the cursor is not a number.
     InvalidCursor,
-    /// LPOS: no match has the number 0.
+    /// LPOS: the rank is 0.
     RankIsZero,
-    /// A number is the lowest of all, which has no negative.
+    /// A number is `i64::MIN`, which can't be negated.
     Lowest,
 }
 
 impl Failure {
-    /// The text alone, for what a request is told before any shard is asked.
+    /// The bare error text, for a request that is rejected before it reaches a shard.
     pub(crate) fn into_text(self) -> Vec<u8> {
         let mut reply = Vec::new();
         self.write_to(&mut reply);
         reply.drain(1..reply.len() - 2).collect()
     }
 
-    /// What is said of a number that should be 0 or more.
+    /// The error for a negative number where 0 or more is required.
     pub(super) const NOT_POSITIVE: &'static [u8] = b"ERR value is out of range, must be positive";
 
-    /// What is said of a number of keys that is none.
+    /// The error for an invalid number of keys.
     pub(super) const NO_KEYS: &'static [u8] = b"ERR numkeys should be greater than 0";
 
     /// Appends the error reply.
@@ -143,7 +143,7 @@ fn invalid_expire(name: &str) -> Vec<u8> {
     format!("ERR invalid expire time in '{name}' command").into_bytes()
 }
 
-/// Repeats the start of the word.
+/// Echoes the start of the argument.
 fn unsupported_option(word: &[u8]) -> Vec<u8> {
     [b"ERR Unsupported option ", &word[..word.len().min(128)]].concat()
 }

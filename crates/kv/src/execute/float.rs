@@ -1,19 +1,19 @@
-//! Texts as floating-point numbers, in the way in which C reads them: with blanks before them, a
-//! sign, as decimal or hexadecimal fractions with exponents, or as `inf`.
+//! Parsing floating-point numbers as C does: leading blanks, a sign, then a decimal or hexadecimal
+//! fraction with an exponent, or `inf`.
 
 /// A number at the start of a text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Scanned<'a> {
     pub(super) is_negative: bool,
     pub(super) size: Size<'a>,
-    /// Bytes up to its end.
+    /// Bytes consumed.
     pub(super) len: usize,
 }
 
 /// A number without its sign.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Size<'a> {
-    /// Digits with a point and an exponent, as Rust reads them too.
+    /// Digits with a point and an exponent, in a syntax that Rust parses too.
     Decimal(&'a str),
     /// A binary fraction.
     Binary(Binary),
@@ -26,11 +26,11 @@ pub(super) enum Size<'a> {
 pub(super) struct Binary {
     pub(super) mantissa: u128,
     pub(super) exponent: i32,
-    /// There is more, but less than a unit of the mantissa.
+    /// The sticky bit: a nonzero remainder below one unit of the mantissa was dropped.
     pub(super) is_more: bool,
 }
 
-/// Exponents beyond this are as good as infinite.
+/// Exponents beyond this are treated as infinite.
 const EXPONENT_MAX: i32 = 1 << 24;
 
 /// The number that a text begins with.
@@ -68,7 +68,7 @@ fn scan_word(text: &[u8]) -> Option<(Size<'static>, usize)> {
     Some((Size::NotANumber, 3 + note))
 }
 
-/// Length of digits with at most one point among them and an exponent behind them.
+/// Length of a run of digits with at most one point and an optional exponent.
 fn digits_len(text: &[u8], is_digit: fn(&u8) -> bool, mark: u8) -> Option<usize> {
     let run = |from: usize| text[from..].iter().take_while(|byte| is_digit(byte)).count();
     let whole = run(0);
@@ -122,7 +122,7 @@ fn scan_hexadecimal(text: &[u8]) -> Option<(Size<'static>, usize)> {
     Some((Size::Binary(number), 2 + len))
 }
 
-/// The exponent that these digits are, or one that is as good.
+/// Parses an exponent, clamped to `EXPONENT_MAX`.
 pub(super) fn exponent_of(text: &[u8]) -> i32 {
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),

@@ -1,4 +1,4 @@
-//! Keys of any kind: whether they are there, and removing them.
+//! Commands for keys of any type: existence, type, memory usage and deletion.
 
 use super::failure::Failure;
 use super::number::integer;
@@ -26,7 +26,7 @@ pub(crate) fn kind(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`: what a collection takes is known without samples.
+/// `MEMORY USAGE key [SAMPLES count]`: the size of a collection is known without sampling.
 pub(crate) fn memory_usage(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter().skip(3);
     while let Some(word) = words.next() {
@@ -42,8 +42,8 @@ pub(crate) fn memory_usage(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), 
     Ok(())
 }
 
-/// `FLOTILLA DIGEST key`: 16 digits that stand for the kind and the contents of a value, the same
-/// in all clusters. `flotilla restore` compares by it.
+/// `FLOTILLA DIGEST key`: a 16-digit hash of a value's type and contents, equal in all clusters.
+/// `flotilla restore` uses it to compare values.
 pub(crate) fn digest(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
         Some(entry) => encode::bulk(out, format!("{:016x}", entry.value.contents_digest())),

@@ -1,4 +1,4 @@
-//! Places on the earth: members of sorted sets whose scores say where they are.
+//! Geospatial commands: members of sorted sets whose scores encode their positions.
 
 pub(crate) mod search;
 
@@ -36,7 +36,7 @@ pub(crate) fn geoadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     put(call, options, members.into_iter(), out)
 }
 
-/// The place that two arguments are.
+/// Parses a point from two arguments.
 fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Failure> {
     let (longitude, latitude) = (double(longitude)?, double(latitude)?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
@@ -46,7 +46,7 @@ fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Failure> {
     Ok(Point { longitude, latitude })
 }
 
-/// The metres of a unit.
+/// The length of a unit in metres.
 fn metres(unit: &[u8]) -> Result<f64, Failure> {
     match Keyword::of(unit).as_slice() {
         b"m" => Ok(1.0),
@@ -57,13 +57,13 @@ fn metres(unit: &[u8]) -> Result<f64, Failure> {
     }
 }
 
-/// Appends a distance with four digits behind the point.
+/// Appends a distance with four decimal places.
 fn write_distance(distance: f64, out: &mut Vec<u8>) {
     let parts = (distance * 10_000.0).round_ties_even() as i64;
     encode::bulk(out, format!("{}.{:04}", parts / 10_000, parts % 10_000));
 }
 
-/// Appends longitude and latitude, with up to 17 digits behind the point.
+/// Appends longitude and latitude, with up to 17 decimal places.
 fn write_point(point: Point, out: &mut Vec<u8>) {
     encode::array_header(out, 2);
     for degrees in [point.longitude, point.latitude] {
@@ -107,7 +107,7 @@ pub(crate) fn geopos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     })
 }
 
-/// Appends something for each member named.
+/// Appends an array with one element per named member.
 fn each_place(
     call: &Reading<'_>,
     out: &mut Vec<u8>,

@@ -1,18 +1,19 @@
-//! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a byte that stands for itself.
+//! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` to escape a byte.
 //!
-//! All but a star is an *element*, and matches one byte. For each byte a row of bits says which
-//! elements it fits. What stands between two stars is sought in one pass (Shift-And), from where
-//! the part before it has ended, so that no byte of a text is looked at for two parts: the time is
-//! a text's length times an eighth of a pattern's at most, however many stars there are.
+//! Everything except a star is an *element*, and matches one byte. For each byte value, a bit row
+//! says which elements match it. Each part between two stars is searched in one pass (Shift-And),
+//! starting where the previous part ended, so no byte of a text is examined for two parts. The time
+//! is at most the text's length times an eighth of the pattern's length, however many stars there
+//! are.
 
 use std::ops::Range;
 
-/// Bytes of the longest pattern.
+/// Maximum bytes of a pattern.
 const PATTERN_MAX: usize = 1 << 10;
-/// Words with a bit for each element of it.
+/// Number of 64-bit words for one bit per element of the longest pattern.
 const WORDS_MAX: usize = PATTERN_MAX / 64;
 
-/// A pattern, ready for many texts.
+/// A compiled pattern.
 ///
 /// ```
 /// use flotilla_kv::execute::Glob;
@@ -22,7 +23,7 @@ const WORDS_MAX: usize = PATTERN_MAX / 64;
 /// ```
 #[derive(Debug)]
 pub struct Glob {
-    /// A row of `words` words for each byte: the elements that it fits.
+    /// For each byte value, a row of `words` words: the elements that match the byte.
     fits: Vec<u64>,
     words: usize,
     elements: usize,
@@ -33,8 +34,8 @@ pub struct Glob {
 }
 
 impl Glob {
-    /// For texts of at most `longest` bytes. `None` if nothing so short can match, or if the
-    /// pattern has more than 1 KiB.
+    /// Compiles a pattern for texts of at most `longest` bytes. `None` if no such text can match,
+    /// or if the pattern is longer than 1 KiB.
     pub fn new(pattern: &[u8], longest: usize) -> Option<Self> {
         if pattern.len() > PATTERN_MAX {
             return None;
@@ -50,7 +51,7 @@ impl Glob {
                 return None;
             }
             match byte {
-                // A star behind a star says nothing more.
+                // Consecutive stars are equivalent to one.
                 b'*' if !glob.parts.is_empty() && start == glob.elements => {}
                 b'*' => {
                     glob.parts.push(start..glob.elements);
@@ -73,7 +74,7 @@ impl Glob {
         Some(glob)
     }
 
-    /// Whether the whole of `text` matches, byte by byte and with regard to case.
+    /// Whether the whole of `text` matches, bytewise and case-sensitively.
     pub fn matches(&self, text: &[u8]) -> bool {
         if text.is_empty() {
             return self.fits_nothing;
@@ -91,7 +92,7 @@ impl Glob {
             && between.iter().try_fold(rest, |rest, part| self.behind(part, rest)).is_some()
     }
 
-    /// Adds an element that fits these bytes.
+    /// Adds an element that matches these bytes.
     fn add(&mut self, bytes: impl IntoIterator<Item = u8>) {
         let (word, bit) = (self.elements / 64, 1_u64 << (self.elements % 64));
         for byte in bytes {
@@ -100,18 +101,18 @@ impl Glob {
         self.elements += 1;
     }
 
-    /// Whether the bytes fit the elements from `first` on.
+    /// Whether the bytes match the elements from `first` on.
     fn stands(&self, first: usize, text: &[u8]) -> bool {
         (first..).zip(text).all(|(at, &byte)| {
             (self.fits[usize::from(byte) * self.words + at / 64] >> (at % 64)) & 1 == 1
         })
     }
 
-    /// What is left of the text behind the first place where the part stands.
+    /// The rest of the text after the first match of `part`.
     fn behind<'a>(&self, part: &Range<usize>, text: &'a [u8]) -> Option<&'a [u8]> {
         let (low, high) = (part.start / 64, (part.end - 1) / 64);
         let (first, last) = (1_u64 << (part.start % 64), 1_u64 << ((part.end - 1) % 64));
-        // The elements that the last byte fits while those before it fit theirs.
+        // Shift-And state: the elements at which a prefix of the part ends in the last byte.
         let mut fitted = [0_u64; WORDS_MAX];
         for (at, &byte) in text.iter().enumerate() {
             let row = usize::from(byte) * self.words;
@@ -127,7 +128,7 @@ impl Glob {
     }
 }
 
-/// The bytes of the class that begins at `at`, and the place after it. One that is never closed
+/// The bytes of the class that begins at `at`, and the position after the class. An unclosed class
 /// ends with the pattern.
 fn class(pattern: &[u8], mut at: usize) -> ([bool; 256], usize) {
     let negated = pattern.get(at) == Some(&b'^');
@@ -201,8 +202,8 @@ mod tests {
         }
     }
 
-    /// Each of them took minutes, or the time of an election, when the last star was tried at every
-    /// byte, and a class read again for each.
+    /// With a matcher that tries the last star at every byte and rereads a class each time, these
+    /// patterns take minutes, or at least an election timeout.
     #[test]
     fn no_pattern_takes_long() {
         let text = b"a".repeat(4 << 20);

@@ -23,7 +23,7 @@ pub(crate) fn hmset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// Sets all fields and gives how many of them are new.
+/// Sets all fields and returns how many of them are new.
 fn set_all(call: &mut Writing<'_>) -> Result<i64, Failure> {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));
@@ -211,7 +211,7 @@ pub(crate) fn hscan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     )
 }
 
-/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`, and its kin.
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`, and its variants.
 pub(crate) fn hexpire(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let unit = match call.spec.name {
         "hexpire" => Unit::Seconds,
@@ -260,7 +260,7 @@ pub(crate) fn hpersist(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), 
     edit_fields(call, &fields, out, |hash, field| if hash.persist(field) { 1 } else { NO_EXPIRY })
 }
 
-/// Changes the fields that are there, and replies with what `edit` gives for each.
+/// Edits the existing fields, and replies with the result of `edit` for each.
 fn edit_fields(
     call: &mut Writing<'_>,
     fields: &Fields<'_>,
@@ -302,21 +302,21 @@ pub(crate) fn httl(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// The replies about fields that are not there, or do not expire.
+/// The replies for a missing field, and for a field without an expiry.
 const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 
 /// Redis keeps the times of fields in 46 bits.
 const FIELD_EXPIRY_MAX_MS: u64 = 1 << 46;
 
-/// The fields behind `FIELDS count`.
+/// The fields after `FIELDS count`.
 struct Fields<'a> {
     args: Args<'a>,
     first: usize,
 }
 
 impl<'a> Fields<'a> {
-    /// Reads the words from argument `at` on.
+    /// Parses the arguments from `at` on.
     fn parse(args: Args<'a>, at: usize) -> Result<Self, Failure> {
         let word = args.get(at).ok_or(Failure::FieldsMissing)?;
         if !word.eq_ignore_ascii_case(b"fields") {

@@ -1,5 +1,5 @@
-//! `PFADD`, `PFCOUNT` and `PFMERGE`: strings that estimate how many different elements they have
-//! seen. The strings are those of Redis, and go from one to the other unchanged.
+//! `PFADD`, `PFCOUNT` and `PFMERGE`: HyperLogLog strings, which estimate the number of distinct
+//! elements. The format is Redis's, so strings can move between the two systems unchanged.
 
 mod sketch;
 
@@ -17,10 +17,10 @@ fn corrupted(_: Corrupted) -> Failure {
     CORRUPTED
 }
 
-/// Up to so many changes of a long string are written one by one.
+/// Up to this many changes of a dense string are written in place, one by one.
 const SINGLE_CHANGES_MAX: usize = 64;
 
-/// The most keys that a command may name: each costs as much as so many bytes.
+/// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
 const KEYS_MAX: usize = SOURCES_MAX / REGISTERS;
 
 /// `PFADD key [element [element ...]]`
@@ -96,7 +96,7 @@ pub(crate) fn pfmerge(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// The highest values of all registers, and whether some key has the long form.
+/// The maximum of each register over all keys, and whether any key is dense.
 fn union_of<'a>(
     call: &impl Lookup,
     keys: impl ExactSizeIterator<Item = &'a [u8]>,

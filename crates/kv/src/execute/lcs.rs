@@ -10,10 +10,10 @@ use super::options::Keyword;
 use super::{Lookup, MAX_REPLY_BYTES, Reading, note_work};
 use flotilla_resp::encode;
 
-/// The most cells of the table, as in Redis: it takes 4 bytes for each and has 512 MiB.
+/// Maximum number of table cells, as in Redis, which uses 4 bytes per cell and allows 512 MiB.
 const CELLS_MAX: usize = 512 << 18;
 
-/// So many cells are as much work as an element.
+/// This many cells count as the work of one element.
 const CELLS_PER_ELEMENT: usize = 1_024;
 
 const NOT_STRINGS: Failure = Failure::Text(b"ERR The specified keys must contain string values");
@@ -84,16 +84,16 @@ pub(crate) fn lcs(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Where the lengths of common subsequences rise.
+/// The table of subsequence lengths, stored as the positions where they rise.
 struct Table {
-    /// Words of 64 columns in a row.
+    /// Number of 64-bit words per row.
     width: usize,
     /// The rows, one for each byte of the first string: a 0 where the length rises.
     rows: Vec<u64>,
     length: usize,
 }
 
-/// Bytes that stand side by side in both strings.
+/// A run of bytes that is contiguous in both strings.
 struct Match {
     one: usize,
     other: usize,
@@ -101,10 +101,10 @@ struct Match {
 }
 
 impl Table {
-    /// Computes all rows, and keeps them if that is said.
+    /// Computes all rows, and keeps them if `keeps_rows` is set.
     fn new(one: &[u8], other: &[u8], keeps_rows: bool) -> Self {
         let width = other.len().div_ceil(64);
-        // For each byte of the first string, the columns that have it.
+        // For each byte of the first string, the columns that hold that byte.
         let (mut places, mut columns) = ([usize::MAX; 256], Vec::new());
         for &byte in one {
             if places[usize::from(byte)] == usize::MAX {
@@ -142,7 +142,7 @@ impl Table {
         self.rows[row * self.width + column / 64] >> (column % 64) & 1 == 0
     }
 
-    /// The parts of one longest subsequence, the last one first: that which Redis finds.
+    /// The runs of the longest subsequence that Redis finds, last run first.
     fn matches(&self, one: &[u8], other: &[u8]) -> Vec<Match> {
         let (mut row, mut column) = (one.len(), other.len());
         let mut matches: Vec<Match> = Vec::new();
@@ -157,7 +157,7 @@ impl Table {
                 is_open = true;
             } else {
                 is_open = false;
-                // The greater of the two lengths is that of this cell.
+                // Move to the neighbour with the greater length, which equals this cell's.
                 if self.rises(row - 1, column - 1) { row -= 1 } else { column -= 1 }
             }
         }

@@ -37,7 +37,7 @@ impl Side {
         }
     }
 
-    /// Removes the element here, after `see` has seen it, if there is one.
+    /// Removes the element at this end, if there is one, after passing it to `see`.
     fn pop<R>(self, list: &mut ListEdit, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let last = list.len().checked_sub(1)?;
         Some(list.remove(if self == Self::Left { 0 } else { last }, see))
@@ -117,8 +117,8 @@ pub(crate) fn lmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     pop_first(call, 2, arguments, out)
 }
 
-/// Answers with elements of the first of some keys that is there, and removes them. The keys begin
-/// at this argument.
+/// Pops elements from the first existing key and replies with them. The keys begin at argument
+/// `first`.
 fn pop_first(
     call: &mut Writing<'_>,
     first: usize,
@@ -136,12 +136,12 @@ fn pop_first(
     Ok(())
 }
 
-/// What is wrong with the arguments of LMPOP, whatever its keys are.
+/// The error for LMPOP arguments that are invalid whatever the data.
 pub(crate) fn lmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     lmpop_arguments(args, 1).err().map(Failure::into_text)
 }
 
-/// The number of keys, which is this argument, the end of the list and the number of elements.
+/// Parses the number of keys at argument `at`, the end of the list and the number of elements.
 fn lmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, Side, usize), Failure> {
     let mut words = args.iter().skip(at);
     let keys = words.next().ok_or(Failure::Syntax)?;
@@ -249,7 +249,7 @@ pub(crate) fn lset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     Ok(())
 }
 
-/// The position that an index means; a negative one counts from the end.
+/// Resolves an index to a position; a negative index counts from the end.
 fn position(len: usize, index: &[u8]) -> Result<Option<usize>, Failure> {
     let index = integer(index)?;
     let from_front = if index < 0 { index.saturating_add(len as i64) } else { index };
@@ -357,8 +357,8 @@ pub(crate) fn lpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// Gives the positions of an element to `see`, until that returns `false`. The search begins at one
-/// end of the list and goes through `at_most` elements.
+/// Passes each position of an element to `see`, until `see` returns `false`. The search starts at
+/// one end of the list and examines up to `at_most` elements.
 fn search(
     list: Rows<'_, 1>,
     text: &[u8],

@@ -1,7 +1,7 @@
-//! Numbers with a mantissa of 64 bits: the `long double` of x86 processors, in which Redis adds in
-//! `INCRBYFLOAT` and `HINCRBYFLOAT`. Every result has the same digits as there.
+//! Numbers with a 64-bit mantissa: the x86 `long double`, which Redis uses for `INCRBYFLOAT` and
+//! `HINCRBYFLOAT`. Every result has the same digits as in Redis.
 //!
-//! Sums are rounded to the nearest number, of two equally near ones to the even one [IEEE 754].
+//! Sums are rounded to the nearest number, ties to even [IEEE 754].
 
 use std::cmp::Ordering;
 
@@ -10,17 +10,17 @@ use super::float::{Binary, Size, exponent_of, scan};
 /// The longest text that is read as a number, in bytes.
 const TEXT_MAX: usize = 5 * 1024 - 1;
 
-/// The exponent of the highest bit at most, and of the lowest bit at least.
+/// The maximum exponent of the highest bit, and the minimum exponent of the lowest bit.
 const HIGHEST: i32 = 16_383;
 const LOWEST: i32 = -16_445;
 
-/// More than the decimal digits before or behind the point that any number has.
+/// An upper bound on a number's decimal digits before or after the point.
 const DIGITS_MAX: i32 = 5_000;
 
-/// Digits behind the point that are written at most.
+/// Maximum number of decimal places written.
 const FRACTION_DIGITS: usize = 17;
 
-/// A finite number: `mantissa * 2^exponent`. The highest bit of the mantissa is set, but for 0.
+/// A finite number: `mantissa * 2^exponent`. The mantissa's highest bit is set, except for 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LongDouble {
     is_negative: bool,
@@ -28,14 +28,14 @@ pub(super) struct LongDouble {
     exponent: i32,
 }
 
-/// The result would be infinite, or no number.
+/// The result would be infinite or NaN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Infinite;
 
 impl LongDouble {
     pub(super) const ZERO: Self = Self { is_negative: false, mantissa: 0, exponent: 0 };
 
-    /// The number that a text is; `None` if it is none, or too large or too small for one.
+    /// Parses a text; `None` if it is not a number, or if it overflows or underflows.
     pub(super) fn parse(text: &[u8]) -> Option<Result<Self, Infinite>> {
         let is_blank = matches!(text.first(), None | Some(b' ' | b'\t'..=b'\r'));
         if is_blank || text.len() > TEXT_MAX {
@@ -66,7 +66,7 @@ impl LongDouble {
         let size = |it: &Self| (it.exponent, it.mantissa);
         let (large, small) =
             if size(&self) >= size(&other) { (self, other) } else { (other, self) };
-        // Two bits above are for a carry, and those below for what the smaller one has there.
+        // Two bits above the mantissa are for a carry; the bits below are guard bits.
         const ROOM: u32 = 62;
         let shift = (large.exponent - small.exponent).unsigned_abs();
         let one = u128::from(large.mantissa) << ROOM;
@@ -83,7 +83,7 @@ impl LongDouble {
         Ok(Self { is_negative: large.is_negative && size.mantissa != 0, ..size })
     }
 
-    /// A thousand times the number, rounded up to an integer; the lowest one for all below it.
+    /// The number times 1,000, rounded up to an integer; saturates at `i64::MIN`.
     pub(super) fn thousandfold(self) -> Result<i64, Infinite> {
         let mantissa = u128::from(self.mantissa) * 1_000;
         let size = Self::round(Binary { mantissa, exponent: self.exponent, is_more: false })?;
@@ -101,7 +101,7 @@ impl LongDouble {
         i64::try_from(whole.saturating_add(u64::from(is_more))).map_err(|_| Infinite)
     }
 
-    /// The nearest number; of two equally near ones the even one.
+    /// Rounds to the nearest number, ties to even.
     fn round(binary: Binary) -> Result<Self, Infinite> {
         let Binary { mantissa, exponent, is_more } = binary;
         if mantissa == 0 {
@@ -125,7 +125,7 @@ impl LongDouble {
         if kept == 0 {
             return Ok(Self::ZERO);
         }
-        // Rounding up may have made one bit more, a zero.
+        // Rounding up may have added one bit; the bit to drop is then zero.
         let (kept, lowest) = if kept >> 64 == 0 { (kept, lowest) } else { (kept >> 1, lowest + 1) };
         let zeros = (kept as u64).leading_zeros();
         let number = Self {
@@ -136,7 +136,7 @@ impl LongDouble {
         if number.exponent + 63 > HIGHEST { Err(Infinite) } else { Ok(number) }
     }
 
-    /// Its decimal digits, at most 17 of them behind the point and none that are zeros at the end.
+    /// Formats the number in decimal, with at most 17 decimal places and no trailing zeros.
     pub(super) fn to_text(self) -> String {
         let (whole, fraction) = if let Ok(zeros) = u32::try_from(self.exponent) {
             (digits_of(shifted(vec![self.mantissa as u32, (self.mantissa >> 32) as u32], zeros)), 0)
@@ -162,7 +162,7 @@ impl LongDouble {
 
 const ZERO: Binary = Binary { mantissa: 0, exponent: 0, is_more: false };
 
-/// A decimal fraction other than 0 as a binary one; `None` if it is out of all range.
+/// Converts a nonzero decimal fraction to binary; `None` if it is far out of range.
 fn binary_of(text: &str) -> Option<Binary> {
     let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, ""));
     let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
@@ -190,7 +190,7 @@ fn binary_of(text: &str) -> Option<Binary> {
     Some(Binary { mantissa, exponent: quotient_exponent + exponent, is_more })
 }
 
-// Whole numbers of any length: digits of 32 bits, the lowest first, none of them 0 at the end.
+// Big integers: 32-bit digits, lowest first, without high zero digits.
 
 fn multiply(number: &mut Vec<u32>, factor: u32, mut carry: u32) {
     for digit in number.iter_mut() {
@@ -242,7 +242,7 @@ fn compare(one: &[u32], other: &[u32]) -> Ordering {
     one.len().cmp(&other.len()).then_with(|| one.iter().rev().cmp(other.iter().rev()))
 }
 
-/// Takes away a number that is not larger.
+/// Subtracts a number that is not larger.
 fn subtract(number: &mut Vec<u32>, other: &[u32]) {
     let mut has_borrowed = false;
     for (at, digit) in number.iter_mut().enumerate() {
@@ -279,7 +279,7 @@ mod tests {
         sum.map_or("infinite".into(), LongDouble::to_text)
     }
 
-    /// The results are those of a processor that has such numbers.
+    /// The expected results come from an x87 processor.
     #[test]
     fn sums_have_the_digits_of_x87() {
         assert_eq!(sum("0.1", "0.2"), "0.3");

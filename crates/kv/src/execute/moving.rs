@@ -1,6 +1,6 @@
-//! Keys that change their name or their database, and copies of keys.
+//! Renaming and copying keys, and moving them between databases.
 //!
-//! A large collection is not copied: both keys share its tree until one of them is changed.
+//! A large collection is not copied: both keys share its tree, copy on write.
 
 use super::failure::Failure;
 use super::number::integer;
@@ -102,7 +102,7 @@ fn database(text: &[u8]) -> Result<u8, Failure> {
     u8::try_from(number).ok().filter(|&it| it < DATABASES).ok_or(NO_DATABASE)
 }
 
-/// What is to be moved, apart from the tables.
+/// An owned copy of a value and its expiry.
 fn owned(entry: Entry<'_>) -> (Owned, Option<u64>) {
     if let Value::String(value) = entry.value {
         note_work(value.len() / BYTES_PER_ELEMENT);
@@ -122,7 +122,7 @@ impl Writing<'_> {
         self.keyspace.find(self.table_in(key, database), key, self.scope.now_ms)
     }
 
-    /// Sets a key of any database to a value of any kind.
+    /// Sets a key of any database to a value of any type.
     pub(super) fn set_value(
         &mut self,
         key: &[u8],

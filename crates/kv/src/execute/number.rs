@@ -2,10 +2,10 @@
 
 use super::failure::Failure;
 
-/// The signed 64-bit integer that `text` is the shortest decimal form of.
+/// Parses the shortest decimal form of a signed 64-bit integer.
 ///
-/// No sign but a leading `-`, no leading zero, no space, no `-0`: a counter's text and its number
-/// are the same thing.
+/// No sign but a leading `-`, no leading zero, no space, no `-0`: so a counter's text and its
+/// number map one to one.
 pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -27,18 +27,18 @@ pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// The same as an argument, with the error a client gets.
+/// Parses an integer argument, with the error for the client.
 pub(super) fn integer(text: &[u8]) -> Result<i64, Failure> {
     parse_i64(text).ok_or(Failure::NotInteger)
 }
 
-/// The same for one that is not the lowest of all.
+/// Parses an integer argument, and rejects `i64::MIN`.
 pub(super) fn not_lowest(text: &[u8]) -> Result<i64, Failure> {
     integer(text)
         .and_then(|number| if number > i64::MIN { Ok(number) } else { Err(Failure::Lowest) })
 }
 
-/// A number of at least `least` things, or the error of these words.
+/// Parses a count of at least `least`, or fails with the text `failure`.
 pub(super) fn at_least(
     least: usize,
     text: &[u8],

@@ -1,8 +1,8 @@
-//! `OBJECT`: what Redis would say of the memory that holds a value.
+//! `OBJECT`: emulates Redis's reports on how a value is stored.
 //!
-//! Encodings are those that Redis 7.4 gives a value of the same contents with its default settings.
-//! One that it keeps from the value's past, such as `raw` for a short string that was appended to,
-//! can't be told.
+//! The encoding is the one that Redis 7.4 with default settings gives a value with the same
+//! contents. Encodings that depend on a value's history, such as `raw` for a short string that was
+//! appended to, can't be reproduced.
 
 use super::failure::Failure;
 use super::number::parse_i64;
@@ -16,25 +16,25 @@ const EMBEDDED_MAX: usize = 44;
 /// The longest text in a compact collection, bytes.
 const COMPACT_TEXT_MAX: usize = 64;
 
-/// The most fields of a compact hash, members of a compact set or sorted set, and integers of an
-/// `intset`.
+/// Maximum number of fields of a compact hash, members of a compact set or sorted set, and integers
+/// of an `intset`.
 const COMPACT_FIELDS_MAX: usize = 512;
 const COMPACT_MEMBERS_MAX: usize = 128;
 const INTEGERS_MAX: usize = 512;
 
-/// The largest list in one piece, bytes.
+/// Maximum bytes of a list in a single listpack.
 const LIST_BYTES_MAX: usize = 8 << 10;
 
 /// Bytes of a listpack without elements.
 const LISTPACK_FRAME: usize = 7;
 
-/// What `OBJECT FREQ` answers where memory is not managed by how often keys are used.
+/// The reply of `OBJECT FREQ`, as in Redis without an LFU policy.
 const NO_FREQUENCY: Failure = Failure::Text(
     b"ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that \
       when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
-/// What `OBJECT IDLETIME` answers.
+/// The reply of `OBJECT IDLETIME`.
 const NO_IDLE_TIME: Failure =
     Failure::Text(b"ERR the time of last access is not kept, so no idle time is known");
 
@@ -129,7 +129,7 @@ fn is_short(element: &Element<'_>) -> bool {
     element.text_len() <= COMPACT_TEXT_MAX
 }
 
-/// Whether the elements of a list fit into one piece. That is known after a few thousand.
+/// Whether a list fits into one listpack. Examines at most a few thousand elements.
 fn has_one_piece(list: Rows<'_, 1>) -> bool {
     let mut bytes = LISTPACK_FRAME;
     list.entries(0).all(|(_, [element])| {
@@ -138,7 +138,7 @@ fn has_one_piece(list: Rows<'_, 1>) -> bool {
     })
 }
 
-/// What an element takes in a listpack, bytes: its code, itself, and its length once more.
+/// Bytes of an element in a listpack: its code, its data, and its trailing length.
 fn listpack_bytes(element: Element<'_>) -> usize {
     let bytes = match element {
         Element::Integer(0..=127) => 1,

@@ -1,5 +1,5 @@
-//! The words after a command's arguments, those of SET and GETEX as a whole, and when an expiry is
-//! by the shard's clock.
+//! Command options: keywords, the options of SET and GETEX, and the conversion of expiries to the
+//! shard's clock.
 
 use super::Writing;
 use super::failure::Failure;
@@ -31,7 +31,7 @@ impl Unit {
     }
 }
 
-/// Under which condition SET sets.
+/// The condition under which SET writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
     /// Always.
@@ -41,25 +41,25 @@ pub(super) enum Condition<'a> {
     Absent,
     /// `XX`: the key exists.
     Present,
-    /// About the string in the key.
+    /// A comparison with the key's current string.
     Holds(Comparison, &'a [u8]),
 }
 
 /// How the string in a key is compared with an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Comparison {
-    /// `IFEQ`: it is the same.
+    /// `IFEQ`: the string is equal.
     Equal,
-    /// `IFNE`: it is another one, or there is none.
+    /// `IFNE`: the string differs, or the key is absent.
     Unequal,
-    /// `IFDEQ`: it has this digest.
+    /// `IFDEQ`: the string has this digest.
     DigestEqual,
-    /// `IFDNE`: it has another digest, or there is none.
+    /// `IFDNE`: the string has another digest, or the key is absent.
     DigestUnequal,
 }
 
 impl Comparison {
-    /// The one that a word means.
+    /// Parses a comparison keyword.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         match Keyword::of(word).as_slice() {
             b"ifeq" => Some(Self::Equal),
@@ -70,7 +70,7 @@ impl Comparison {
         }
     }
 
-    /// Whether a string is as the argument says.
+    /// Whether the comparison of `value` with the argument `other` holds.
     pub(super) fn holds(self, value: Option<&[u8]>, other: &[u8]) -> Result<bool, Failure> {
         let is_equal = match self {
             Self::Equal | Self::Unequal => value == Some(other),
@@ -93,31 +93,31 @@ pub(super) fn digest(value: &[u8]) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
 }
 
-/// What is to become of the key's expiry.
+/// How the command changes the key's expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Expiry<'a> {
-    /// Nothing was said.
+    /// No expiry option was given.
     #[default]
     Unsaid,
-    /// `KEEPTTL`: it stays.
+    /// `KEEPTTL`: keep the expiry.
     Keep,
-    /// `PERSIST`: it goes.
+    /// `PERSIST`: remove the expiry.
     Persist,
-    /// A new one, not yet read as a number.
+    /// A new expiry, not yet parsed as a number.
     New(Unit, &'a [u8]),
 }
 
-/// A word that may be one of ours, in lower case and without allocating.
+/// A possible keyword, converted to lower case without allocating.
 pub(super) struct Keyword {
     bytes: [u8; Self::BYTES_MAX],
     length: usize,
 }
 
 impl Keyword {
-    /// The longest word that any command knows has seven bytes; what is longer is none of them.
+    /// Maximum length of a keyword that is matched this way; a longer argument matches none.
     const BYTES_MAX: usize = 8;
 
-    /// The word, or the empty one in place of one that is too long.
+    /// Lowercases `word`; a word that is too long becomes empty.
     pub(super) fn of(word: &[u8]) -> Self {
         let word = if word.len() <= Self::BYTES_MAX { word } else { &[] };
         let mut bytes = [0; Self::BYTES_MAX];
@@ -136,7 +136,7 @@ impl Keyword {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
     pub(super) condition: Condition<'a>,
-    /// `GET`: the reply is the string the key had.
+    /// `GET`: the reply is the key's old string.
     pub(super) get: bool,
     pub(super) expiry: Expiry<'a>,
 }
@@ -146,14 +146,14 @@ pub(super) struct Options<'a> {
 pub(super) enum Of {
     /// `SET`: everything but PERSIST.
     Set,
-    /// `GETEX`: only what is about the expiry, without KEEPTTL.
+    /// `GETEX`: only the expiry options, without KEEPTTL.
     Getex,
-    /// `MSETEX`: everything but PERSIST, GET and what compares strings.
+    /// `MSETEX`: everything but PERSIST, GET and the string comparisons.
     Msetex,
 }
 
 impl<'a> Options<'a> {
-    /// Reads all the words that are left. As in Redis, a word may be repeated but not contradicted.
+    /// Parses all remaining arguments. As in Redis, an option may be repeated but not contradicted.
     pub(super) fn parse(mut words: ArgsIter<'a>, of: Of) -> Result<Self, Failure> {
         let mut options = Self::default();
         while let Some(word) = words.next() {
@@ -186,21 +186,21 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Adds a condition; whether it goes with what was said before.
+    /// Adds a condition; returns whether it is compatible with the earlier options.
     fn demand(&mut self, condition: Condition<'a>) -> bool {
         let fits = self.condition == Condition::None || self.condition == condition;
         self.condition = condition;
         fits
     }
 
-    /// Adds a word about the expiry; whether it goes with what was said before.
+    /// Adds an expiry option; returns whether it is compatible with the earlier options.
     fn expire(&mut self, expiry: Expiry<'a>) -> bool {
         let fits = self.expiry == Expiry::Unsaid || self.expiry == expiry;
         self.expiry = expiry;
         fits
     }
 
-    /// Adds a new expiry; the last of several in the same unit counts.
+    /// Adds a new expiry; the last of several in the same unit wins.
     fn expire_at(&mut self, unit: Unit, number: Option<&'a [u8]>) -> bool {
         let Some(number) = number else { return false };
         let fits = match self.expiry {
@@ -214,8 +214,8 @@ impl<'a> Options<'a> {
 }
 
 impl Writing<'_> {
-    /// When a new expiry is by the shard's clock, in milliseconds. It must lie after 1970 and, if
-    /// it is relative, after now.
+    /// Converts a new expiry to milliseconds on the shard's clock. The expiry must be after 1970
+    /// and, if it is relative, after now.
     pub(super) fn expires_at_ms(&self, unit: Unit, number: &[u8]) -> Result<u64, Failure> {
         let invalid = Failure::InvalidExpire(self.spec.name);
         let number = integer(number)?;
@@ -225,10 +225,10 @@ impl Writing<'_> {
         self.shard_ms(unit, number).and_then(|at_ms| u64::try_from(at_ms).ok()).ok_or(invalid)
     }
 
-    /// The same for a number that may mean the past; `None` outside of 64 bits.
+    /// Converts an expiry that may be in the past; `None` if the result overflows 64 bits.
     ///
-    /// What counts from now does so by the shard's clock, and Unix time by the wall clock, of which
-    /// the shard's may be ahead (P9).
+    /// Relative times count on the shard's clock. Unix times refer to the wall clock, and the
+    /// shard's clock may be ahead of that (P9).
     pub(super) fn shard_ms(&self, unit: Unit, number: i64) -> Option<i64> {
         let ms = if unit.is_milliseconds() { number } else { number.checked_mul(1000)? };
         let from_ms = if unit.is_relative() { self.scope.now_ms } else { self.keyspace.ahead_ms };

@@ -1,9 +1,9 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`: a collection page by page.
 //!
-//! A packed string is given whole, with cursor 0. The entries of a tree are in the order of the
-//! hashes of their keys, and the cursor is the first 53 bits of one, since clients in JavaScript
-//! take it for a number. A page ends between two such prefixes, so that a member that is there
-//! during the whole scan is given.
+//! A packed string is returned whole, with cursor 0. A tree's entries are ordered by the hashes of
+//! their keys, and the cursor is the first 53 bits of a hash, since JavaScript clients parse it as
+//! a number. A page ends between two such prefixes, so every member that exists during the whole
+//! scan is returned.
 
 use super::failure::Failure;
 use super::number::{integer, parse_i64};
@@ -14,26 +14,26 @@ use crate::args::ArgsIter;
 use crate::command::shown;
 use flotilla_resp::encode;
 
-/// The bits of a hash that a cursor has no room for.
+/// The number of hash bits that a cursor does not hold.
 const TAIL_BITS: u32 = 64 - 53;
 
-/// The entries that a page has if nothing else is said, and at most.
+/// The default and the maximum number of entries per page.
 const COUNT_DEFAULT: usize = 10;
 const COUNT_MAX: usize = 10_000;
 
-/// What a page of a collection is asked for.
+/// The parsed request for a page of a collection.
 pub(super) struct MemberPage {
     cursor: u64,
     pattern: Option<Glob>,
     count: usize,
     /// `NOVALUES`: fields without their values.
     pub(super) has_values: bool,
-    /// What is wrong with the options: nobody is told if the key is not there.
+    /// An error in the options; reported only if the key exists.
     flaw: Option<Failure>,
 }
 
 impl MemberPage {
-    /// Reads the cursor and the options behind it. Only `HSCAN` knows `NOVALUES`.
+    /// Parses the cursor and the options after it. Only `HSCAN` accepts `NOVALUES`.
     pub(super) fn parse(mut words: ArgsIter<'_>, may_omit_values: bool) -> Result<Self, Failure> {
         let cursor = words.next().and_then(member_cursor).ok_or(Failure::InvalidCursor)?;
         let (pattern, count) = (None, COUNT_DEFAULT);
@@ -76,9 +76,9 @@ impl MemberPage {
         self.cursor << TAIL_BITS
     }
 
-    /// Appends the reply. `hashed` gives the entries of a tree from [`MemberPage::first_hash`] on
-    /// with their hashes, `all` those of a packed string; `write` appends an entry whose key has
-    /// matched, and gives how many elements that were.
+    /// Appends the reply. `hashed` yields a tree's entries with their hashes, from
+    /// [`MemberPage::first_hash`] on; `all` yields the entries of a packed string. `write` appends
+    /// an entry whose key has matched, and returns the number of elements written.
     pub(super) fn reply<E: Copy>(
         &self,
         hashed: Option<impl Iterator<Item = (u64, E)>>,
@@ -125,8 +125,8 @@ impl MemberPage {
     }
 }
 
-/// The cursor of a page, as Redis 7.4 reads one: spaces may stand in front, and a plain negative
-/// number is none.
+/// Parses a cursor as Redis 7.4 does: leading spaces are allowed, and a plain negative number is
+/// invalid.
 fn member_cursor(text: &[u8]) -> Option<u64> {
     let text = shown(text);
     let digits = text.trim_ascii_start();

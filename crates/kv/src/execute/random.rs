@@ -1,5 +1,5 @@
-//! Random choices. On a replica that applies the log they follow from the entry and the position of
-//! the command alone, so that all replicas choose the same.
+//! Random choices. For logged commands they depend only on the entry and the command's position in
+//! it, so all replicas choose the same.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::WORK_MAX;
 use super::failure::Failure;
 use crate::words::of_words;
 
-/// Numbers that follow from a seed.
+/// A deterministic generator of random numbers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Random {
     seed: u64,
@@ -19,10 +19,10 @@ impl Random {
         Self { seed, drawn: 0 }
     }
 
-    /// A number below `end`, which is not 0; all are equally likely.
+    /// A uniformly distributed number below `end`, which must not be 0.
     pub(super) fn below(&mut self, end: usize) -> usize {
         let end = end as u64;
-        // Above the last multiple of `end` some numbers would come more often.
+        // Reject draws above the last multiple of `end`, to avoid modulo bias.
         let last = u64::MAX - u64::MAX % end;
         loop {
             self.drawn += 1;
@@ -33,8 +33,8 @@ impl Random {
         }
     }
 
-    /// The positions that a count asks for, of so many: different ones for a positive count, and as
-    /// many as it says, some of them again, for a negative one.
+    /// Random positions below `len`: distinct ones for a positive count, and exactly `-count`
+    /// positions, with repetition, for a negative count.
     pub(super) fn positions(&mut self, len: usize, count: i64) -> Result<Vec<usize>, Failure> {
         if len == 0 || count == 0 {
             return Ok(Vec::new());
@@ -49,7 +49,7 @@ impl Random {
         Ok((0..count).map(|_| self.below(len)).collect())
     }
 
-    /// So many different numbers below `end`, ascending; all of them if there are fewer [Floyd].
+    /// `count` distinct numbers below `end`, ascending; all of them if there are fewer [Floyd].
     pub(super) fn distinct_below(&mut self, end: usize, count: usize) -> Vec<usize> {
         if count >= end {
             return (0..end).collect();
@@ -64,7 +64,7 @@ impl Random {
         chosen.iter().enumerate().filter(|(_, is_chosen)| **is_chosen).map(|(at, _)| at).collect()
     }
 
-    /// Gives different numbers to `insert`, which says whether it did not have one yet.
+    /// Passes distinct numbers to `insert`, which returns whether a number was new.
     fn choose(&mut self, end: usize, count: usize, mut insert: impl FnMut(usize) -> bool) {
         for last in end - count..end {
             if !insert(self.below(last + 1)) {
@@ -74,7 +74,7 @@ impl Random {
     }
 }
 
-/// Where more than one of so many numbers is chosen, a mark for each number is cheaper than a tree.
+/// If more than one in this many numbers is chosen, a flag per number is cheaper than a tree.
 const NUMBERS_PER_CHOSEN: usize = 64;
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
                 distinct[number] += 1;
             }
         }
-        // Both ways choose the same.
+        // Both methods choose the same numbers.
         for seed in 0..100 {
             let few = Random::new(seed).distinct_below(1_000, 10);
             let mut model = BTreeSet::new();

@@ -15,7 +15,7 @@ pub(crate) fn strlen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-/// `GETRANGE key start end`: both ends belong to the part, negative ones count from the end.
+/// `GETRANGE key start end`: both ends are inclusive; negative indexes count from the end.
 pub(crate) fn getrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (start, end) = (integer(call.arg(2))?, integer(call.arg(3))?);
     let found = call.string(call.arg(1))?;
@@ -27,7 +27,7 @@ pub(crate) fn getrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
     let length = value.len() as i64;
     let from_front = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
-    // Two ends beyond the front would both become the first byte.
+    // Two indexes before the start would both be clamped to the first byte.
     if start < 0 && end < 0 && start > end {
         return &[];
     }
@@ -45,9 +45,9 @@ pub(crate) fn append(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// `SETRANGE key offset value`: what lies between the end and the offset becomes zero bytes; an
-/// empty value changes nothing and creates nothing. It costs as much as what it changes, not as the
-/// whole value: thousands may come in one entry.
+/// `SETRANGE key offset value`: pads with zero bytes up to the offset; an empty value changes and
+/// creates nothing. The cost depends on the changed bytes, not on the whole value, since one entry
+/// may hold thousands of these commands.
 pub(crate) fn setrange(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, patch) = (call.arg(1), call.arg(3));
     let offset = integer(call.arg(2))?;
@@ -62,7 +62,7 @@ pub(crate) fn setrange(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), 
     Ok(())
 }
 
-/// Sets a part of a string, which ends behind it or later then, and gives its length.
+/// Writes `patch` into a string at `offset`, extending the string if necessary; returns its length.
 pub(super) fn write_part(
     call: &mut Writing<'_>,
     key: &[u8],
@@ -73,7 +73,7 @@ pub(super) fn write_part(
     let found = call.string(key)?;
     let (before_bytes, expires_at_ms) =
         found.as_ref().map_or((0, None), |found| (found.value.len(), found.expires_at_ms));
-    // What lies within the value, and what makes it longer.
+    // Split the patch into the part inside the value and the part that extends it.
     let (within, beyond) = patch.split_at(before_bytes.saturating_sub(offset).min(patch.len()));
     if !within.is_empty() && !call.keyspace.overwrite(call.table_of(key), key, offset, within) {
         let mut value = call.string(key)?.map_or_else(Vec::new, |found| found.value.to_vec());
@@ -91,11 +91,11 @@ pub(super) fn write_part(
     Ok(bytes)
 }
 
-/// What a command that copies values of unknown length counts as, in bytes: few of them may wait at
-/// once.
+/// The bytes charged to a command that copies values of unknown length, so that only a few such
+/// commands can be pending at once.
 const COPIED_BYTES: usize = 1 << 20;
 
-/// Bytes that a command may make beside those that it carries: `SETRANGE` pads what is short.
+/// Bytes that a command may generate beyond its payload, such as the padding of `SETRANGE`.
 #[inline]
 pub fn padding(args: Args<'_>) -> usize {
     // The names of the most frequent commands are shorter.

@@ -99,7 +99,7 @@ fn pop_one(call: &mut Writing<'_>, key: &[u8], out: &mut Vec<u8>) -> Result<(), 
     Ok(())
 }
 
-/// `SRANDMEMBER key [count]`: a negative count may give a member several times.
+/// `SRANDMEMBER key [count]`: a negative count may return a member several times.
 pub(crate) fn srandmember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = match call.args.len() {
         2 => None,
@@ -211,7 +211,7 @@ pub(crate) fn sintercard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// What is wrong with the arguments of SINTERCARD, whatever its keys are.
+/// The error for SINTERCARD arguments that are invalid whatever the data.
 pub(crate) fn sintercard_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     sintercard_arguments(args).err().map(Failure::into_text)
 }
@@ -230,16 +230,16 @@ fn sintercard_arguments(args: Args<'_>) -> Result<(usize, usize), Failure> {
     Ok((keys, limit))
 }
 
-/// The sets that an operation is about. The first one is that from which members are taken out, or
-/// the smallest of an intersection, or the largest of a union.
+/// The operands of a set operation. The first is the set to subtract from, the smallest set of an
+/// intersection, or the largest set of a union.
 struct Sets<'a> {
     operation: Operation,
     sets: Vec<Set<'a>>,
 }
 
 impl<'a> Sets<'a> {
-    /// Looks the sets up, each of which must be a set if it is there. There are none if the result
-    /// is known to be empty.
+    /// Looks up the operands; each existing key must hold a set. The list is empty if the result is
+    /// known to be empty.
     fn of<'k>(
         call: &'a impl Lookup,
         operation: Operation,
@@ -256,7 +256,7 @@ impl<'a> Sets<'a> {
         match operation {
             Operation::Intersection => sets.sort_by_key(|set| set.len()),
             Operation::Union => sets.sort_by_key(|set| std::cmp::Reverse(set.len())),
-            // What is in a large set need not be looked for in others.
+            // Large sets first: a member found there need not be looked up in the others.
             Operation::Difference => {
                 let subtracted = sets.get_mut(1..).unwrap_or_default();
                 subtracted.sort_by_key(|set| std::cmp::Reverse(set.len()));
@@ -265,7 +265,7 @@ impl<'a> Sets<'a> {
         Ok(Self { operation, sets })
     }
 
-    /// Gives the members of an intersection or a difference to `see`, until it returns `false`.
+    /// Passes the members of an intersection or a difference to `see`, until `see` returns `false`.
     fn sift(&self, see: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
         let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
         let is_in_others = self.operation == Operation::Intersection;
@@ -288,7 +288,7 @@ impl<'a> Sets<'a> {
         Ok(members)
     }
 
-    /// The result as a set, where that is the first one with few changes.
+    /// The result as a set, if it can be derived from the first set with few changes.
     fn changed(&self) -> Option<SetEdit> {
         let (&first, others) = self.sets.split_first()?;
         let is_union = self.operation == Operation::Union;

@@ -1,7 +1,7 @@
 //! `SORT` and `SORT_RO`.
 //!
-//! The keys that `BY` and `GET` name are made from the elements, so nobody knows them before the
-//! command is executed: one that this shard does not own is refused then.
+//! `BY` and `GET` build key names from the elements, so these keys are unknown until the command is
+//! executed. The command then fails if this shard does not own one of them.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -43,14 +43,14 @@ pub(crate) fn sort(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     Ok(())
 }
 
-/// `SORT_RO`: the same without `STORE`.
+/// `SORT_RO`: `SORT` without `STORE`.
 pub(crate) fn sort_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let order = Order::parse(call.args, false)?;
     let source = Source::of(call, call.scope, call.args);
     source.reply(&source.sorted(call.entry(call.arg(1)), &order)?, &order, out)
 }
 
-/// What is asked for.
+/// The parsed options.
 #[derive(Debug, Default)]
 struct Order<'a> {
     by: Option<&'a [u8]>,
@@ -86,7 +86,7 @@ impl<'a> Order<'a> {
         Ok(order)
     }
 
-    /// Whether `BY` names one key for all elements, which means that they stay in their order.
+    /// Whether `BY` names the same key for all elements, which means that they are not sorted.
     fn is_as_found(&self) -> bool {
         self.by.is_some_and(|by| !shown(by).contains(&b'*'))
     }
@@ -101,7 +101,7 @@ impl<'a> Order<'a> {
     }
 }
 
-/// Where keys are looked up that patterns name.
+/// The context for looking up the keys that patterns name.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     keyspace: &'a Keyspace,
@@ -109,7 +109,7 @@ struct Source<'a> {
     database: u8,
 }
 
-/// An element, and what it is sorted by.
+/// An element with its sort key.
 struct Weighed {
     number: f64,
     text: Option<Vec<u8>>,
@@ -121,12 +121,12 @@ impl<'a> Source<'a> {
         Self { keyspace: call.keyspace(), scope, database: args.database() }
     }
 
-    /// The elements in the order that is asked for, those only that `LIMIT` leaves.
+    /// The elements in the requested order, cut to `LIMIT`.
     fn sorted(self, found: Option<Entry<'_>>, order: &Order<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         let Some(value) = found.map(|entry| entry.value) else { return Ok(Vec::new()) };
         let mut elements = self.elements(value)?;
         let is_set = value.kind() == Some(Kind::Set);
-        // What is stored does not depend on how a set is kept.
+        // The stored result must not depend on a set's internal order.
         let is_forced = order.is_as_found() && is_set && order.store.is_some();
         if order.is_as_found() && !is_forced {
             if order.is_descending && !is_set {
@@ -142,7 +142,7 @@ impl<'a> Source<'a> {
             let ordering = one.compare(other);
             if order.is_descending { ordering.reverse() } else { ordering }
         };
-        // What LIMIT leaves out need not be in order.
+        // The elements after the `LIMIT` range need not be sorted.
         let part = order.part_of(weighed.len());
         if part.end < weighed.len() {
             weighed.select_nth_unstable_by(part.end, compare);
@@ -168,7 +168,7 @@ impl<'a> Source<'a> {
         Ok(set.entries(0).map(|(_, member)| member.to_vec()).collect())
     }
 
-    /// Finds what an element is sorted by. One without it counts as 0, and as before all texts.
+    /// Looks up an element's sort key. A missing sort key counts as 0, or sorts before all texts.
     fn weigh(
         self,
         element: Vec<u8>,
@@ -209,7 +209,7 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Gives each text of the result to `see`.
+    /// Passes each text of the result to `see`.
     fn each(
         self,
         sorted: &[Vec<u8>],
@@ -248,7 +248,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The key that a pattern names for an element, and where the pattern has the arrow before a field.
+/// The key that a pattern names for an element, and the position of the pattern's `->`, if any.
 fn key_of(pattern: &[u8], element: &[u8]) -> Option<(Vec<u8>, Option<usize>)> {
     let text = shown(pattern);
     let star = text.iter().position(|&byte| byte == b'*')?;
@@ -276,7 +276,7 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Ve
 }
 
 impl Weighed {
-    /// Elements that weigh the same are in the order of their bytes.
+    /// Elements with equal sort keys are ordered by their bytes.
     fn compare(&self, other: &Self) -> Ordering {
         let by_number = self.number.partial_cmp(&other.number).unwrap_or(Ordering::Equal);
         let by_text = by_number.then_with(|| self.text.cmp(&other.text));
@@ -290,7 +290,7 @@ mod tests {
     use crate::values::SetEdit;
     use crate::{ArgsBuf, Slot, SlotSet, execute};
 
-    /// A keyspace in which each list and each set is changed by its own door.
+    /// Runs a command on a small keyspace; its collections are built through `Keyspace::edit`.
     fn answer(owned: &SlotSet, line: &str) -> String {
         let mut keyspace = Keyspace::new(7);
         for (key, value) in [("w_1", "30"), ("w_2", "x"), ("w_3", "7")] {

@@ -18,13 +18,13 @@ use flotilla_resp::encode;
 pub(super) mod adding {
     /// Only new members.
     pub(in super::super) const NX: u8 = 1;
-    /// Only members that are there.
+    /// Only existing members.
     pub(in super::super) const XX: u8 = 2;
-    /// Only to a higher score, if the member is there.
+    /// Update an existing member only to a higher score.
     pub(super) const GT: u8 = 4;
-    /// Only to a lower one.
+    /// Update an existing member only to a lower score.
     pub(super) const LT: u8 = 8;
-    /// Members that got another score count, too.
+    /// The reply also counts members whose score changed.
     pub(in super::super) const CH: u8 = 16;
     /// The number is added to the score, which is the reply.
     pub(super) const INCR: u8 = 32;
@@ -40,7 +40,7 @@ pub(crate) fn zincrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     add(call, adding::INCR, out)
 }
 
-/// Adds members by these options and those that are said.
+/// Adds members, with `options` in addition to the options in the arguments.
 fn add(call: &mut Writing<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (options, pairs) = adding_options(call.args, options)?;
     let scores: Vec<f64> = pairs.clone().step_by(2).map(double).collect::<Result<_, _>>()?;
@@ -52,7 +52,7 @@ fn add(call: &mut Writing<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), Fai
     put(call, options, scores.into_iter().zip(members), out)
 }
 
-/// Gives members their scores, and answers with the number of those that are new or counted.
+/// Sets the members' scores, and replies with the number of new members (with `CH`: or changed).
 pub(super) fn put<'a>(
     call: &mut Writing<'_>,
     options: u8,
@@ -101,7 +101,7 @@ fn increment(
     Ok(())
 }
 
-/// Whether a member that has the score `old`, or is not there, may get this one.
+/// Whether the options let a member with the score `old` (`None`: absent) get this score.
 fn allows(options: u8, old: Option<f64>, score: f64) -> bool {
     let Some(old) = old else { return options & adding::XX == 0 };
     let is_refused = options & adding::NX != 0
@@ -110,7 +110,7 @@ fn allows(options: u8, old: Option<f64>, score: f64) -> bool {
     !is_refused
 }
 
-/// The option that a word is.
+/// Parses an option keyword.
 pub(super) fn adding_option(word: &[u8]) -> Option<u8> {
     match Keyword::of(word).as_slice() {
         b"nx" => Some(adding::NX),
@@ -123,7 +123,7 @@ pub(super) fn adding_option(word: &[u8]) -> Option<u8> {
     }
 }
 
-/// The options of a ZADD with those that are given, and the pairs of score and member behind.
+/// Parses the options of a ZADD and adds `given`; also returns the score-member pairs after them.
 fn adding_options(args: Args<'_>, given: u8) -> Result<(u8, ArgsIter<'_>), Failure> {
     let (mut options, mut words) = (given, args.iter());
     words.nth(1);
@@ -229,7 +229,7 @@ fn rank(
     Ok(())
 }
 
-/// How members are given.
+/// The format of members in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// Without their scores.
@@ -250,7 +250,7 @@ impl Shape {
         }
     }
 
-    /// Appends an array of so many members.
+    /// Appends an array of `count` members.
     pub(super) fn write<'a>(
         self,
         count: usize,
@@ -275,7 +275,7 @@ impl Shape {
     }
 }
 
-/// From which end members are taken.
+/// The end from which members are popped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Lowest,
@@ -308,7 +308,7 @@ fn pop(call: &mut Writing<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failur
     pop_from(call, call.arg(1), (end, count, shape), out)
 }
 
-/// Takes up to a number of members off an end of a sorted set and appends them.
+/// Pops up to `count` members from one end of a sorted set and appends them to the reply.
 fn pop_from(
     call: &mut Writing<'_>,
     key: &[u8],
@@ -347,8 +347,8 @@ pub(crate) fn zmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     pop_first(call, 2, arguments, out)
 }
 
-/// Takes members off the first of some keys that is there and appends them. The keys begin at this
-/// argument.
+/// Pops members from the first existing key and appends them to the reply. The keys begin at
+/// argument `first`.
 fn pop_first(
     call: &mut Writing<'_>,
     first: usize,
@@ -366,7 +366,7 @@ fn pop_first(
     Ok(())
 }
 
-/// The number of keys, which is this argument, the end of the sorted set and the number of members.
+/// Parses the number of keys at argument `at`, the end of the sorted set and the number of members.
 fn zmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, End, usize), Failure> {
     let keys = zmpop_keys(args, at)?;
     let mut words = args.iter().skip(at + 1 + keys);
@@ -386,7 +386,7 @@ fn zmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, End, usize), Fai
     Ok((keys, end, count.unwrap_or(1)))
 }
 
-/// The number of keys of a ZMPOP, which is this argument. Behind the keys there must be a word.
+/// Parses a ZMPOP's number of keys at argument `at`. Another argument must follow the keys.
 fn zmpop_keys(args: Args<'_>, at: usize) -> Result<usize, Failure> {
     let count = args.get(at).and_then(|count| integer(count).ok()).filter(|&count| count > 0);
     let count = count.ok_or(Failure::Text(b"ERR numkeys should be greater than 0"))?;
@@ -394,7 +394,7 @@ fn zmpop_keys(args: Args<'_>, at: usize) -> Result<usize, Failure> {
     count.ok_or(Failure::Syntax)
 }
 
-/// What is wrong with the keys of a ZMPOP.
+/// The error for an invalid number of keys of a ZMPOP.
 pub(crate) fn zmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     zmpop_keys(args, 1).err().map(Failure::into_text)
 }

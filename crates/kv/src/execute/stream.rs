@@ -1,7 +1,7 @@
-//! Streams: adding and removing entries. Reading, consumer groups and what is known of a stream
-//! have modules of their own.
+//! Streams: adding and removing entries. Reading, consumer groups and `XINFO` have modules of their
+//! own.
 //!
-//! Ids are made from the entry's stamp, and never go back.
+//! Generated ids use the log entry's timestamp, and never decrease.
 
 pub(crate) mod about;
 pub(crate) mod claiming;
@@ -169,13 +169,13 @@ pub(crate) fn lastid(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 
 const NO_SUCH_KEY: Failure = Failure::Text(b"ERR no such key");
 
-/// What is answered where there is no such group.
+/// The error for a missing key or group.
 fn no_group(key: &[u8], group: &[u8], behind: &str) -> Failure {
     let parts = [&b"NOGROUP No such key '"[..], shown(key), b"' or consumer group '", shown(group)];
     Failure::Rejected([&parts.concat()[..], b"'", behind.as_bytes()].concat())
 }
 
-/// A number of entries after the word `COUNT`, where a negative one is 0.
+/// Parses the number after `COUNT`; a negative number counts as 0.
 fn count_of(text: &[u8]) -> Result<usize, Failure> {
     integer(text).map(|count| usize::try_from(count).unwrap_or(0))
 }

@@ -8,8 +8,8 @@ use crate::args::Args;
 use crate::keyspace::Found;
 use flotilla_resp::encode;
 
-/// Before a reply of several values gets longer, their lengths are added up, bytes: what is refused
-/// in the end must not be copied first, for one request after the other.
+/// Before a multi-value reply grows beyond this many bytes, the total length is checked. Otherwise
+/// each oversized request would copy its values only to be rejected.
 const UNCHECKED_REPLY_BYTES: usize = 1 << 20;
 
 /// `GET key`
@@ -23,7 +23,7 @@ pub(crate) fn mget(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     let start = out.len();
     let keys = || call.args.iter().skip(1);
     let length = |found: &Option<Found<'_>>| found.as_ref().map_or(0, |found| found.value.len());
-    // A value of another kind is none here.
+    // A value of another type counts as absent here.
     let string = |key| call.string(key).unwrap_or(None);
     let mut is_checked = false;
     encode::array_header(out, call.args.len() - 1);
@@ -40,7 +40,7 @@ pub(crate) fn mget(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     if out.len() - start > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
 
-/// The feature level of SET with these arguments: conditions about the string came later than it.
+/// The feature level of SET with these arguments: the string comparisons came in a later level.
 pub(crate) fn level_of_set(args: Args<'_>) -> u8 {
     u8::from(args.iter().skip(3).any(|word| Comparison::of(word).is_some()))
 }
@@ -53,7 +53,7 @@ pub(crate) fn set(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let options = Options::parse(words, Of::Set)?;
     let given_ms = new_expiry(call, options.expiry)?;
 
-    // A plain SET does not care what was there, and need not look.
+    // A plain SET does not need to look up the old value.
     let plain = !options.get
         && matches!(options.condition, Condition::None)
         && !matches!(options.expiry, Expiry::Keep);
@@ -127,7 +127,7 @@ pub(crate) fn getdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// `GETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST]`
 ///
-/// As in Redis, an impossible expiry is an error only if there is a key it would have met.
+/// As in Redis, an invalid expiry is an error only if the key exists.
 pub(crate) fn getex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let mut words = call.args.iter();
@@ -206,7 +206,7 @@ fn pairs_of(args: Args<'_>) -> Result<usize, Failure> {
     Ok(count)
 }
 
-/// What is wrong with the number of keys.
+/// The error for an invalid number of keys.
 pub(crate) fn pairs_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     pairs_of(args).err().map(Failure::into_text)
 }
@@ -241,7 +241,7 @@ pub(crate) fn digest_of(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// The moment of a new expiry, if the options have one.
+/// The time of the new expiry, if the options have one.
 fn new_expiry(call: &Writing<'_>, expiry: Expiry<'_>) -> Result<Option<u64>, Failure> {
     let Expiry::New(unit, number) = expiry else { return Ok(None) };
     call.expires_at_ms(unit, number).map(Some)

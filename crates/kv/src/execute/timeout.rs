@@ -1,4 +1,4 @@
-//! For how long a client wants to wait.
+//! The timeouts of blocking commands.
 
 use super::failure::Failure;
 use super::long_double::{Infinite, LongDouble};
@@ -13,7 +13,7 @@ const NO_FLOAT: Failure = Failure::Text(b"ERR timeout is not a float or out of r
 const NO_INTEGER: Failure = Failure::Text(b"ERR timeout is not an integer or out of range");
 const NEGATIVE: Failure = Failure::Text(b"ERR timeout is negative");
 
-/// The milliseconds that a number of seconds is, rounded up.
+/// Parses seconds into milliseconds, rounded up.
 pub(crate) fn seconds(text: &[u8]) -> Result<u64, Failure> {
     let seconds = LongDouble::parse(text).ok_or(NO_FLOAT)?;
     in_range(seconds.and_then(LongDouble::thousandfold).map_err(|Infinite| OUT_OF_RANGE)?)
@@ -29,7 +29,7 @@ fn in_range(ms: i64) -> Result<u64, Failure> {
     if ms > LONGEST_MS { Err(OUT_OF_RANGE) } else { Ok(known) }
 }
 
-/// Checks the argument behind the name, a number of seconds.
+/// Checks the first argument after the name, a number of seconds.
 pub(super) fn check_first(args: Args<'_>) -> Result<(), Failure> {
     seconds(args.get(1).unwrap_or_default()).map(|_| ())
 }
@@ -39,7 +39,7 @@ pub(super) fn check_last(args: Args<'_>) -> Result<(), Failure> {
     seconds(args.iter().last().unwrap_or_default()).map(|_| ())
 }
 
-/// What is wrong with the last argument, a number of seconds.
+/// The error for an invalid timeout in the last argument, a number of seconds.
 pub(crate) fn last_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     check_last(args).err().map(Failure::into_text)
 }
@@ -48,7 +48,7 @@ pub(crate) fn last_flaw(args: Args<'_>) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// As a Redis 7.0 takes and refuses them.
+    /// The expected results are those of Redis 7.0.
     #[test]
     fn timeouts_are_read_as_by_redis() {
         let cases = [

@@ -1,5 +1,5 @@
-//! The commands by which nodes do a transaction over several shards (P16). They name it by its
-//! node, the boot of that node, and a number.
+//! The two-phase commit commands with which nodes run a cross-shard transaction (P16). They
+//! identify a transaction by its node, that node's boot, and a number.
 
 use super::failure::Failure;
 use super::{Lookup, Reading, Writing};
@@ -11,15 +11,15 @@ use flotilla_resp::encode;
 
 const WRONG_NAME: Failure = Failure::Text(b"ERR no transaction has such a name");
 
-/// `FLOTILLA HOLD node incarnation number home WAIT|TRY client`: the commands that are joined to it
-/// are answered, and their keys are locked until `FINISH`.
+/// `FLOTILLA HOLD node incarnation number home WAIT|TRY client`: the prepare phase. Computes the
+/// replies of the joined commands, and locks their keys until `FINISH`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
-    /// Which transaction.
+    /// The transaction's id.
     pub(crate) id: TransactionId,
-    /// The shard that decides on it.
+    /// The coordinator shard, which decides the transaction.
     pub(crate) home: u32,
-    /// Whether it waits where keys are locked.
+    /// Whether the transaction waits for locked keys.
     pub(crate) waits: bool,
     /// The client, if it watches keys here.
     pub(crate) watcher: Option<Watcher>,
@@ -34,13 +34,13 @@ impl Hold {
     }
 }
 
-/// `FLOTILLA FINISH node incarnation number COMMIT|ABORT`: a transaction that holds keys here does
-/// what it holds them for, or nothing, and unlocks them.
+/// `FLOTILLA FINISH node incarnation number COMMIT|ABORT`: applies or discards the prepared
+/// commands of a transaction, and releases its locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finish {
-    /// Which transaction.
+    /// The transaction's id.
     pub(crate) id: TransactionId,
-    /// Whether it is done.
+    /// Whether the transaction is committed.
     pub(crate) is_committed: bool,
 }
 
@@ -52,13 +52,13 @@ impl Finish {
     }
 }
 
-/// The transaction that a command begins here, by holding its keys or by its last part.
+/// The transaction that a `HOLD` or `RUN` begins in this shard.
 pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
     let begins = named(args, b"hold") || named(args, b"run");
     begins.then(|| TransactionId::of(args, 2))?
 }
 
-/// The client whose watched keys a command asks for.
+/// The client whose watch a command checks.
 pub(crate) fn watcher_in(args: Args<'_>) -> Option<Watcher> {
     if named(args, b"untouched") {
         return Watcher::of(args);
@@ -69,16 +69,16 @@ pub(crate) fn watcher_in(args: Args<'_>) -> Option<Watcher> {
     Some(Watcher { node, incarnation, client })
 }
 
-/// `HOLD` and `FINISH`: what they do to the line is done by then.
+/// `HOLD` and `FINISH`: only replies, since the machine updates the lock queue for them.
 pub(crate) fn done(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?;
     encode::ok(out);
     Ok(())
 }
 
-/// `FLOTILLA RUN node incarnation number client [shard ...]`: commits a transaction that
-/// holds keys in these shards. What is joined to it is this shard's part, and is not done if the
-/// transaction is aborted, or if a key was touched that the client watches here.
+/// `FLOTILLA RUN node incarnation number client [shard ...]`: commits, on the coordinator, a
+/// transaction that holds locks in the listed shards. The joined commands are the coordinator's own
+/// part. They are skipped if the transaction is aborted, or if the client's watch here is broken.
 pub(crate) fn run(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?;
     let watcher = watcher_in(call.args);
@@ -98,8 +98,8 @@ pub(crate) fn run(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     Ok(())
 }
 
-/// `FLOTILLA ATTEMPT node incarnation client`: whether what is joined to it is done: all of it, if
-/// no key was touched that the client watches here. It watches these keys still.
+/// `FLOTILLA ATTEMPT node incarnation client`: lets all joined commands run, unless the client's
+/// watch here is broken. The watch stays in place.
 pub(crate) fn attempt(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = Watcher::of(call.args).ok_or(WRONG_NAME)?;
     let watches = watcher.client > 0;
@@ -112,8 +112,8 @@ pub(crate) fn attempt(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// `FLOTILLA RESOLVE node incarnation number`: whether a transaction is committed. If not it never
-/// will be, and holds no keys here any more.
+/// `FLOTILLA RESOLVE node incarnation number`: replies whether a transaction is committed, and
+/// aborts it if not. Releases the transaction's locks in this shard.
 pub(crate) fn resolve(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?;
     call.keyspace.unlock(id);
@@ -121,14 +121,14 @@ pub(crate) fn resolve(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// `FLOTILLA CLOSE node incarnation number`: all shards know that a transaction is committed.
+/// `FLOTILLA CLOSE node incarnation number`: forgets a commit that all shards have learned of.
 pub(crate) fn close(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     call.keyspace.outcomes.close(TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?);
     encode::ok(out);
     Ok(())
 }
 
-/// `FLOTILLA MARK key [key ...]`: a number that is another one once any of these keys has changed.
+/// `FLOTILLA MARK key [key ...]`: a version number that changes whenever any of these keys does.
 pub(crate) fn mark(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut mark = 0;
     for key in call.args.iter().skip(2) {
@@ -138,7 +138,7 @@ pub(crate) fn mark(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
         let expires = entry.and_then(|entry| entry.due_ms()).is_some_and(|due| due <= now_ms);
         let passes = if expires { now_ms } else { 0 };
         let is_there = u64::from(entry.is_some());
-        // Databases may have been exchanged.
+        // Include the table number, since databases may have been swapped.
         let table = of_words(at.number().into(), call.keyspace.changed_at(at), passes);
         mark = of_words(mark, table, is_there);
     }

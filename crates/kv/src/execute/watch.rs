@@ -1,5 +1,5 @@
-//! The commands by which a node registers a client's `WATCH` with a shard. They name the client by
-//! its node, the incarnation of that node, and the client's number there.
+//! The commands with which a node registers a client's `WATCH` with a shard. They identify the
+//! client by its node, the incarnation of that node, and the client's number there.
 
 use super::failure::Failure;
 use super::{Lookup, Writing};
@@ -26,7 +26,7 @@ pub(crate) fn unwatch(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `FLOTILLA UNTOUCHED node incarnation client`: ends a watch, and answers null if one of its keys
-/// was touched. Then what is joined to it in its entry is not done.
+/// was touched. The joined commands are then skipped.
 pub(crate) fn untouched(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
     if call.keyspace.unwatch(watcher, call.scope.now_ms) {

@@ -7,11 +7,11 @@ use super::{Glob, MAX_REPLY_BYTES, Reading, Writing};
 use crate::command::shown;
 use flotilla_resp::encode;
 
-/// The keys that a page of SCAN looks at if nothing else is said; the tables bound what is said.
+/// The default number of keys that a SCAN page examines; the keyspace caps a larger count.
 const SCAN_COUNT_DEFAULT: usize = 10;
 
-/// KEYS walks so many keys at once at most. More take longer than a leader may be silent, and the
-/// next leader is asked then.
+/// Maximum number of keys that KEYS scans at once. More would take longer than an election timeout,
+/// and the command would then be retried on the next leader.
 pub(super) const KEYS_MAX: u64 = 1_000_000;
 
 /// `DBSIZE`
@@ -88,16 +88,16 @@ pub(crate) fn scan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// How often `RANDOMKEY` chooses again when it has met a key that has expired.
+/// Maximum number of draws that `RANDOMKEY` makes while it hits expired keys.
 const DRAWS_MAX: usize = 100;
 
-/// `RANDOMKEY`: a key with the number of keys it was chosen from and a random number. By these
-/// [`Combine::Choose`](crate::command::Combine::Choose) chooses among shards.
+/// `RANDOMKEY`: a key, the number of keys it was chosen from, and a random number.
+/// [`Combine::Choose`](crate::command::Combine::Choose) uses these to choose among shards.
 pub(crate) fn randomkey(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (database, now_ms) = (call.args.database(), call.scope.now_ms);
     let (keys, _) = call.keyspace.database_len(database);
     let mut random = call.random();
-    // If nearly all have expired, the first one that has not is as good.
+    // If nearly all keys have expired, the first live key is good enough.
     let drawn = (0..DRAWS_MAX.min(keys as usize))
         .find_map(|_| call.keyspace.key_at(database, random.below(keys as usize), now_ms));
     let Some(key) = drawn.or_else(|| call.keyspace.first_key(database, now_ms)) else {
@@ -111,12 +111,12 @@ pub(crate) fn randomkey(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// What a page of SCAN is asked for.
+/// The parsed arguments of a SCAN.
 struct Page<'a> {
     cursor: u64,
     pattern: Option<Glob>,
     count: usize,
-    /// The kind of value that is asked for.
+    /// The requested value type.
     kind: Option<&'a [u8]>,
 }
 
@@ -148,8 +148,8 @@ impl<'a> Page<'a> {
     }
 }
 
-/// The cursor of a SCAN, as Redis reads one: with a sign if there is one, a negative number counted
-/// from 2⁶⁴ down, and nothing as 0.
+/// Parses a SCAN cursor as Redis does: a sign is allowed, a negative number wraps around from 2⁶⁴,
+/// and an empty text is 0.
 pub fn cursor(text: &[u8]) -> Option<u64> {
     let text = shown(text);
     let (negative, digits) = match text {

@@ -151,7 +151,7 @@ impl Arena {
         }
     }
 
-    /// Whether it is time for [`Arena::pack`].
+    /// Whether the arena should be compacted by [`Arena::pack`].
     pub(super) fn is_sparse(&self) -> bool {
         self.holes as usize > self.length / 4 + HOLES_MIN
             || self.capacity() > 2 * (self.used() + HOLES_MIN)

@@ -37,7 +37,7 @@ impl Totals {
         Self { digest: self.digest.wrapping_mul(factor(database)), ..self }
     }
 
-    /// These sums without those of some tables.
+    /// These totals minus the totals of some tables.
     pub(super) fn without(self, others: Self) -> Self {
         self.changed(others, Self::default())
     }

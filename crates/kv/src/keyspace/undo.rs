@@ -206,7 +206,8 @@ impl Keyspace {
                 let present = self.slots.get(at).and_then(|table| table.find(hash, &edited.key));
                 let present = present.expect("an item that was only edited is there");
                 if !matches!(present.content(), Value::String(_)) {
-                    // Edits of collections are saved differently, so only the expiry has changed.
+                    // An in-place edit of a collection is saved differently: only its expiry has
+                    // changed.
                     return self.change(at, |change| {
                         change.set_expiry(hash, &edited.key, edited.expires_at_ms);
                     });

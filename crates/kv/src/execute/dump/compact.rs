@@ -1,8 +1,8 @@
-//! The strings in which Redis packs small collections. Integers come back as their digits.
+//! Redis's compact encodings of small collections. Integers are returned as decimal text.
 
 use crate::values::Element;
 
-/// Bytes that are read from the front.
+/// A cursor that reads bytes from the front.
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
 }
@@ -12,7 +12,7 @@ impl<'a> Reader<'a> {
         Self { bytes }
     }
 
-    /// How many are left.
+    /// Number of bytes left.
     pub(super) fn rest(&self) -> usize {
         self.bytes.len()
     }
@@ -55,13 +55,13 @@ fn digits(number: i64) -> Vec<u8> {
 /// |---|---|
 /// | `0xxxxxxx` | the integer x |
 /// | `10xxxxxx` | a text of x bytes |
-/// | `110xxxxx` | an integer of 13 bits, the highest here |
+/// | `110xxxxx` | an integer of 13 bits, of which x are the highest |
 /// | `1110xxxx` | a text whose length has 12 bits |
 /// | 240 | a text whose length has 4 bytes |
 /// | 241 to 244 | an integer of 2, 3, 4 or 8 bytes |
 /// | 255 | the end |
 ///
-/// The length of an element stands behind it once more, in groups of 7 bits.
+/// Each element is followed by its length, in groups of 7 bits.
 pub(super) fn listpack(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut reader = Reader::new(bytes);
     reader.take(6)?;
@@ -149,8 +149,8 @@ impl ListpackWriter {
         self.end(start);
     }
 
-    /// Writes the length of the element that began there, in groups of 7 bits, of which all but the
-    /// first have the top bit set.
+    /// Writes the length of the element that began at `start`, in groups of 7 bits; all groups but
+    /// the first have the top bit set.
     fn end(&mut self, start: usize) {
         let len = self.bytes.len() - start;
         let groups = 1 + len.ilog2() / 7;
@@ -161,7 +161,7 @@ impl ListpackWriter {
         self.count += 1;
     }
 
-    /// The listpack, with the elements of another one behind its own.
+    /// Finishes the listpack, with the elements of `other` appended.
     pub(super) fn finish_with(self, other: Self) -> Vec<u8> {
         let len = 6 + self.bytes.len() + other.bytes.len() + 1;
         let count = u16::try_from(self.count + other.count).unwrap_or(u16::MAX);
@@ -177,7 +177,7 @@ impl ListpackWriter {
 
 /// The elements of a ziplist, the form before listpacks.
 ///
-/// Each begins with the length of the one before it, of 1 byte, or 5 if that is 254.
+/// Each element begins with the previous element's length: 1 byte, or 5 if that byte is 254.
 ///
 /// | first byte | element |
 /// |---|---|
@@ -218,7 +218,7 @@ pub(super) fn ziplist(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// The integers of an intset: the bytes of each, their number, and they themselves.
+/// The integers of an intset, which stores their width, their number, and then the integers.
 pub(super) fn intset(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut reader = Reader::new(bytes);
     let width = u32::from_le_bytes(reader.array()?) as usize;

@@ -31,7 +31,7 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Whether it is a collection without elements, which does not exist.
+    /// Whether the value is an empty collection, which no key can hold.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::String(_) | Self::Stream(_) => false,
@@ -42,7 +42,7 @@ impl Content {
     }
 }
 
-/// Appends a length: 6, 14, 32 or 64 bits, as few as hold it.
+/// Appends a length in the shortest of 6, 14, 32 or 64 bits.
 pub(super) fn write_length(length: u64, out: &mut Vec<u8>) {
     match length {
         0..0x40 => out.push(length as u8),
@@ -64,24 +64,24 @@ pub(super) fn write_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// What a length field can be.
+/// The meaning of a length field.
 enum Length {
     Plain(u64),
-    /// The text is written in this other way.
+    /// The text has this special encoding.
     Encoded(u8),
 }
 
-/// Reads lengths and texts, and counts what they take.
+/// Reads lengths and texts, within a memory budget.
 pub(super) struct Payload<'a> {
     reader: Reader<'a>,
-    /// Bytes that texts may still have in memory.
+    /// The remaining memory budget for texts, in bytes.
     room: usize,
 }
 
-/// What stands before the code of a function library.
+/// The marker byte before the code of a function library.
 pub(super) const FUNCTIONS: u8 = 245;
 
-/// Reads the code of each function library, or says what is wrong.
+/// Reads the code of each function library, or returns the error text.
 pub(super) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     let mut payload = Payload { reader: Reader::new(bytes), room: MAX_REPLY_BYTES };
     let mut codes = Vec::new();
@@ -94,7 +94,7 @@ pub(super) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, &'static str>
     Ok(codes)
 }
 
-/// Reads type and value; `None` if they are not as they should be.
+/// Reads type and value; `None` if they are malformed.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<Content>, Failure> {
     let mut payload = Payload { reader: Reader::new(bytes), room: MAX_REPLY_BYTES };
     let Some(content) = payload.value() else {
@@ -164,7 +164,7 @@ impl Payload<'_> {
         self.reader.array()
     }
 
-    /// A number of elements, of which each takes a byte at least.
+    /// Reads an element count; each element needs at least one of the remaining bytes.
     pub(super) fn count(&mut self) -> Option<usize> {
         let count = usize::try_from(self.plain_length()?).ok()?;
         (count <= self.reader.rest()).then_some(count)
@@ -204,7 +204,7 @@ impl Payload<'_> {
         (0..count * width).map(|_| self.text()).collect()
     }
 
-    /// A text that holds all elements.
+    /// Reads a text that holds all elements in a compact encoding.
     pub(super) fn packed(
         &mut self,
         read: fn(&[u8]) -> Option<Vec<Vec<u8>>>,
@@ -212,7 +212,7 @@ impl Payload<'_> {
         read(&self.text()?)
     }
 
-    /// A list in parts.
+    /// Reads a quicklist: a list that consists of nodes.
     fn nodes(
         &mut self,
         mut node: impl FnMut(&mut Self) -> Option<Vec<Vec<u8>>>,
@@ -224,7 +224,7 @@ impl Payload<'_> {
         Some(elements)
     }
 
-    /// A part of a list: one long element, or many short ones.
+    /// Reads a quicklist node: one long element, or many short ones.
     fn node(&mut self) -> Option<Vec<Vec<u8>>> {
         match self.plain_length()? {
             1 => Some(vec![self.text()?]),
@@ -242,7 +242,7 @@ impl Payload<'_> {
         (0..count).map(member).collect::<Option<Vec<_>>>().map(Content::SortedSet)
     }
 
-    /// A score as digits, whose number stands before them.
+    /// Reads a score as length-prefixed text.
     fn written_score(&mut self) -> Option<f64> {
         match self.reader.byte()? {
             255 => Some(f64::NEG_INFINITY),
@@ -252,7 +252,8 @@ impl Payload<'_> {
         }
     }
 
-    /// Fields with the time after the first expiry at which each expires, and 1; 0 means never.
+    /// Reads expiring fields. Each expiry is the offset from the first expiry plus 1; 0 means
+    /// never.
     fn expiring_fields(&mut self) -> Option<Content> {
         let first_ms = u64::from_le_bytes(self.reader.array()?);
         let count = self.count()?;
@@ -296,7 +297,7 @@ fn sorted_set_of(texts: Vec<Vec<u8>>) -> Option<Content> {
     Some(Content::SortedSet(members))
 }
 
-/// What LZF has made smaller: runs of bytes, and copies of what was there before.
+/// Decompresses LZF: literal runs and back references.
 fn decompress(packed: &[u8], len: usize) -> Option<Vec<u8>> {
     let (mut reader, mut out) = (Reader::new(packed), Vec::new());
     while reader.rest() > 0 {
@@ -334,7 +335,7 @@ mod tests {
         b"\x00\xc0\x0c",
     ];
 
-    /// Bytes come from strangers: what is damaged is refused, or is another value.
+    /// Payloads are untrusted: a damaged payload is rejected, or is read as another value.
     #[test]
     fn damaged_values_are_read_or_refused() {
         for value in VALUES {

@@ -1,9 +1,9 @@
 //! Streams in the format of Redis.
 //!
-//! Entries stand in nodes: the id of the first one, and a listpack with the names of its fields
-//! and all entries, of which those with the same names have only values. Behind the nodes follow
-//! what is said of the stream as a whole, and its groups. The second type, of Redis 7.0, has
-//! counters that the first one lacks; the third, of 7.2, the times at which consumers got entries.
+//! Entries are stored in nodes. A node has the id of its first entry, and a listpack with that
+//! entry's field names and all entries; entries with the same names store only their values. The
+//! stream's metadata and its groups follow the nodes. The second type, of Redis 7.0, adds counters;
+//! the third, of 7.2, adds the times at which consumers last received entries.
 
 use super::compact::ListpackWriter;
 use super::payload::{Payload, write_length, write_text};
@@ -13,15 +13,15 @@ use crate::execute::{MAX_REPLY_BYTES, WORK_MAX};
 use crate::values::stream::{Consumer, Delivery, Fields, Group, Head, Reads, StreamId, StreamTree};
 use crate::values::{Element, StreamEdit};
 
-/// The flags of an entry: it was removed, and it has the names of the first one.
+/// The flags of an entry: deleted, and same field names as the node's first entry.
 const REMOVED: i64 = 1;
 const HAS_SAME_NAMES: i64 = 2;
 
-/// A node has so many entries at most, and ends after so many bytes.
+/// The limits of a node: its number of entries, and the bytes after which it ends.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4 << 10;
 
-/// The types, oldest first, each with the version of the format that brought it.
+/// The types, oldest first, each with the format version that introduced it.
 const TYPES: [(u8, u16); 3] = [(15, 9), (19, 10), (21, 11)];
 
 type Field = (Vec<u8>, Vec<u8>);
@@ -32,7 +32,7 @@ pub(super) struct Stream {
     entries: Vec<(StreamId, Vec<Field>)>,
     head: Head,
     groups: Vec<GroupContent>,
-    /// Whether it says how many entries the groups have read.
+    /// Whether the payload includes the groups' counters of read entries.
     has_reads: bool,
 }
 
@@ -47,13 +47,13 @@ struct GroupContent {
 }
 
 impl Stream {
-    /// Entries, consumers and pending entries.
+    /// Total number of entries, consumers and pending entries.
     pub(super) fn len(&self) -> usize {
         let groups = self.groups.iter().map(|group| group.consumers.len() + group.pending.len());
         self.entries.len() + groups.sum::<usize>()
     }
 
-    /// Has a new stream become this one, by a clock that is ahead of the time of day.
+    /// Fills a new stream with these contents; the shard's clock is `ahead_ms` ahead of wall time.
     pub(super) fn put(&self, stream: &mut StreamEdit, ahead_ms: u64) {
         for (id, fields) in &self.entries {
             stream.append(*id, fields.iter().map(|(name, value)| (&name[..], &value[..])));
@@ -79,8 +79,8 @@ impl Stream {
     }
 }
 
-/// Writes type and value; gives the version that has this type: the oldest one by which nothing is
-/// lost. `wall_ms` gives the time of day for one of the shard's clock.
+/// Writes the stream in the oldest type that loses nothing, and returns that type's format version.
+/// `wall_ms` converts the shard's clock to wall-clock time.
 pub(super) fn write(
     stream: &StreamTree,
     wall_ms: impl Fn(u64) -> u64,
@@ -151,7 +151,7 @@ fn type_of(stream: &StreamTree) -> usize {
     if !stream.groups().all(|(_, group)| group.consumers().all(is_active_when_seen)) {
         return 2;
     }
-    // Without entries Redis takes the highest id for the first one of the oldest type.
+    // For an empty stream of the oldest type, Redis takes the highest id as the first id.
     let is_plain = entries.len() > 0
         && head.max_deleted_id == StreamId::ZERO
         && head.entries_added == entries.len() as u64
@@ -237,7 +237,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Reads a stream behind its type; `None` if it is none.
+/// Reads a stream after its type byte; `None` if it is malformed.
 pub(super) fn read(kind: u8, payload: &mut Payload<'_>) -> Option<Stream> {
     let number = TYPES.iter().position(|(known, _)| *known == kind)?;
     let mut entries = Vec::new();

@@ -1,19 +1,20 @@
 //! Sine, cosine and arc sine that are the same on every machine.
 //!
-//! Distances are stored and decide what is stored, so all replicas must compute the same bits. The
-//! functions of a C library differ between versions, and between processors with one version. These
-//! use additions, multiplications, divisions and square roots alone, which IEEE 754 defines to the
-//! last bit. Most results are the double next to the true one, and the others the one beside it.
+//! Distances are stored and decide which members are stored, so all replicas must compute the same
+//! bits. The functions of a C library differ between versions, and between processors with the same
+//! version. These functions use only additions, multiplications, divisions and square roots, which
+//! IEEE 754 defines to the last bit. Most results are the double nearest to the true value, and the
+//! others are its neighbour.
 
 use std::f64::consts::{FRAC_2_PI, FRAC_PI_2, PI};
 
-/// What a quarter of a turn is longer than its double.
+/// π/2 minus its nearest double.
 const QUARTER_REST: f64 = 6.123_233_995_736_766e-17;
 
-/// What is added to a double and taken away again to round it.
+/// Adding and then subtracting this constant rounds a double to an integer.
 const ROUNDING: f64 = 6_755_399_441_055_744.0;
 
-/// The factors of the series of the sine from the third power on, without their signs.
+/// The coefficients of the sine's series from the third power on, without their signs.
 const OF_SINE: [f64; 8] = [
     1.0 / 6.0,
     1.0 / 120.0,
@@ -25,7 +26,7 @@ const OF_SINE: [f64; 8] = [
     1.0 / 355_687_428_096_000.0,
 ];
 
-/// Those of the cosine from the fourth power on.
+/// The coefficients of the cosine's series from the fourth power on.
 const OF_COSINE: [f64; 7] = [
     1.0 / 24.0,
     1.0 / 720.0,
@@ -41,12 +42,12 @@ fn series<const N: usize>(z: f64, factors: &[f64; N]) -> f64 {
     factors.iter().rev().fold(0.0, |sum, factor| factor - z * sum)
 }
 
-/// An angle of so many degrees.
+/// Converts degrees to radians.
 pub(super) fn of_degrees(degrees: f64) -> f64 {
     degrees * (PI / 180.0)
 }
 
-/// The degrees of an angle.
+/// Converts radians to degrees.
 pub(super) fn to_degrees(angle: f64) -> f64 {
     angle / (PI / 180.0)
 }
@@ -61,9 +62,9 @@ pub(super) fn cosine(angle: f64) -> f64 {
     sine_ahead(angle, 1)
 }
 
-/// The sine of an angle `quarters` of a turn further on.
+/// The sine of `angle` plus `quarters` quarter turns.
 fn sine_ahead(angle: f64, quarters: i64) -> f64 {
-    // What is left after whole quarters is at most an eighth, as the sum of two doubles.
+    // Reduce by whole quarter turns to at most π/4, kept as the sum of two doubles.
     let whole = (angle * FRAC_2_PI + ROUNDING) - ROUNDING;
     let (left, missed) = (angle - whole * FRAC_PI_2, whole * QUARTER_REST);
     let x = left - missed;
@@ -80,17 +81,17 @@ fn sine_ahead(angle: f64, quarters: i64) -> f64 {
     if quarters & 2 == 0 { size } else { -size }
 }
 
-/// The angle between 0 and a quarter of a turn that has this sine, which is from 0 to 1.
+/// The angle in 0 to π/2 that has this sine, which must be in 0 to 1.
 pub(super) fn arc_sine(sine: f64) -> f64 {
     if sine > 0.75 {
-        // Near the quarter the sine hardly grows: half the angle that is missing is surer.
+        // Near π/2 the sine hardly grows, so half the complementary angle is more accurate.
         return FRAC_PI_2 - (2.0 * arc_sine(((1.0 - sine) * 0.5).sqrt()) - QUARTER_REST);
     }
     let square = sine * sine;
     let more = sine * square * (1.0 / 6.0 + square * (0.075 + square * (5.0 / 112.0)));
     let mut angle = sine + more;
     if sine > 0.01 {
-        // The series was too short, by 4e-3 at most. Each step of Newton's method squares that.
+        // The short series is off by at most 4e-3. Each Newton step squares that error.
         let cosine = (1.0 - square).sqrt();
         for _ in 0..3 {
             let square = angle * angle;
@@ -104,7 +105,7 @@ pub(super) fn arc_sine(sine: f64) -> f64 {
 mod tests {
     use super::*;
 
-    /// Digits from tables: no function of the C library is asked.
+    /// The expected values come from tables, not from the C library.
     #[test]
     fn angles_are_those_of_tables() {
         let near = |value: f64, expected: f64| {
@@ -128,7 +129,7 @@ mod tests {
         for step in 0..=10_000 {
             let angle = f64::from(step) / 10_000.0 * FRAC_PI_2;
             let back = arc_sine(sine(angle).min(1.0));
-            // Near the quarter the sine has fewer digits than the angle.
+            // Near π/2 the sine has fewer significant digits than the angle.
             assert!((back - angle).abs() <= 4e-16 / cosine(angle).max(1e-8), "{angle} {back}");
             let (sine, cosine) = (sine(angle), cosine(angle));
             assert!((sine * sine + cosine * cosine - 1.0).abs() < 5e-16, "{angle}");

@@ -1,9 +1,9 @@
-//! Places on the earth as scores, and the cells of the grid that a search looks into.
+//! Geohash encoding of points as scores, and the grid cells that a search visits.
 //!
-//! The earth between 85° south and north is cut in halves again and again, by longitude and by
-//! latitude. After `steps` of each, a cell has a column and a row. Their bits in turn, that of the
-//! column first, are a number of `2 * steps` bits, and that of 26 steps is the score of a place. So
-//! the places of a cell have scores that follow one another.
+//! The earth between 85° south and north is halved repeatedly, by longitude and by latitude. After
+//! `steps` halvings of each, a cell has a column and a row. Interleaving their bits, the column's
+//! first, gives a number of `2 * steps` bits; with 26 steps that number is a point's score. So the
+//! points of a cell form a contiguous range of scores.
 
 use super::angle::{arc_sine, cosine, of_degrees, sine, to_degrees};
 
@@ -17,10 +17,10 @@ pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// Metres.
 const RADIUS_OF_EARTH: f64 = 6_372_797.560_856;
 
-/// Half of the equator in the projection that the first size of a cell is taken from, metres.
+/// Half of the equator in metres, in the projection used to estimate the initial cell size.
 const HALF_EQUATOR: f64 = 20_037_726.37;
 
-/// A place, in degrees.
+/// A point on the earth, in degrees.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Point {
     pub(super) longitude: f64,
@@ -43,7 +43,7 @@ struct Edges {
     north: f64,
 }
 
-/// What a search covers around its centre.
+/// The area that a search covers around its centre.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
     /// Up to a distance.
@@ -52,7 +52,7 @@ pub(super) enum Shape {
     Rectangle(f64, f64),
 }
 
-/// Moves the bits of a number apart, a zero behind each.
+/// Spreads the bits of a number to the even bit positions.
 fn spread(number: u32) -> u64 {
     let mut bits = u64::from(number);
     for (shift, mask) in [
@@ -82,16 +82,16 @@ fn gathered(bits: u64) -> u32 {
     number as u32
 }
 
-/// The place of a value between two limits, in parts of which there are `2^steps`.
+/// The index of `value` among `2^steps` equal parts of the range from `-limit` to `limit`.
 fn part(value: f64, limit: f64, steps: u32) -> u32 {
     ((value + limit) / (2.0 * limit) * f64::from(1_u32 << steps)) as u32
 }
 
 impl Point {
-    /// The place that a score stands for. Any score stands for one.
+    /// Decodes a score to a point. Every score decodes to some point.
     pub(super) fn of_score(score: f64) -> Self {
         const SIGN: f64 = 9_223_372_036_854_775_808.0;
-        // What has no place in 64 bits becomes what the conversion of x86-64 makes of it.
+        // A score that does not fit in 64 bits is converted as on x86-64.
         let bits = match score {
             _ if score < SIGN => score as i64 as u64,
             _ if score < 2.0 * SIGN => score as u64,
@@ -104,12 +104,12 @@ impl Point {
         }
     }
 
-    /// The score of this place.
+    /// The score of this point.
     pub(super) fn score(self) -> f64 {
         Cell::of(self, STEPS).first_score()
     }
 
-    /// The distance to another place in metres, on a sphere.
+    /// The distance to another point in metres, on a sphere.
     pub(super) fn distance(self, other: Self) -> f64 {
         let (from, to) = (of_degrees(self.longitude), of_degrees(other.longitude));
         let across = sine((to - from) / 2.0);
@@ -122,17 +122,17 @@ impl Point {
         2.0 * RADIUS_OF_EARTH * arc_sine(square.sqrt())
     }
 
-    /// The same between two latitudes alone.
+    /// The north-south distance to another point in metres.
     fn distance_north(self, other: Self) -> f64 {
         RADIUS_OF_EARTH * (of_degrees(other.latitude) - of_degrees(self.latitude)).abs()
     }
 
-    /// The geohash that other programs know, in eleven letters: its latitudes go up to 90°.
+    /// The standard geohash, in eleven characters; its latitudes go up to 90°.
     pub(super) fn geohash(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let column = part(self.longitude, LONGITUDE_MAX, STEPS);
         let bits = spread(part(self.latitude, 90.0, STEPS)) | spread(column) << 1;
-        // 52 bits are ten letters, and two bits that Redis leaves out.
+        // 52 bits are ten characters, and two bits that Redis leaves out.
         std::array::from_fn(|at| match at {
             10 => LETTERS[0],
             _ => LETTERS[(bits >> (47 - 5 * at)) as usize % 32],
@@ -141,29 +141,29 @@ impl Point {
 }
 
 impl Cell {
-    /// The cell in which a place is.
+    /// The cell that contains a point.
     fn of(point: Point, steps: u32) -> Self {
         let column = part(point.longitude, LONGITUDE_MAX, steps);
         Self { column, row: part(point.latitude, LATITUDE_MAX, steps), steps }
     }
 
-    /// The lowest score of its places.
+    /// The lowest score in this cell.
     fn first_score(self) -> f64 {
         self.score_behind(0)
     }
 
-    /// The lowest score of the cell that is so many numbers further on.
+    /// The lowest score of the cell that is `cells` cells later in score order.
     fn score_behind(self, cells: u64) -> f64 {
         let number = spread(self.row) | spread(self.column) << 1;
         ((number + cells) << (2 * (STEPS - self.steps))) as f64
     }
 
-    /// Its scores: from the first one to before the second one.
+    /// The cell's half-open range of scores.
     pub(super) fn scores(self) -> (f64, f64) {
         (self.first_score(), self.score_behind(1))
     }
 
-    /// The cell so many columns east and rows north, around the earth.
+    /// The cell `east` columns and `north` rows away, wrapping around the earth.
     fn beside(self, east: i32, north: i32) -> Self {
         let moved = |place: u32, by: i32| match by {
             0 => place,
@@ -186,12 +186,12 @@ impl Cell {
 }
 
 impl Shape {
-    /// The distance of a place from the centre, if it is inside. `metres` is the length of the
-    /// shape's unit.
+    /// The distance of a point from the centre, if the point is inside the shape. `metres` is the
+    /// length of the shape's unit.
     pub(super) fn distance_inside(self, metres: f64, centre: Point, point: Point) -> Option<f64> {
         match self {
             Self::Circle(radius) => {
-                // Never nearer than the latitudes are, but for the last digits.
+                // The north-south distance is a lower bound, up to rounding.
                 let is_far = centre.distance_north(point) > radius * metres * (1.0 + 1e-12);
                 let distance = if is_far { f64::INFINITY } else { centre.distance(point) };
                 (distance <= radius * metres).then_some(distance)
@@ -205,8 +205,8 @@ impl Shape {
         }
     }
 
-    /// The cells that cover it: the one of the centre and its neighbours, without those that it
-    /// does not reach.
+    /// The cells that cover the shape: the centre's cell, and those of its neighbours that the
+    /// shape reaches.
     pub(super) fn cells(self, metres: f64, centre: Point) -> impl Iterator<Item = Cell> {
         let bounds = self.bounds(metres, centre);
         let mut steps = self.first_steps(metres, centre.latitude);
@@ -242,7 +242,7 @@ impl Shape {
         })
     }
 
-    /// The edges of the smallest rectangle around it.
+    /// The shape's bounding box.
     fn bounds(self, metres: f64, centre: Point) -> Edges {
         let (width, height) = match self {
             Self::Circle(radius) => (metres * radius, metres * radius),

@@ -1,4 +1,4 @@
-//! `GEOSEARCH`, `GEORADIUS` and their kin: the places within a distance or a rectangle.
+//! `GEOSEARCH`, `GEORADIUS` and related commands: the members within a radius or a rectangle.
 
 use super::grid::{Point, Shape};
 use super::{metres, point, write_distance, write_point};
@@ -10,7 +10,7 @@ use crate::execute::{Lookup, MAX_REPLY_BYTES, Reading, Writing, check_work};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
-/// Which of the commands it is.
+/// The command being executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
     /// `GEORADIUS`, and whether it may store.
@@ -21,7 +21,7 @@ enum Command {
     SearchStore,
 }
 
-/// What is given of each place beside the member.
+/// The data returned for each result besides the member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Shown {
     distance: bool,
@@ -29,30 +29,30 @@ struct Shown {
     point: bool,
 }
 
-/// What a search asks for.
+/// The parsed arguments of a search.
 #[derive(Default)]
 struct Asked<'a> {
     centre: Option<Point>,
     shape: Option<Shape>,
-    /// The metres of the unit.
+    /// The length of the unit in metres.
     metres: f64,
     shown: Shown,
     /// `COUNT`
     count: Option<usize>,
-    /// `ANY`: the first ones that are found will do.
+    /// `ANY`: return the first matches found.
     any: bool,
-    /// Whether the farthest ones come first, if an order was asked for.
+    /// Whether the farthest matches come first; `None` if no order was requested.
     is_descending: Option<bool>,
-    /// Where the result goes, and whether distances are the scores there.
+    /// The destination key, and whether distances are stored as the scores.
     store: Option<(&'a [u8], bool)>,
 }
 
-/// A place that was found.
+/// A member that matches the search.
 struct Hit<'a> {
     member: &'a [u8],
     score: f64,
     point: Point,
-    /// In the unit asked for.
+    /// In the requested unit.
     distance: f64,
 }
 
@@ -124,7 +124,7 @@ impl<'a> Asked<'a> {
         mut words: ArgsIter<'a>,
         set: Option<SortedSet<'_>>,
     ) -> Result<(), Failure> {
-        // From where and how far may be said again, but not in another way.
+        // Centre and shape may be repeated, but not given in two different ways.
         let (mut is_member, mut is_point) = (false, false);
         while let Some(word) = words.next() {
             let left = words.len();
@@ -209,7 +209,7 @@ impl<'a> Asked<'a> {
         Ok(())
     }
 
-    /// The places in a set that are asked for.
+    /// The members of a set that match the search.
     fn find<'b>(&self, set: Option<SortedSet<'b>>) -> Result<Vec<Hit<'b>>, Failure> {
         let (Some(set), Some(centre), Some(shape)) = (set, self.centre, self.shape) else {
             return Ok(Vec::new());
@@ -234,8 +234,8 @@ impl<'a> Asked<'a> {
         Ok(self.ordered(hits))
     }
 
-    /// Puts hits in order and leaves those that were asked for. The nearest ones are meant by a
-    /// count alone.
+    /// Sorts the hits and truncates them to the count. A count without an order means the nearest
+    /// hits.
     fn ordered<'b>(&self, mut hits: Vec<Hit<'b>>) -> Vec<Hit<'b>> {
         let is_descending =
             self.is_descending.or((self.count.is_some() && !self.any).then_some(false));
@@ -278,7 +278,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// Where a member is that must be there.
+/// The position of a member; fails if the member does not exist.
 fn place_of(set: SortedSet<'_>, member: &[u8]) -> Result<Point, Failure> {
     let score = set.score(member);
     let score = score.ok_or(Failure::Text(b"ERR could not decode requested zset member"))?;
@@ -322,7 +322,7 @@ pub(crate) fn georadiusbymember(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Re
     store(call, Command::RadiusByMember(true), out)
 }
 
-/// Stores what was found, if that is asked for, or appends it.
+/// Stores the results if a destination was given, and otherwise appends them to the reply.
 fn store(call: &mut Writing<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
     let source = call.arg(if command == Command::SearchStore { 2 } else { 1 });
     let set = call.sorted_set(source)?;

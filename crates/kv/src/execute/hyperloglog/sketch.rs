@@ -5,7 +5,7 @@
 //! | 4 | `HYLL` |
 //! | 1 | 0: dense, 1: sparse |
 //! | 3 | unused |
-//! | 8 | the last count, little-endian; the highest bit says that it no longer holds |
+//! | 8 | the cached count, little-endian; the highest bit marks it as stale |
 //! | … | 16,384 registers |
 //!
 //! Dense registers have 6 bits each, the lowest first. Sparse ones are runs:
@@ -16,24 +16,24 @@
 //! | `01xxxxxx yyyyyyyy` | `xy + 1` zeros |
 //! | `1vvvvvxx` | `x + 1` times the value `v + 1` |
 //!
-//! Runs are split and joined in the order in which Redis does it, so that the same elements make
-//! the same string.
+//! Runs are split and merged in the same order as in Redis, so that the same elements produce the
+//! same string.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Registers; the lowest 14 bits of an element's hash choose one.
+/// Number of registers; the lowest 14 bits of an element's hash choose one.
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
 
-/// The other bits of a hash, whose zeros at the end are counted.
+/// The remaining bits of a hash, whose trailing zeros are counted.
 const VALUE_BITS: u32 = 64 - INDEX_BITS;
 
 const HEADER: usize = 16;
 const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
 
-/// Beyond this a sparse string becomes a dense one, bytes.
+/// A sparse string that would exceed this many bytes becomes dense.
 const SPARSE_BYTES_MAX: usize = 3_000;
 
 /// The longest runs, and the highest value of a sparse register.
@@ -41,13 +41,13 @@ const SHORT_ZEROS_MAX: usize = 64;
 const VALUES_MAX: usize = 4;
 const SPARSE_VALUE_MAX: u8 = 32;
 
-/// A string that estimates a number of elements. It is copied when it is changed.
+/// A HyperLogLog string, copied on write.
 #[derive(Clone, Debug)]
 pub(super) struct Sketch<'a> {
     bytes: Cow<'a, [u8]>,
 }
 
-/// The string has the head of a HyperLogLog, but not its registers.
+/// The string has a valid HyperLogLog header, but invalid registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Corrupted;
 
@@ -59,12 +59,12 @@ pub(super) struct Registers(Box<[u8; REGISTERS]>);
 struct Run {
     value: u8,
     len: usize,
-    /// Bytes that it takes.
+    /// Bytes of the encoded run.
     bytes: usize,
 }
 
 impl Run {
-    /// The one that these bytes begin with.
+    /// Decodes the run at the start of these bytes.
     fn read(bytes: &[u8]) -> Option<Self> {
         let &first = bytes.first()?;
         Some(match first >> 6 {
@@ -89,7 +89,7 @@ impl Run {
 }
 
 impl<'a> Sketch<'a> {
-    /// One that has seen nothing.
+    /// An empty sketch.
     pub(super) fn new() -> Self {
         let mut bytes = b"HYLL\x01".to_vec();
         bytes.resize(HEADER, 0);
@@ -97,7 +97,7 @@ impl<'a> Sketch<'a> {
         Self { bytes: bytes.into() }
     }
 
-    /// The one that a string is, if it looks like one.
+    /// Wraps a string, if it has a valid header.
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
         let (header, _) = bytes.split_at_checked(HEADER)?;
         let is_known = match header[4] {
@@ -107,7 +107,7 @@ impl<'a> Sketch<'a> {
         (header.starts_with(b"HYLL") && is_known).then_some(Self { bytes: bytes.into() })
     }
 
-    /// The string, apart from where it was found.
+    /// The string as owned bytes.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.bytes.into_owned()
     }
@@ -116,7 +116,7 @@ impl<'a> Sketch<'a> {
         self.bytes[4] == 0
     }
 
-    /// Adds an element. Gives the bytes that have changed, if some have.
+    /// Adds an element. Returns the range of changed bytes, if any.
     pub(super) fn add(&mut self, element: &[u8]) -> Result<Option<Range<usize>>, Corrupted> {
         let hash = hash_of(element);
         let index = hash as usize % REGISTERS;
@@ -124,7 +124,7 @@ impl<'a> Sketch<'a> {
         self.raise(index, value)
     }
 
-    /// Raises a register to a value, if it has a lower one.
+    /// Raises a register to `value`, if the register is lower.
     pub(super) fn raise(
         &mut self,
         index: usize,
@@ -155,7 +155,8 @@ impl<'a> Sketch<'a> {
         (u16::from_le_bytes([self.bytes[at], next]) >> shift & 0x3F) as u8
     }
 
-    /// The same for a sparse string. Says whether it has changed, or nothing if it has no room.
+    /// Raises a register of a sparse string. Returns whether the string changed, or `None` if the
+    /// sparse form can't hold the result.
     fn raise_sparse(&mut self, index: usize, value: u8) -> Result<Option<bool>, Corrupted> {
         if value > SPARSE_VALUE_MAX {
             return Ok(None);
@@ -185,7 +186,7 @@ impl<'a> Sketch<'a> {
         Ok(Some(true))
     }
 
-    /// Gives it the dense form.
+    /// Converts the string to the dense form.
     pub(super) fn make_dense(&mut self) -> Result<(), Corrupted> {
         if self.is_dense() {
             return Ok(());
@@ -207,7 +208,7 @@ impl<'a> Sketch<'a> {
         Ok(())
     }
 
-    /// Says that the last count no longer holds, and gives the byte that does so.
+    /// Marks the cached count as stale, and returns the range of the changed byte.
     pub(super) fn forget_count(&mut self) -> Range<usize> {
         self.bytes.to_mut()[HEADER - 1] |= 0x80;
         HEADER - 1..HEADER
@@ -225,7 +226,7 @@ impl<'a> Sketch<'a> {
     }
 }
 
-/// Joins runs of one value among the five runs from `at` on.
+/// Merges runs of equal value among the five runs from `at` on.
 fn join_values(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..5 {
         let Some(run) = Run::read(&bytes[at..]) else { return };
@@ -250,7 +251,7 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Raises each to what a string has there; `None` if the string is corrupted.
+    /// Raises each register to its value in `sketch`; `None` if the string is corrupted.
     pub(super) fn merge(&mut self, sketch: &Sketch<'_>) -> Option<()> {
         if sketch.is_dense() {
             for (index, register) in self.0.iter_mut().enumerate() {
@@ -269,7 +270,7 @@ impl Registers {
         (first == REGISTERS).then_some(())
     }
 
-    /// Those that are not 0.
+    /// The nonzero registers.
     pub(super) fn set(&self) -> impl Iterator<Item = (usize, u8)> {
         self.0.iter().copied().enumerate().filter(|&(_, value)| value > 0)
     }

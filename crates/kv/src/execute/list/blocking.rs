@@ -1,5 +1,5 @@
-//! Commands that wait until a list has elements. On a shard each is one attempt, which never waits:
-//! the node that serves the client repeats it.
+//! Blocking list commands. On a shard each is a single attempt that never waits; the client's node
+//! repeats the attempt.
 
 use super::{Side, lmpop_arguments, move_one, pop_first};
 use crate::args::Args;
@@ -38,7 +38,7 @@ pub(crate) fn blmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     pop_first(call, 3, arguments, out)
 }
 
-/// What is wrong with the arguments of BLMPOP, whatever its keys are.
+/// The error for BLMPOP arguments that are invalid whatever the data.
 pub(crate) fn blmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     let checked = lmpop_arguments(args, 2).and_then(|_| timeout::check_first(args));
     checked.err().map(Failure::into_text)
@@ -51,7 +51,7 @@ pub(crate) fn blmove(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     move_one(call, from, to, out)
 }
 
-/// What is wrong with the arguments of BLMOVE, whatever its keys are.
+/// The error for BLMOVE arguments that are invalid whatever the data.
 pub(crate) fn blmove_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     let side = |at| Side::parse(args.get(at).unwrap_or_default());
     let checked = side(3).and_then(|_| side(4)).and_then(|_| timeout::check_last(args));

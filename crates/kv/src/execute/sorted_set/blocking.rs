@@ -1,5 +1,5 @@
-//! Commands that wait until a sorted set has members. On a shard each is one attempt, which never
-//! waits: the node that serves the client repeats it.
+//! Blocking sorted-set commands. On a shard each is a single attempt that never waits; the client's
+//! node repeats the attempt.
 
 use super::{End, SortedSetEdit, pop_first, zmpop_arguments};
 use crate::args::Args;
@@ -42,7 +42,7 @@ pub(crate) fn bzmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     pop_first(call, 3, arguments, out)
 }
 
-/// What is wrong with the arguments of BZMPOP, whatever its keys are.
+/// The error for BZMPOP arguments that are invalid whatever the data.
 pub(crate) fn bzmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     let checked = zmpop_arguments(args, 2).and_then(|_| timeout::check_first(args));
     checked.err().map(Failure::into_text)

@@ -1,8 +1,8 @@
-//! `ZUNION`, `ZINTER`, `ZDIFF` and their kin. Sources are sorted sets, and sets, whose members have
-//! the score 1.
+//! `ZUNION`, `ZINTER`, `ZDIFF` and their variants. A source is a sorted set, or a set, whose
+//! members have the score 1.
 //!
-//! The members of a union are put in the order of their hashes, in which large sources have them
-//! already; then equal ones stand side by side.
+//! A union sorts its members by hash, the order that large sources already have; equal members are
+//! then adjacent.
 
 use super::super::double::parse_double;
 use super::super::failure::Failure;
@@ -15,7 +15,7 @@ use crate::keyspace::{Entry, KeyHasher};
 use crate::values::{Element, Gathered, Set, SortedSet, SortedSetEdit, sort_by_score};
 use flotilla_resp::encode;
 
-/// What is made of the sources.
+/// The operation on the sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Made {
     Union,
@@ -35,7 +35,7 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    /// Infinities of both signs add up to 0. What is no number is no minimum and no maximum.
+    /// Infinities of opposite signs add up to 0. A NaN score never becomes the minimum or maximum.
     fn of(self, sum: f64, score: f64) -> f64 {
         match self {
             Self::Sum => number_or_zero(sum + score),
@@ -62,7 +62,7 @@ fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// The value of a key that is gone through.
+/// The value of a source key.
 #[derive(Clone, Copy, Debug)]
 enum Source<'a> {
     Absent,
@@ -120,7 +120,7 @@ impl Gathered for Scored<'_> {
 }
 
 impl<'a> Source<'a> {
-    /// The value of a key, if it can be a source.
+    /// Looks up a source; fails if the key holds another type.
     fn find(call: &'a impl Lookup, key: &[u8]) -> Result<Self, Failure> {
         let Some(Entry { value, .. }) = call.entry(key) else { return Ok(Self::Absent) };
         let hasher = call.keyspace().hasher();
@@ -144,8 +144,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Gives all members with their scores and hashes to `see`, until that returns `false`. Those
-    /// of large sorted sets come in the order of their hashes.
+    /// Passes all members with their scores and hashes to `see`, until `see` returns `false`. Large
+    /// sorted sets yield their members in hash order.
     fn visit(self, hasher: &KeyHasher, mut see: impl FnMut(Scored<'a>) -> bool) {
         let hashed =
             |member: Member<'a>, score| Scored { hash: hasher.hash(member.text()), score, member };
@@ -169,12 +169,12 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What a command has said behind its keys.
+/// The options after a command's keys.
 struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     has_scores: bool,
-    /// `LIMIT`: it is enough to count up to here.
+    /// `LIMIT`: stop counting at this number.
     limit: usize,
 }
 
@@ -230,14 +230,14 @@ fn sources(args: Args<'_>, at: usize) -> Result<usize, Failure> {
     count.ok_or(Failure::Syntax)
 }
 
-/// What is wrong with the number of sources where that is the first argument.
+/// The error for an invalid number of sources in the first argument.
 pub(crate) fn sources_flaw(args: Args<'_>) -> Option<Vec<u8>> {
     sources(args, 1).err().map(Failure::into_text)
 }
 
-/// What a command has made of its sources, whose number is the argument `at`.
+/// The result of combining the sources, whose number is the argument `at`.
 struct Combined<'a> {
-    /// Not in the order of their scores.
+    /// Not sorted by score.
     members: Vec<Scored<'a>>,
     has_scores: bool,
 }

@@ -1,6 +1,6 @@
 //! Ranges of a sorted set: by rank, by score, or by member where all scores are the same.
 //!
-//! Every range becomes one of positions, in logarithmic time, before any member is looked at.
+//! Every range is first converted to positions, in logarithmic time, before any member is read.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use crate::command::shown;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
-/// What the two ends of a range are.
+/// The kind of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     Rank,
@@ -23,7 +23,7 @@ enum By {
     Member,
 }
 
-/// An end of a range of scores.
+/// A bound of a range of scores.
 #[derive(Clone, Copy, Debug)]
 struct Score {
     value: f64,
@@ -31,20 +31,20 @@ struct Score {
     is_open: bool,
 }
 
-/// An end of a range of members.
+/// A bound of a range of members.
 #[derive(Clone, Copy, Debug)]
 enum Member<'a> {
     /// `-`: below all members.
     Lowest,
     /// `+`: above all members.
     Highest,
-    /// `[`: this one is in the range.
+    /// `[`: inclusive.
     Closed(&'a [u8]),
-    /// `(`: this one is not.
+    /// `(`: exclusive.
     Open(&'a [u8]),
 }
 
-/// The members that a command is for.
+/// The range of members that a command selects.
 #[derive(Clone, Copy, Debug)]
 enum Span<'a> {
     /// From one rank to another; negative ones count from the end.
@@ -72,7 +72,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Whether a member is in a range that begins here.
+    /// Whether a member satisfies this bound as the lower bound.
     fn is_before(self, member: &[u8]) -> bool {
         match self {
             Self::Lowest => true,
@@ -82,7 +82,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Whether a member is in a range that ends here.
+    /// Whether a member satisfies this bound as the upper bound.
     fn is_behind(self, member: &[u8]) -> bool {
         match self {
             Self::Lowest => false,
@@ -94,7 +94,7 @@ impl<'a> Member<'a> {
 }
 
 impl<'a> Span<'a> {
-    /// Reads both ends, the lower one first.
+    /// Parses both bounds, the lower one first.
     fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Self, Failure> {
         match by {
             By::Rank => Ok(Self::Ranks(integer(min)?, integer(max)?)),
@@ -112,8 +112,8 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// The positions of its members, without those that are `skipped`. `is_back` says that they are
-    /// gone through from the highest one on: ranks count from there, then.
+    /// The positions of the range's members, without the first `skipped` ones. `is_back` means
+    /// descending order, in which ranks count from the highest member.
     fn positions(self, set: SortedSet<'_>, is_back: bool, skipped: usize) -> Range<usize> {
         let all = match self {
             Self::Ranks(first, last) => ranks(set.len(), first, last, is_back),
@@ -147,9 +147,9 @@ fn ranks(len: usize, first: i64, last: i64, is_back: bool) -> Range<usize> {
     if is_back { len - end..len - first } else { first..end }
 }
 
-/// The positions between two members, found one by one: where scores differ, which is an error of
-/// the client, small sets answer as those of Redis. Whether skipped ones are in the range is not
-/// looked at, then.
+/// The positions between two members, by linear scan. If scores differ, which is a client error,
+/// small sets thus answer as in Redis; the scan then does not check whether skipped members are in
+/// the range.
 fn scanned(
     set: SortedSet<'_>,
     (min, max): (Member<'_>, Member<'_>),
@@ -182,8 +182,8 @@ fn scanned(
     }
 }
 
-/// How many members of a large set, all of one score, stand before an end of a range, with the one
-/// that is named there if `is_last`.
+/// The number of members before a bound, in a large set whose scores are all equal. `is_last` marks
+/// the upper bound, which counts its own member if it is inclusive.
 fn searched(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
     let score = set.entries(0).next().map_or(0.0, |(score, _)| score);
     let (member, is_included) = match end {
@@ -196,18 +196,18 @@ fn searched(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
     set.position(score, member) + usize::from(is_there)
 }
 
-/// What a ZRANGE or one of its kin asks for.
+/// The parsed arguments of ZRANGE or one of its variants.
 struct Wanted<'a> {
     span: Span<'a>,
     is_back: bool,
     has_scores: bool,
-    /// `LIMIT`: so many members of the range are skipped, and so many given; negative means all.
+    /// `LIMIT`: offset and count; a negative count means all.
     limit: (i64, i64),
 }
 
 impl<'a> Wanted<'a> {
-    /// Reads the arguments from the lower end on. What the name of the command says about range and
-    /// order can't be said by options, and ZRANGESTORE (`stores`) always takes the scores.
+    /// Parses the arguments from the first bound on. Options can't repeat a range kind or order
+    /// that the command's name fixes, and ZRANGESTORE (`stores`) always includes the scores.
     fn parse(
         args: Args<'a>,
         from: usize,
@@ -250,7 +250,7 @@ impl<'a> Wanted<'a> {
         Ok(Self { span: Span::parse(by, min, max)?, is_back, has_scores, limit })
     }
 
-    /// The positions of the members that are asked for.
+    /// The positions of the requested members.
     fn positions(&self, set: SortedSet<'_>) -> Range<usize> {
         let (offset, count) = self.limit;
         let all = match usize::try_from(offset) {
@@ -364,7 +364,7 @@ fn remove(call: &mut Writing<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failu
     let (len, positions) = set.map_or((0, 0..0), |set| (set.len(), span.positions(set, false, 0)));
     let removed = positions.len();
     if removed == len {
-        // The memory of the whole set is freed little by little.
+        // Removing the key frees the whole set incrementally.
         call.remove(key);
     } else if removed > 0 {
         check_work(removed)?;

@@ -1,4 +1,4 @@
-//! `XINFO`: what is known of a stream, its groups and their consumers.
+//! `XINFO`: information about a stream, its groups and their consumers.
 
 use super::group::no_such_group;
 use super::reading::{List, write_entries, write_entry};
@@ -11,7 +11,7 @@ use crate::execute::{Lookup, MAX_REPLY_BYTES, Reading, check_work};
 use crate::values::stream::{Consumer, Entries, Group, Reads, StreamId};
 use flotilla_resp::encode;
 
-/// Entries and pending entries that `XINFO STREAM FULL` gives of each kind, if nothing is said.
+/// The default number of entries, and of pending entries, that `XINFO STREAM FULL` returns.
 const COUNT_DEFAULT: usize = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
@@ -60,7 +60,7 @@ pub(crate) fn stream(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     })
 }
 
-/// How many entries are given with `FULL`, and `None` without.
+/// The number of entries to return with `FULL`; `None` without `FULL`.
 fn full_count(call: &Reading<'_>) -> Result<Option<usize>, Failure> {
     let mut words = call.args.iter().skip(3);
     let is_full = words.next().map(|word| word.eq_ignore_ascii_case(b"full"));
@@ -95,7 +95,7 @@ fn write_head(entries: &Entries, out: &mut Vec<u8>) {
     id_field("recorded-first-entry-id", entries.first_id().unwrap_or(StreamId::ZERO), out);
 }
 
-/// What both `XINFO GROUPS` and `XINFO STREAM FULL` say of a group.
+/// Writes a group's name, last id and read counters.
 fn write_group(name: &[u8], group: &Group, reads: Reads, out: &mut Vec<u8>) {
     encode::bulk(out, "name");
     encode::bulk(out, name);

@@ -1,6 +1,6 @@
-//! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
+//! `XCLAIM` and `XAUTOCLAIM`: transferring pending entries to another consumer.
 //!
-//! An entry that is no longer in the stream is pending no more once somebody claims it.
+//! Claiming an entry that is no longer in the stream removes it from the pending entries.
 
 use super::ids::{first_of_interval, strict_id};
 use super::no_group;
@@ -14,10 +14,10 @@ use crate::values::StreamEdit;
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
 use flotilla_resp::encode;
 
-/// Pending entries that `XAUTOCLAIM` looks at for each that may be claimed.
+/// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
 const TRIES_PER_ENTRY: usize = 10;
 
-/// Pending entries that one `XAUTOCLAIM` looks at. Those behind them follow with the next call.
+/// Maximum number of pending entries that one `XAUTOCLAIM` examines; the next call continues.
 const TRIES_MAX: usize = 100_000;
 
 /// The largest count of `XAUTOCLAIM`.
@@ -27,37 +27,37 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 struct Claim<'a> {
     consumer: &'a [u8],
     min_idle_ms: i64,
-    /// When the entries count as given.
+    /// The delivery time to record.
     delivered_ms: u64,
-    /// How often, if that is said.
+    /// The delivery count to record, if one was given.
     count: Option<u64>,
-    /// Entries may be claimed that nobody has got.
+    /// Whether entries that are not pending may be claimed too.
     is_forced: bool,
     /// The reply has ids only.
     has_ids_only: bool,
     now_ms: u64,
 }
 
-/// What has become of an entry that was to be claimed.
+/// The outcome of claiming one entry.
 enum Claimed {
-    /// It has another consumer.
+    /// The entry now belongs to the claiming consumer.
     Yes,
-    /// Nothing.
+    /// The entry was not claimed.
     No,
-    /// It is no longer in the stream, and so is pending no more.
+    /// The entry is no longer in the stream, and was removed from the pending entries.
     Gone,
     /// The reply is full.
     NoRoom,
 }
 
 impl Claim<'_> {
-    /// Notes that the consumer asks for entries; gives its number.
+    /// Records that the consumer was seen; returns its number.
     fn begin(&self, group: &mut Group) -> u64 {
         let active_ms = group.consumer(self.consumer).and_then(|consumer| consumer.active_ms);
         group.note_consumer(self.consumer, self.now_ms, active_ms)
     }
 
-    /// Gives an entry to the consumer of this number, if it may be.
+    /// Transfers an entry to the consumer with this number, if the options allow it.
     fn claim(
         &self,
         (entries, group): (&Entries, &mut Group),
@@ -93,7 +93,7 @@ impl Claim<'_> {
         Claimed::Yes
     }
 
-    /// Notes that the consumer has got entries, if it has.
+    /// Records the consumer's active time, if it has received entries.
     fn end(&self, group: &mut Group, has_got_some: bool) {
         if has_got_some {
             group.note_consumer(self.consumer, self.now_ms, Some(self.now_ms));
@@ -141,7 +141,7 @@ pub(crate) fn xclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 impl Claim<'_> {
-    /// Takes the options from this argument on; gives the id that the group goes on behind.
+    /// Parses the options from argument `first` on; returns the `LASTID` for the group.
     fn take_options(&mut self, call: &Writing<'_>, first: usize) -> Result<StreamId, Failure> {
         let mut last_id = StreamId::ZERO;
         let mut delivered_ms = None;
@@ -173,7 +173,7 @@ impl Claim<'_> {
                 }
             }
         }
-        // A time that makes no sense is taken for the present.
+        // A negative or future time counts as now.
         let delivered_ms = delivered_ms.and_then(|at_ms| u64::try_from(at_ms).ok());
         self.delivered_ms = delivered_ms.map_or(self.now_ms, |at_ms| at_ms.min(self.now_ms));
         Ok(last_id)

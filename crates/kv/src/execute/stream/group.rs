@@ -55,7 +55,7 @@ pub(crate) fn setid(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// What stands behind the id: whether a stream may be created, and the number of entries read.
+/// Parses the options after the id: whether to create the stream, and the number of entries read.
 fn options(call: &Writing<'_>, is_create: bool) -> Result<(bool, Option<u64>), Failure> {
     let (mut may_create, mut entries_read) = (false, None);
     let mut words = call.args.iter().skip(5);
@@ -93,7 +93,7 @@ fn stream_with_group<'a>(
     if stream.group(group).is_some() { Ok(stream) } else { Err(no_such_group(key, group)) }
 }
 
-/// What is answered where the stream is there, and the group is not.
+/// The error for a missing group of an existing stream.
 pub(super) fn no_such_group(key: &[u8], group: &[u8]) -> Failure {
     let start = &b"NOGROUP No such consumer group '"[..];
     let parts = [start, shown(group), b"' for key name '", shown(key), b"'"];
@@ -168,7 +168,7 @@ pub(crate) fn xpending(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     }
 }
 
-/// Answers with the number of pending entries, the first and the last one, and who has how many.
+/// Replies with the number of pending entries, the first and last id, and each consumer's count.
 fn summary(call: &Reading<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::array_header(out, 4);
     encode::integer(out, group.pending_len() as i64);
@@ -236,7 +236,7 @@ impl<'a> PendingRange<'a> {
             if id > self.last || list.len == self.count || seen > WORK_MAX {
                 return false;
             }
-            // A clock may be behind the one by which it was delivered.
+            // This clock may be behind the clock that recorded the delivery.
             let idle_ms = now_ms.saturating_sub(delivery.at_ms) as i64;
             let consumer = group.consumer_at(delivery.consumer);
             let Some(consumer) = consumer.filter(|_| idle_ms >= self.min_idle_ms) else {

@@ -14,16 +14,16 @@ const BYTES_MAX: usize = 127;
 /// The id of an entry that is to be added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewId {
-    /// `*`: by the clock.
+    /// `*`: generated from the clock.
     Next,
-    /// `ms-*`: the next one of this time.
+    /// `ms-*`: the next sequence number for this time.
     NextOf(u64),
-    /// This one.
+    /// An explicit id.
     Whole(StreamId),
 }
 
 impl NewId {
-    /// The id of an entry behind this one, if it can be so.
+    /// The id for a new entry after `last`; `None` if there is no valid one.
     pub(super) fn behind(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         match self {
             Self::Next if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
@@ -45,7 +45,7 @@ impl NewId {
     }
 }
 
-/// An id that may lack its second part.
+/// Parses an id whose sequence part defaults to `missing_seq`.
 fn id(text: &[u8], missing_seq: u64) -> Result<StreamId, Failure> {
     if text.len() > BYTES_MAX {
         return Err(INVALID);
@@ -64,17 +64,17 @@ fn id(text: &[u8], missing_seq: u64) -> Result<StreamId, Failure> {
     ms.zip(seq).map(|(ms, seq)| StreamId { ms, seq }).ok_or(INVALID)
 }
 
-/// An id that is none of the ends. Without a second part it is the lowest of its time.
+/// Parses an id other than `-` and `+`. A missing sequence part is 0.
 pub(super) fn strict_id(text: &[u8]) -> Result<StreamId, Failure> {
     if matches!(shown(text), b"-" | b"+") { Err(INVALID) } else { id(text, 0) }
 }
 
-/// An id or an end; the same otherwise.
+/// Parses an id, `-` or `+`. A missing sequence part is 0.
 pub(super) fn any_id(text: &[u8]) -> Result<StreamId, Failure> {
     id(text, 0)
 }
 
-/// The lowest id of an interval; behind `(` stands one that is no part of it.
+/// Parses the lowest id of an interval; `(` marks an exclusive bound.
 pub(super) fn first_of_interval(text: &[u8]) -> Result<StreamId, Failure> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => {
@@ -85,7 +85,7 @@ pub(super) fn first_of_interval(text: &[u8]) -> Result<StreamId, Failure> {
     }
 }
 
-/// The highest id of an interval. Without a second part it is the highest of its time.
+/// Parses the highest id of an interval. A missing sequence part is the maximum.
 pub(super) fn last_of_interval(text: &[u8]) -> Result<StreamId, Failure> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => {
@@ -99,8 +99,8 @@ pub(super) fn last_of_interval(text: &[u8]) -> Result<StreamId, Failure> {
     }
 }
 
-/// A part of an id. As C reads it, it may have blanks, a sign and zeros before it, and a negative
-/// number counts from 2⁶⁴ down; but not in its shortest form.
+/// Parses one part of an id as C does: leading blanks, a sign and zeros are allowed, and a negative
+/// number wraps around from 2⁶⁴. A negative number in its shortest form is rejected.
 fn number(text: &[u8]) -> Option<u64> {
     if let Some(number) = parse_i64(text) {
         return u64::try_from(number).ok();

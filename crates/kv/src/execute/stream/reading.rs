@@ -1,4 +1,4 @@
-//! Reading entries: a range of a stream, or what came to some streams behind an id.
+//! Reading entries: a range of one stream, or the entries after an id in several streams.
 
 use super::ids::{first_of_interval, last_of_interval, strict_id};
 use super::{count_of, no_group};
@@ -11,7 +11,7 @@ use crate::values::stream::{Delivery, Entries, Fields, Group, Reads, StreamId, s
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
 
-/// Entries that `XREADGROUP` gives of a stream at most: each costs as much as many that are read.
+/// Maximum entries that `XREADGROUP` delivers per stream: a delivery costs as much as many reads.
 const DELIVERED_MAX: usize = WORK_MAX / 16;
 
 /// `XRANGE key start end [COUNT count]`
@@ -80,16 +80,16 @@ pub(super) fn write_entry(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// What `XREAD` or `XREADGROUP` is asked for.
+/// The parsed arguments of `XREAD` or `XREADGROUP`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked<'a> {
-    /// Entries of each stream at most.
+    /// Maximum number of entries per stream.
     count: usize,
-    /// Milliseconds to wait for an entry, 0 for ever; `None` if nobody waits.
+    /// Milliseconds to wait for an entry, 0 for ever; `None` if the command does not block.
     pub(crate) timeout_ms: Option<u64>,
     /// Names of a group and of a consumer.
     group: Option<(&'a [u8], &'a [u8])>,
-    /// What is given counts as acknowledged.
+    /// `NOACK`: delivered entries count as acknowledged.
     is_acknowledged: bool,
     args: Args<'a>,
     keys: (usize, usize),
@@ -190,12 +190,12 @@ fn meaningless(id: &str) -> Failure {
     Failure::Rejected(text.into_bytes())
 }
 
-/// What is wrong with the arguments of `XREAD` and `XREADGROUP`, whatever their keys are.
+/// The error for `XREAD` or `XREADGROUP` arguments that are invalid whatever the data.
 pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
     Asked::parse(args).err().map(Failure::into_text)
 }
 
-/// What a key with this value has for one who waits for entries in it.
+/// Whether a key with this value can serve a client that is blocked on a stream read.
 pub(crate) fn supply(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Supply {
     let Ok(asked) = Asked::parse(args) else { return Supply::Nothing };
     if !asked.streams().all(|(.., id)| matches!(id, b"$" | b"+" | b">") || strict_id(id).is_ok()) {
@@ -219,7 +219,7 @@ pub(crate) fn supply(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Su
             let new = entries.len() - entries.position_behind(group.last_id);
             if new == 0 { Supply::WrongKind } else { Supply::For(new.div_ceil(asked.count)) }
         }
-        // An error, or what the consumer has got already.
+        // The reply is an error, or the consumer's pending entries.
         _ => Supply::For(usize::MAX),
     }
 }
@@ -234,7 +234,7 @@ pub(crate) fn xread(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         let last_id = || entries.map_or(StreamId::ZERO, |entries| entries.head().last_id);
         starts.push(match id {
             b"$" => last_id(),
-            // The last entry that is there, or the next one.
+            // The last existing entry, or else the next one to arrive.
             b"+" => {
                 let top_id = entries.and_then(Entries::top_id);
                 top_id.and_then(StreamId::previous).unwrap_or_else(last_id)
@@ -302,7 +302,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Gives entries that no consumer of the group has got, if there are any.
+    /// Delivers the entries that no consumer of the group has received yet, if any.
     fn give_new(&mut self, key: &[u8], asked: Asked<'_>, reply: &mut Reply<'_>) {
         let now_ms = self.now_ms;
         let known = self.group.consumer(self.consumer);
@@ -330,7 +330,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Gives entries once more that the consumer has not acknowledged.
+    /// Redelivers the entries that the consumer has not acknowledged.
     fn give_again(&mut self, key: &[u8], first: StreamId, asked: Asked<'_>, reply: &mut Reply<'_>) {
         let known = self.group.consumer(self.consumer);
         let active_ms = known.and_then(|consumer| consumer.active_ms);
@@ -365,8 +365,8 @@ impl Reader<'_> {
     }
 }
 
-/// The entries of some streams, by their keys: a map, which RESP2 has as pairs. When it is full,
-/// the rest has to be asked for.
+/// A reply with entries by stream key: a map, or pairs in RESP2. If the reply is full, the client
+/// must ask again for the rest.
 struct Reply<'a> {
     args: Args<'a>,
     streams: usize,
@@ -382,7 +382,7 @@ impl<'a> Reply<'a> {
         self.bytes.len() > MAX_REPLY_BYTES / 2
     }
 
-    /// Adds a stream with what `fill` lists.
+    /// Adds a stream with the entries that `fill` lists.
     fn stream(&mut self, key: &[u8], fill: impl FnOnce(&mut List)) {
         let room = (MAX_REPLY_BYTES / 2).saturating_sub(self.bytes.len());
         let mut list = List::new(room);
@@ -405,12 +405,12 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// A list whose length is not known before.
+/// An array reply whose length is not known in advance.
 #[derive(Debug, Default)]
 pub(super) struct List {
     pub(super) len: usize,
     bytes: Vec<u8>,
-    /// Bytes after which no more fits.
+    /// The byte limit; once it is reached, no more elements are added.
     room: usize,
 }
 
@@ -419,7 +419,7 @@ impl List {
         Self { room, ..Self::default() }
     }
 
-    /// Adds what `write` writes; says whether it was added. The first one always is.
+    /// Adds the element that `write` writes; returns whether it was added. The first always fits.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let has_room = self.len == 0 || self.bytes.len() < self.room;
         if has_room {
@@ -429,7 +429,7 @@ impl List {
         has_room
     }
 
-    /// Appends it.
+    /// Appends the array to `out`.
     pub(super) fn write_to(&self, out: &mut Vec<u8>) {
         encode::array_header(out, self.len);
         out.extend_from_slice(&self.bytes);

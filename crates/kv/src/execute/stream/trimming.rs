@@ -1,7 +1,7 @@
-//! The options of `XADD` and `XTRIM`, and how many entries are to go.
+//! The options of `XADD` and `XTRIM`, and the number of entries to trim.
 //!
-//! With `~` Redis removes only whole blocks, which have 100 entries if these are short. So it is
-//! here, wherever the blocks begin: after so many entries that were ever added.
+//! With `~`, Redis removes only whole blocks, which hold 100 entries if these are short. This
+//! module emulates that, with a block boundary after every 100 entries ever added.
 
 use super::count_of;
 use super::ids::{NewId, strict_id};
@@ -11,34 +11,34 @@ use crate::execute::failure::Failure;
 use crate::execute::number::integer;
 use crate::values::stream::{Entries, StreamId};
 
-/// Entries of a block.
+/// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
 
-/// How many entries go at most if nothing is said, where only whole blocks do.
+/// The default limit on the entries that approximate trimming removes.
 const LIMIT: usize = 100 * BLOCK;
 
 const TWO_BORDERS: Failure = Failure::Text(
     b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 
-/// What stays.
+/// The entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Border {
-    /// So many entries.
+    /// This many entries.
     Len(usize),
-    /// Those from this id on.
+    /// The entries from this id on.
     Id(StreamId),
 }
 
-/// What is said about trimming.
+/// The trimming options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Trimming {
     border: Option<Border>,
-    /// Only whole blocks go.
+    /// Whether only whole blocks are removed.
     is_approximate: bool,
-    /// At most so many entries go; 0 means any number.
+    /// Maximum number of entries to remove; 0 means no limit.
     limit: Option<usize>,
-    /// `NOMKSTREAM`: nothing is added where there is no stream.
+    /// `NOMKSTREAM`: don't create a missing stream.
     pub(super) needs_stream: bool,
 }
 
@@ -80,7 +80,7 @@ impl Trimming {
         options.check().map(|()| options)
     }
 
-    /// Takes an option with what belongs to it; says whether it is one.
+    /// Consumes an option with its values; returns whether `word` is an option.
     fn take(&mut self, word: &[u8], words: &mut ArgsIter<'_>) -> Result<bool, Failure> {
         if words.len() == 0 {
             return Ok(false);
@@ -128,7 +128,7 @@ impl Trimming {
         }
     }
 
-    /// How many of the first entries are to go.
+    /// The number of entries to remove from the front.
     pub(super) fn excess(self, entries: &Entries) -> usize {
         let len = entries.len();
         let all = match self.border {
@@ -149,7 +149,8 @@ impl Trimming {
         most.checked_sub(first).map_or(0, |rest| first + rest / BLOCK * BLOCK)
     }
 
-    /// Refuses to go through too many entries, also if there is one more then.
+    /// Fails if trimming would visit too many entries; ignores an entry that `XADD` is about to
+    /// add.
     pub(super) fn check_work(self, entries: &Entries) -> Result<(), Failure> {
         let excess = self.excess(entries);
         check_work(excess.min(entries.len() - excess))
