@@ -1,4 +1,4 @@
-//! Giving clients the replies of their requests, whole commands or parts of one.
+//! Delivers the shards' replies to clients, scatter/gather commands and transactions.
 
 use flotilla_shard::ShardId;
 
@@ -10,8 +10,8 @@ use crate::event::ConnId;
 use crate::shards::Shards;
 
 impl Clients {
-    /// A request of a client has its reply. Whether its arguments are to be given to
-    /// [`Timing::keep`](crate::clients::timing::Timing::keep).
+    /// Delivers the reply to a request. Returns whether the caller should pass the request's
+    /// arguments to [`Timing::keep`](crate::clients::timing::Timing::keep).
     pub(crate) fn deliver(
         &mut self,
         cx: &mut Context,
@@ -28,9 +28,8 @@ impl Clients {
         is_wanted
     }
 
-    /// Requests of a shard end without a reply of the shard's; `text` is the error of each. All of
-    /// them are over before the first one is answered: what its client may do about it depends on
-    /// what else is open.
+    /// Fails requests of a shard, each with the error from `text`. Settles all of them before it
+    /// delivers the first error, because a client's next step depends on its other open requests.
     pub(crate) fn end_all(
         &mut self,
         cx: &mut Context,
@@ -57,8 +56,8 @@ impl Clients {
         }
     }
 
-    /// Gives a reply to the client of a request, which is over in `shard` only now, if that is
-    /// said. Whether the request's arguments are wanted.
+    /// Delivers a reply to the request's client, and settles the request in `shard` if given.
+    /// Returns whether the slow log needs the request's arguments.
     #[inline]
     fn answer_client(
         &mut self,
@@ -84,7 +83,7 @@ impl Clients {
         is_wanted
     }
 
-    /// Gives a command of which others had the parts its reply.
+    /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_whole(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         caller.client.end_hold(place, reply);
@@ -95,7 +94,7 @@ impl Clients {
         }
     }
 
-    /// Gives a reply to the command or transaction that it is a part of, if it is.
+    /// Passes a partial reply to its scatter/gather command or transaction, if any.
     #[inline(never)]
     fn answer_part(&mut self, cx: &mut Context, shards: &mut Shards, to: ReplyTo, reply: &[u8]) {
         if let ReplyTo::Transaction { number, shard, part } = to {

@@ -1,4 +1,4 @@
-//! Requests out and answers in: streams to leaders, here or elsewhere, and what comes back.
+//! Sends the streams' requests to local or remote leaders, and handles replies and timeouts.
 
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
@@ -18,15 +18,15 @@ use crate::transport::codec::{
     WriteOutcome,
 };
 
-/// After a refusal a stream waits this long and up to twice as long, microseconds.
+/// After a rejection a stream backs off for one to two times this long, microseconds.
 const REFUSED_PAUSE_MICROS: u64 = 4_000;
-/// The same where the leader's table is being loaded. Requests wait for so long at least.
+/// The back-off while the leader loads its data. Also the least time that a request waits.
 const LOADING_PAUSE_MICROS: u64 = 50_000;
 
 impl Clients {
-    /// Sends what waits in the streams to the leaders, as far as they are known and linked, from a
-    /// place among the streams on. Ends early at one whose leader's node has been silent for long:
-    /// gives the link with it, for another to be made rather than more and more sent on it.
+    /// Sends queued requests to the leaders that are known and connected, starting at index `place`
+    /// of the awake streams. Stops early if a leader's node has long been silent, and returns that
+    /// link so that the caller reconnects instead of sending more.
     pub(crate) fn flush_streams(
         &mut self,
         cx: &mut Context,
@@ -45,7 +45,7 @@ impl Clients {
             let Some(stream) = self.streams.get_mut(shard) else { continue };
             if stream.is_silent(now.time) {
                 let node = target.map(|(_, node)| node);
-                // Its answers may be on their way.
+                // The leader's replies may be in transit.
                 if node.is_some_and(|node| cx.is_hearing(node, now)) {
                     stream.wait_on(now.time);
                     continue;
@@ -66,7 +66,7 @@ impl Clients {
         None
     }
 
-    /// The lowest write of this origin that is not settled anywhere.
+    /// The low-water mark: this origin's lowest unsettled seq over all shards and transactions.
     fn floor(&self) -> u64 {
         let lowest = self
             .streams
@@ -142,7 +142,7 @@ impl Clients {
         });
     }
 
-    /// Answers that a peer has sent.
+    /// Handles a packet of replies from a peer.
     pub(crate) fn on_replies(
         &mut self,
         cx: &mut Context,
@@ -158,7 +158,7 @@ impl Clients {
         Ok(())
     }
 
-    /// An answer for this node's own stream.
+    /// Handles a leader's answer to a request of this node.
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context,
@@ -211,7 +211,7 @@ impl Clients {
         }
     }
 
-    /// The leader took nothing of an epoch from `from_seq` on.
+    /// Handles the leader's rejection of an epoch from `from_seq` on.
     fn on_refused(
         &mut self,
         cx: &mut Context,
@@ -235,9 +235,9 @@ impl Clients {
         }
     }
 
-    /// The leader's table is being loaded, and that takes longer: nobody is kept waiting for it who
-    /// can be told that the command was not applied. Commands that have just come wait for the next
-    /// refusal, since others of their pipeline may still be on the way.
+    /// Replies `LOADING` to the requests that were certainly not applied, because the leader's load
+    /// will take a while. Requests that have just arrived wait for the next rejection, since the
+    /// rest of their pipeline may still be in transit.
     fn answer_loading(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Now) {
         let Some(stream) = self.streams.get_mut(shard) else { return };
         let until = now.time + (cx.options.hold_ms * 1_000).saturating_sub(LOADING_PAUSE_MICROS);
@@ -246,8 +246,8 @@ impl Clients {
         self.end_all(cx, shards, shard, ended, |_| loading_text(shard));
     }
 
-    /// Ends the writes that the leader has no room for, all but those of which an earlier attempt
-    /// may have been taken: only their records can tell.
+    /// Fails the writes for a leader whose disk is full. Uncertain writes stay queued: only their
+    /// session records can tell whether an earlier attempt was applied.
     fn give_up_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
         let Some(stream) = self.streams.get_mut(shard) else { return };
         let (reads, ended) = (stream.read_without_log(), stream.give_up_certain(Time::NEVER));
@@ -265,8 +265,8 @@ impl Clients {
         });
     }
 
-    /// Ends the requests whose time is up: a write that may have been applied is `UNCERTAIN`, all
-    /// others were provably not applied.
+    /// Fails the requests that have timed out. A write that may have been applied gets `UNCERTAIN`;
+    /// all other requests were provably not applied.
     pub(crate) fn expire_requests(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         for place in 0.. {
             let Some(shard) = self.streams.awake_at(place) else { return };
@@ -293,7 +293,7 @@ impl Clients {
     }
 }
 
-/// The same answer as the replicas here give them, with the bytes that it speaks of.
+/// Converts a peer's reply into the `Answer` of a local replica, with the bytes it refers to.
 fn answer_in(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
     match reply {
         Reply::Written { shard, seq, epoch, outcome } => match outcome {
@@ -322,6 +322,6 @@ fn loading_text(shard: ShardId) -> String {
     format!("-LOADING shard {shard} is loading its data; the command was not applied\r\n")
 }
 
-/// No shard owns the slot by the map that routed: with today's fixed map this can't happen, and a
-/// retry is safe.
+/// The error for a slot that the addressed shard does not own. This cannot happen while the slot
+/// map is fixed, and a retry is safe.
 pub(crate) const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";

@@ -1,4 +1,4 @@
-//! Requests on their way to the leaders of their shards, and the answers to them.
+//! Forwards requests to the leaders of their shards and receives the replies.
 
 pub(crate) mod forward;
 pub(crate) mod stream;

@@ -1,13 +1,13 @@
-//! What this node, as an origin, has asked of one shard and not heard the end of (P7, P8).
+//! The request queue (*stream*) from this node, as an origin, to one shard (P7, P8).
 //!
-//! A stream is the sequence of this node's requests to a shard. Its *epoch* rises with every new
-//! connection, leader or retry; the first chunk of an epoch lists all that is unsettled, and then
-//! everything is sent again, oldest first. A write is *uncertain* once an attempt ended without an
-//! answer: it may have been applied, so only its session record can tell, and if the time is up the
-//! client is told just that.
+//! A request stays in the queue until it is *settled*: answered or given up. The stream's *epoch*
+//! rises with every new connection, leader or retry. The first batch (*chunk*) of an epoch lists
+//! all unsettled writes; then the stream resends every request, oldest first. A write is
+//! *uncertain* once an attempt has ended without a reply: only the shard's session record can tell
+//! whether the write was applied. If such a write times out, the client gets `UNCERTAIN`.
 //!
-//! Invariants: `writes` ascends by seq; the first `sent` of them were sent in this epoch, the rest
-//! were not; parts joined to their successor are never separated by a chunk's end.
+//! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch; a
+//! batch never ends between a write and the successor that the write is joined to.
 
 mod requests;
 
@@ -25,30 +25,30 @@ use crate::shards::forwarded::CutChunk;
 
 pub(crate) use requests::{Ask, Ended, Read, ReadToSend, ReplyTo, Way, Write};
 
-/// With requests out and no answer for so long, the stream starts over, microseconds.
+/// The stream resends its requests after this long without a reply, microseconds.
 const SILENCE_MICROS: u64 = 1_000_000;
-/// If that does not help it waits for twice as long each time, and for so long at most: what was
-/// sent before may still be on its way, and more of the same would only hold it up.
+/// The resend timeout doubles after each failure, up to this limit: earlier copies may still be in
+/// flight, and more copies would only delay them.
 const SILENCE_MAX_MICROS: u64 = 4_000_000;
-/// A leader without room is asked again after so long; meanwhile reads are not held up by writes
-/// that it refuses, microseconds.
+/// Delay before writes are resent to a leader whose disk is full, microseconds. Meanwhile rejected
+/// writes do not hold up reads.
 const NO_ROOM_MICROS: u64 = 200_000;
 
 /// The ownership generation of every slot, as long as none moves.
 const GENERATION: u32 = 0;
 
-/// The reply of a read that is joined to the next one, which has none yet.
+/// The buffered reply of a read that is joined to the next, still unanswered read.
 #[derive(Debug)]
 struct Kept {
     bytes: Vec<u8>,
-    /// How long it is with those of the reads before it that are joined to it, bytes.
+    /// Bytes of this reply plus the replies of the earlier reads joined to it.
     total: usize,
 }
 
 /// The requests of this node to one shard.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// A chunk is ended at about so many bytes; a command above it goes alone.
+    /// Target size of a batch, bytes. A larger command gets a batch of its own.
     chunk_bytes: usize,
     epoch: u64,
     /// Whether anything was sent in this epoch.
@@ -57,31 +57,31 @@ pub(crate) struct Stream {
     announced: bool,
     target: Option<(u64, NodeId)>,
     not_before: Time,
-    /// The target had no room for writes: before this moment it is sent none.
+    /// The target's disk was full: the stream sends no writes before this time.
     no_room_until: Time,
     progress_at: Time,
-    /// How long it waits for an answer now, microseconds.
+    /// The current resend timeout, microseconds.
     patience: u64,
     writes: VecDeque<Write>,
     sent: usize,
-    /// Bytes of the commands of those that were not sent.
+    /// Bytes of the commands of the unsent writes.
     unsent_bytes: usize,
     reads: BTreeMap<u64, Read>,
-    /// The replies of some of them: after a restart these are asked again with those that they are
-    /// joined to, since that is another moment.
+    /// Buffered replies of joined reads. A restart drops them and resends all the joined reads,
+    /// because the parts of a command must see the same state.
     kept: BTreeMap<u64, Kept>,
     unsent_reads: VecDeque<u64>,
-    /// Those behind writes that wait for room at the target: they go once these have gone.
+    /// Reads behind writes that wait for disk space at the target; sent after those writes.
     held_reads: VecDeque<u64>,
     next_read: u64,
     last_seq: u64,
     bytes: usize,
-    /// Bytes of the long writes among them.
+    /// The part of `bytes` that belongs to long writes.
     long_bytes: usize,
 }
 
 impl Stream {
-    /// A stream on which nothing was asked yet, with chunks of about so many bytes.
+    /// Creates an empty stream with batches of about `chunk_bytes`.
     pub(crate) fn new(chunk_bytes: usize) -> Self {
         Self {
             chunk_bytes,
@@ -107,8 +107,8 @@ impl Stream {
         }
     }
 
-    /// Adds a request of a client that has `open` in this shard. One that goes through the log gets
-    /// the number after `last_seq`, the last one of this origin.
+    /// Queues a request and counts it in `open`, the client's open requests in this shard. A
+    /// request for the log gets the seq after `last_seq`, the origin's latest.
     #[inline]
     pub(crate) fn ask(&mut self, way: Way, ask: Ask, open: &mut OpenRequests, last_seq: &mut u64) {
         open.begin(way);
@@ -125,8 +125,8 @@ impl Stream {
         }
     }
 
-    /// A client wants to write behind its reads: has those take their places in the log, if none
-    /// has been sent yet. Whether it did; if not the write has to wait for them.
+    /// Converts a client's pending reads into logged reads, so that a write can follow them at
+    /// once. Returns false if one of the reads was already sent; the write must then wait.
     pub(crate) fn log_reads(
         &mut self,
         conn: ConnId,
@@ -152,7 +152,7 @@ impl Stream {
         true
     }
 
-    /// Adds a request for the log; `seq` is above all before.
+    /// Queues a request for the log. `seq` must exceed all earlier seqs.
     #[inline]
     pub(crate) fn push_write(&mut self, seq: u64, generation: u32, way: Way, ask: Ask) {
         assert!(seq > self.last_seq, "an origin's seqs ascend");
@@ -179,7 +179,7 @@ impl Stream {
         });
     }
 
-    /// Adds a read.
+    /// Queues a read.
     pub(crate) fn push_read(&mut self, read: Read) {
         let id = self.next_read;
         self.next_read += 1;
@@ -188,7 +188,7 @@ impl Stream {
         self.unsent_reads.push_back(id);
     }
 
-    /// The next attempt goes to `target` (term and node); another one than before starts over.
+    /// Sets the leader (term and node) to send to. A change of leader restarts the stream.
     pub(crate) fn set_target(&mut self, target: Option<(u64, NodeId)>, now: Time) {
         if target != self.target {
             self.target = target;
@@ -199,14 +199,14 @@ impl Stream {
         }
     }
 
-    /// The target has not answered for long.
+    /// Restarts the stream after a resend timeout and doubles the timeout.
     pub(crate) fn restart_silent(&mut self, now: Time) {
         self.restart(now);
         self.patience = (2 * self.patience).min(SILENCE_MAX_MICROS);
     }
 
-    /// The connection to the target is gone or fell silent, or it lost the lead: what was sent has
-    /// no known outcome.
+    /// Restarts the stream and marks the sent writes uncertain: the connection broke or timed out,
+    /// or the target lost leadership.
     pub(crate) fn restart(&mut self, now: Time) {
         for write in self.writes.iter_mut().take(self.sent) {
             write.uncertain = true;
@@ -214,8 +214,8 @@ impl Stream {
         self.start_over(now);
     }
 
-    /// The target refused everything of `epoch` from `from_seq` on, and all its reads.
-    /// False if that epoch is over.
+    /// Handles the target's rejection of all reads of `epoch`, and of its writes from `from_seq`
+    /// on. Returns false if that epoch is over.
     pub(crate) fn on_refused(&mut self, epoch: u64, from_seq: u64, now: Time, pause: u64) -> bool {
         if epoch != self.epoch {
             return false;
@@ -230,7 +230,7 @@ impl Stream {
         true
     }
 
-    /// The same, since the target has no room for writes.
+    /// Like `on_refused`, for a target whose disk is full.
     pub(crate) fn on_no_room(&mut self, epoch: u64, from_seq: u64, now: Time, pause: u64) {
         if epoch == self.epoch {
             self.on_refused(epoch, from_seq, now, pause);
@@ -238,21 +238,20 @@ impl Stream {
         }
     }
 
-    /// Whether the target had no room just now, so that it is sent no writes.
+    /// Whether writes are suspended because the target recently reported a full disk.
     pub(crate) fn lacks_room(&self, now: Time) -> bool {
         now < self.no_room_until
     }
 
-    /// Removes the requests for the log that were certainly not applied, of those that are due by
-    /// `until`.
+    /// Removes the log requests that were certainly not applied and are due by `until`.
     pub(crate) fn give_up_certain(&mut self, until: Time) -> Vec<Ended> {
         let ended = self.take_certain(|write| write.deadline <= until).into_iter();
         ended.map(|write| write.ended(false)).collect()
     }
 
-    /// Has the leader's table answer the reads that were meant for the log, as that takes nothing
-    /// more; gives the client of each. Writes behind them are given up at the same moment, and none
-    /// of those that an earlier attempt may have put into the log is overtaken.
+    /// Converts logged reads into ordinary reads, because the log accepts no more entries, and
+    /// returns the client of each. The caller gives up later writes at the same time. No read
+    /// overtakes a write that an earlier attempt may have put into the log.
     pub(crate) fn read_without_log(&mut self) -> Vec<ConnId> {
         let reads = self.take_certain(|write| write.is_read).into_iter();
         let mut clients = Vec::new();
@@ -266,7 +265,7 @@ impl Stream {
         clients
     }
 
-    /// Removes those of the requests for the log that were certainly not applied, and are `wanted`.
+    /// Removes the log requests that were certainly not applied and match `wanted`.
     fn take_certain(&mut self, wanted: impl Fn(&Write) -> bool) -> Vec<Write> {
         assert_eq!(self.sent, 0, "what is out is not given up");
         let mut taken = Vec::new();
@@ -295,10 +294,10 @@ impl Stream {
         self.progress_at = now;
     }
 
-    /// The write `seq` has its reply.
+    /// Removes and returns the write `seq`, whose reply has arrived.
     #[inline]
     pub(crate) fn settle_write(&mut self, seq: u64, now: Time) -> Option<Write> {
-        // Most answers come in the order of the writes.
+        // Most replies arrive in the order of the writes.
         let at = match self.writes.front() {
             Some(first) if first.seq == seq => 0,
             _ => self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?,
@@ -307,10 +306,10 @@ impl Stream {
         self.take_write(at)
     }
 
-    /// The read `id` has its reply, given in `epoch`.
+    /// Removes and returns the read `id`, whose reply has arrived in `epoch`.
     pub(crate) fn settle_read(&mut self, id: u64, epoch: u64, now: Time) -> Option<Read> {
-        // An answer to an earlier attempt is as good: it was given after the read was asked. But a
-        // resent read may have followed writes that the earlier one did not wait for.
+        // A reply from an earlier epoch is recent enough, but is ignored: the resent read may
+        // follow writes that the earlier attempt did not wait for.
         if epoch != self.epoch {
             return None;
         }
@@ -319,7 +318,7 @@ impl Stream {
         Some(read)
     }
 
-    /// The target answers: it has time again.
+    /// Resets the resend timeout after a reply.
     fn on_answer(&mut self, now: Time) {
         self.progress_at = now;
         self.patience = SILENCE_MICROS;
@@ -332,17 +331,18 @@ impl Stream {
         Some(read)
     }
 
-    /// Puts a read back that is joined to the next one, with its reply.
+    /// Puts back a read that is joined to the next one, and buffers its reply.
     pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8]) {
         let total = self.kept.get(&(id - 1)).map_or(0, |before| before.total) + reply.len();
-        // What will not be sent is not kept.
+        // Do not buffer a reply that is too long to send.
         let reply = if total > MAX_REPLY_BYTES { REPLY_TOO_LONG } else { reply };
         self.kept.insert(id, Kept { bytes: reply.to_vec(), total });
         self.bytes += read.args.as_args().bytes().len();
         self.reads.insert(id, read);
     }
 
-    /// The replies of those joined to the read `id`, the last of them, and who waits for each.
+    /// Removes the buffered replies of the reads joined to `id`, the last read of its command, and
+    /// returns them with their destinations.
     pub(crate) fn take_kept(&mut self, id: u64) -> Vec<(ReplyTo, Vec<u8>)> {
         let mut taken = Vec::new();
         let mut before = id - 1;
@@ -370,7 +370,7 @@ impl Stream {
         Some(write)
     }
 
-    /// Removes and gives what waited past its deadline.
+    /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Ended> {
         let mut expired = Vec::new();
         let mut at = self.patient();
@@ -385,12 +385,12 @@ impl Stream {
         expired
     }
 
-    /// How many writes at the front wait for as long as it takes.
+    /// The number of writes at the front of the queue that have no deadline.
     fn patient(&self) -> usize {
         self.writes.iter().take_while(|write| write.is_patient()).count()
     }
 
-    /// Removes the reads that are due by `until`; they have done nothing.
+    /// Removes the reads that are due by `until`. Reads have no effect, so none is uncertain.
     pub(crate) fn give_up_reads(&mut self, until: Time) -> Vec<Ended> {
         let mut ended = Vec::new();
         while let Some((&id, read)) = self.reads.first_key_value()
@@ -405,8 +405,8 @@ impl Stream {
         ended
     }
 
-    /// The next chunk of writes to send, if any may be sent now. The first feature level has no
-    /// place for the names of senders.
+    /// The next batch of writes, if one may be sent now. `names_senders` is false at the first
+    /// feature level, whose format has no sender field.
     pub(crate) fn next_chunk(
         &mut self,
         origin: Origin,
@@ -445,8 +445,8 @@ impl Stream {
         Some(CutChunk { epoch, begins, first_seq, commands, bytes: chunk.finish() })
     }
 
-    /// About how many writes the next chunk has, and how many bytes of arguments: a leader without
-    /// room may keep it for long, and is to keep no more than what is in it.
+    /// Estimates the next batch's number of writes and bytes of arguments. A leader under back
+    /// pressure may hold the batch for long, so its buffer should have no spare capacity.
     fn next_chunk_size(&self) -> (usize, usize) {
         if self.unsent_bytes <= self.chunk_bytes {
             return (self.writes.len() - self.sent, self.unsent_bytes);
@@ -462,8 +462,8 @@ impl Stream {
         (count, bytes)
     }
 
-    /// Gives the unsent reads to `send`, if any may be sent now; call it after the chunks. While
-    /// writes wait for room, those behind a write of their own connection wait with it.
+    /// Passes the unsent reads to `send`, if they may be sent now. Call this after `next_chunk`.
+    /// While writes wait for disk space, a read behind a write of its own connection waits too.
     pub(crate) fn send_reads(&mut self, now: Time, mut send: impl FnMut(u64, ReadToSend<'_>)) {
         let no_room = self.sent < self.writes.len();
         if !no_room {
@@ -495,7 +495,7 @@ impl Stream {
         }
     }
 
-    /// Reads that waited for a write may go, before those that came later.
+    /// Requeues the held reads ahead of later reads.
     fn look_at_held_reads(&mut self) {
         if !self.held_reads.is_empty() {
             self.held_reads.append(&mut self.unsent_reads);
@@ -503,23 +503,23 @@ impl Stream {
         }
     }
 
-    /// Whether a write that its connection sent before it is not settled.
+    /// Whether an earlier write of the read's connection is unsettled.
     fn is_behind_own_write(&self, read: &Read) -> bool {
         let mut before = self.writes.iter().take_while(|write| write.seq <= read.after_seq);
         before.any(|write| write.reply_to.conn() == read.reply_to.conn())
     }
 
-    /// Whether the target has answered nothing for too long: it is time to start over.
+    /// Whether the resend timeout has expired.
     pub(crate) fn is_silent(&self, now: Time) -> bool {
         !self.nothing_out() && now.since(self.progress_at) >= self.patience
     }
 
-    /// The target is about to answer, as far as can be seen.
+    /// Extends the resend timeout, because a reply seems to be on its way.
     pub(crate) fn wait_on(&mut self, now: Time) {
         self.progress_at = now;
     }
 
-    /// When something is due although nothing happens.
+    /// The time of the next request timeout or resend.
     pub(crate) fn deadline(&self) -> Time {
         let write = self.writes.get(self.patient()).map_or(Time::NEVER, |write| write.deadline);
         let read = self.reads.first_key_value().map_or(Time::NEVER, |(_, read)| read.deadline);
@@ -542,22 +542,22 @@ impl Stream {
         self.writes.front().map(|write| write.seq)
     }
 
-    /// Where the requests go: the leader's term and node.
+    /// The term and node of the leader that receives the requests.
     pub(crate) fn target(&self) -> Option<(u64, NodeId)> {
         self.target
     }
 
-    /// Whether so much is unsettled that clients must wait.
+    /// Whether the unsettled requests have reached a limit, so that clients must wait.
     pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
         self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes
     }
 
-    /// Bytes of the long writes that are not settled.
+    /// Bytes of the unsettled long writes.
     pub(crate) fn long_bytes(&self) -> usize {
         self.long_bytes
     }
 
-    /// Whether nobody waits for anything of it.
+    /// Whether the stream has no unsettled requests.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.writes.is_empty() && self.reads.is_empty()
     }
@@ -572,7 +572,7 @@ impl Stream {
         self.sent == 0 && self.unsent_reads.len() + self.held_reads.len() == self.reads.len()
     }
 
-    /// Everything of this stream up to here is settled.
+    /// The seq up to which all writes of this stream are settled.
     fn acked(&self) -> u64 {
         self.lowest_unsettled().map_or(self.last_seq, |seq| seq - 1)
     }

@@ -1,6 +1,6 @@
-//! This node's streams to the leaders of all shards, and which of them have something to do.
+//! This node's request streams, one per shard, and the list of active (*awake*) streams.
 //!
-//! With a thousand shards a turn has requests for a few. Only those are looked at.
+//! Of a thousand shards, only a few have requests in any turn. A turn visits only their streams.
 //!
 //! Invariant: a stream with an open request is awake.
 
@@ -14,7 +14,7 @@ use crate::small_map::SmallMap;
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     all: SmallMap<ShardId, Held>,
-    /// Those that are awake, each once.
+    /// The shards of the awake streams, without duplicates.
     awake: SmallVec<[ShardId; 4]>,
 }
 
@@ -25,12 +25,12 @@ struct Held {
 }
 
 impl Streams {
-    /// That of a shard.
+    /// The stream of a shard.
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Stream> {
         self.all.get(&shard).map(|held| &held.stream)
     }
 
-    /// That of a shard, to be changed: it is awake from now on.
+    /// Returns the stream of a shard for a change, and marks the stream awake.
     #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Stream> {
         let held = self.all.get_mut(&shard)?;
@@ -41,8 +41,8 @@ impl Streams {
         Some(&mut held.stream)
     }
 
-    /// The shard of the stream at a place among those with open requests. Others that are found
-    /// there go to sleep.
+    /// The shard at index `place` of the awake list. Idle streams found at that index leave the
+    /// list.
     #[inline]
     pub(crate) fn awake_at(&mut self, place: usize) -> Option<ShardId> {
         loop {
@@ -56,12 +56,12 @@ impl Streams {
         }
     }
 
-    /// All that have open requests, and perhaps others.
+    /// All streams with open requests, and possibly some idle ones.
     pub(crate) fn awake(&self) -> impl Iterator<Item = &Stream> {
         self.awake.iter().filter_map(|shard| self.get(*shard))
     }
 
-    /// All of them, to be told of something that opens no request.
+    /// All streams. The caller must not add requests, since this wakes no stream.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
         self.all.values_mut().map(|held| &mut held.stream)
     }

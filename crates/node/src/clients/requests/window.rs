@@ -1,32 +1,32 @@
-//! How many long commands a node has under way, so that each is done in time.
+//! Flow control for long commands: limits their bytes in flight so that none times out.
 //!
-//! A request is held for some seconds only, counted from when it enters its stream. What the shards
-//! get done meanwhile depends on their disks, the network and what others ask of them. So the
-//! window shrinks by half where answers to long commands take long, and grows again by what is
-//! answered quickly. Short commands don't wait for it: they are limited by their number.
+//! A request times out a few seconds after it enters its stream. The shards' throughput depends on
+//! disks, network and other load, so the window adapts: it halves when replies to long commands are
+//! slow, and grows with each quick reply. Short commands bypass the window; the streams limit their
+//! number.
 
 use flotilla_raft::Time;
 
 use crate::clients::requests::stream::Stream;
 use crate::clients::requests::streams::Streams;
 
-/// A command is long from so many bytes on.
+/// A command of at least this many bytes is long.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
-/// The window at first, bytes.
+/// The initial window, bytes.
 const FIRST_BYTES: usize = 8 << 20;
-/// The smallest window and the largest, bytes. One command always has room.
+/// The smallest and the largest window, bytes. A single command is always admitted.
 const MIN_BYTES: usize = 1 << 20;
 const MAX_BYTES: usize = 64 << 20;
-/// Answers that take longer make the window smaller, microseconds.
+/// Slower replies shrink the window, microseconds.
 const SLOW_MICROS: u64 = 500_000;
-/// Answers that take less make it larger, microseconds.
+/// Faster replies grow the window, microseconds.
 const QUICK_MICROS: u64 = 200_000;
 
 /// The window of a node.
 #[derive(Debug)]
 pub(crate) struct Window {
     bytes: usize,
-    /// When it was made smaller: what was asked before says nothing of the present one.
+    /// When the window last shrank. Requests from before then cannot shrink it again.
     cut_at: Time,
 }
 
@@ -37,7 +37,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Whether a long command of so many bytes may enter one of the streams.
+    /// Whether a long command of `bytes` may enter a stream.
     pub(crate) fn admits(&self, bytes: usize, streams: &Streams) -> bool {
         self.has_room(bytes, streams.awake().map(Stream::long_bytes).sum())
     }
@@ -46,7 +46,7 @@ impl Window {
         open == 0 || open + bytes <= self.bytes
     }
 
-    /// A long command that was asked at a moment has its answer.
+    /// Adjusts the window after the reply to a long command submitted at `asked_at`.
     pub(crate) fn on_answer(&mut self, bytes: usize, asked_at: Time, now: Time) {
         let took = now.since(asked_at);
         if took > SLOW_MICROS && asked_at >= self.cut_at {
@@ -66,8 +66,8 @@ mod tests {
 
     const VALUE: usize = 8 << 20;
 
-    /// The shards take so many bytes a second, and clients always have more. Gives the longest wait
-    /// once the window has settled.
+    /// Simulates shards with the given throughput under saturating load. Returns the longest
+    /// latency once the window is stable.
     fn longest(bytes_per_second: u64) -> u64 {
         let mut window = Window::default();
         let (mut now, mut open, mut longest) = (0, VecDeque::new(), 0);

@@ -1,4 +1,4 @@
-//! What a stream is asked, what it sends, and how a request ends.
+//! The types of a stream's requests: submitted, queued, sent and failed.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_raft::Time;
@@ -6,39 +6,39 @@ use flotilla_shard::ShardId;
 
 use crate::event::ConnId;
 
-/// Where a reply goes.
+/// The destination of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTo {
-    /// Straight to the place kept in a client's row of replies.
+    /// A reserved place in a client's reply queue.
     Client {
-        /// Whose.
+        /// The client's connection.
         conn: ConnId,
-        /// Which.
+        /// The place in the reply queue.
         place: u64,
     },
-    /// To one part of a command over several slots or shards.
+    /// One part of a command that spans several slots or shards.
     Part {
-        /// Whose command.
+        /// The client's connection.
         conn: ConnId,
-        /// The command.
+        /// The id of the command's scatter/gather state.
         gather: u64,
-        /// Which part.
+        /// The index of the part.
         part: usize,
     },
-    /// To a transaction over several shards.
+    /// A cross-shard transaction.
     Transaction {
-        /// Its number on this node.
+        /// The transaction's number on this node.
         number: u64,
-        /// Whose answer it is.
+        /// The shard that replies.
         shard: ShardId,
-        /// Which part of that.
+        /// The index of the part within that shard.
         part: u32,
     },
 }
 
 impl ReplyTo {
-    /// A number below 128 that stands for the client, and for others: by it what a client has sent
-    /// is kept in its order where something has to wait.
+    /// A 7-bit hash of the client or transaction. When a request has to wait, the shard uses the
+    /// hash to keep that client's requests in order. Several clients share each value.
     #[inline]
     pub(crate) fn sender(self) -> u8 {
         let number = match self {
@@ -48,7 +48,7 @@ impl ReplyTo {
         number as u8 & 0x7f
     }
 
-    /// The client that asked, if it is one.
+    /// The client's connection, or `ConnId::NOBODY` for a transaction.
     pub(crate) fn conn(self) -> ConnId {
         match self {
             Self::Client { conn, .. } | Self::Part { conn, .. } => conn,
@@ -57,135 +57,135 @@ impl ReplyTo {
     }
 }
 
-/// How a request is done.
+/// How a request is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// By an entry of the shard's log, once, on every replica.
+    /// Through the shard's log, exactly once on every replica.
     Write,
-    /// A read in the same way, since writes of its connection may follow it: each of them takes
-    /// effect at its place in the log, so none has to wait for another's answer (P8).
+    /// A read through the log, because writes of its connection may follow. The log orders the read
+    /// and the writes, so none has to wait for another's reply (P8).
     LoggedRead,
-    /// From the leader's table.
+    /// From the leader's state machine, without a log entry.
     Read,
 }
 
-/// A request in the log that is not settled.
+/// An unsettled request for the log: a write or a logged read.
 #[derive(Debug)]
 pub(crate) struct Write {
-    /// Its number among all of this origin's writes.
+    /// The sequence number among all writes of this origin.
     pub(crate) seq: u64,
-    /// Its slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
     pub(crate) slot: u16,
-    /// The slot's ownership generation it was routed by.
+    /// The slot's ownership generation when the request was routed.
     pub(crate) generation: u32,
-    /// Whether the next write is applied with it, or neither.
+    /// Whether this write and the next are applied atomically.
     pub(crate) joined: bool,
     /// The command.
     pub(crate) args: ArgsBuf,
-    /// Who waits for it.
+    /// The destination of the reply.
     pub(crate) reply_to: ReplyTo,
-    /// When the client is told that it took too long.
+    /// When the request times out.
     pub(crate) deadline: Time,
-    /// How much it makes beside what it carries, bytes.
+    /// Estimated bytes that the command creates beyond its arguments, as `SETRANGE` does.
     pub(super) padding: usize,
     /// Whether an earlier attempt ended without an answer.
     pub(super) uncertain: bool,
-    /// Whether it changes nothing.
+    /// Whether the request is a logged read.
     pub(super) is_read: bool,
 }
 
 impl Write {
-    /// How long the command is, bytes.
+    /// The length of the command, bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.args.as_args().bytes().len()
     }
 
-    /// Whether its client is never told that it took too long.
+    /// Whether the request never times out.
     pub(crate) fn is_patient(&self) -> bool {
         self.deadline == Time::NEVER
     }
 
-    /// How it is done.
+    /// How the request is executed.
     pub(crate) fn way(&self) -> Way {
         if self.is_read { Way::LoggedRead } else { Way::Write }
     }
 
-    /// It ends without a reply of the shard's, and `may_be_applied`.
+    /// Ends the request without a reply from the shard.
     pub(super) fn ended(self, may_be_applied: bool) -> Ended {
         let (way, uncertain) = (self.way(), may_be_applied && !self.is_read);
         Ended { reply_to: self.reply_to, uncertain, way, args: self.args }
     }
 }
 
-/// A read that is not answered.
+/// An unanswered read.
 #[derive(Debug)]
 pub(crate) struct Read {
-    /// Its slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
     pub(crate) slot: u16,
-    /// The slot's ownership generation it was routed by.
+    /// The slot's ownership generation when the request was routed.
     pub(crate) generation: u32,
-    /// Whether the next read is served at the same moment.
+    /// Whether this read and the next are served from the same state.
     pub(crate) joined: bool,
-    /// The last write of its connection in this shard that was open when it came, or 0.
+    /// The seq of the connection's last open write in this shard when the read arrived, or 0.
     pub(crate) after_seq: u64,
     /// The command.
     pub(crate) args: ArgsBuf,
-    /// Who waits for it.
+    /// The destination of the reply.
     pub(crate) reply_to: ReplyTo,
-    /// When the client is told that it took too long.
+    /// When the request times out.
     pub(crate) deadline: Time,
 }
 
 impl Read {
-    /// It ends without a reply of the shard's.
+    /// Ends the read without a reply from the shard.
     pub(super) fn ended(self) -> Ended {
         let (uncertain, way) = (false, Way::Read);
         Ended { reply_to: self.reply_to, uncertain, way, args: self.args }
     }
 }
 
-/// A request that a client makes of the stream's shard.
+/// A client's request, as submitted to a stream.
 #[derive(Debug)]
 pub(crate) struct Ask {
-    /// Its slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
     pub(crate) slot: u16,
-    /// Whether the next one is a part of the same command: it is done at the same moment.
+    /// Whether the next request belongs to the same command; both are then executed atomically.
     pub(crate) joined: bool,
     /// The command.
     pub(crate) args: ArgsBuf,
-    /// Who waits for it.
+    /// The destination of the reply.
     pub(crate) reply_to: ReplyTo,
-    /// When the client is told that it took too long.
+    /// When the request times out.
     pub(crate) deadline: Time,
 }
 
 /// A read as it is sent.
 #[derive(Debug)]
 pub(crate) struct ReadToSend<'a> {
-    /// Its number in this stream.
+    /// The read's number in this stream.
     pub(crate) id: u64,
-    /// Its slot.
+    /// The command's slot.
     pub(crate) slot: u16,
     /// The ownership generation.
     pub(crate) generation: u32,
-    /// Whether it must see writes sent before it in this epoch.
+    /// Whether the read must see the writes sent before it in this epoch.
     pub(crate) after_writes: bool,
-    /// Whether the next one is served at the same moment.
+    /// Whether this read and the next are served from the same state.
     pub(crate) joined: bool,
-    /// Whose it is, as [`ReplyTo::sender`] says.
+    /// The client's hash, from [`ReplyTo::sender`].
     pub(crate) sender: u8,
     /// The command.
     pub(crate) args: Args<'a>,
 }
 
-/// A request that ended without a reply of the shard's.
+/// A request that ended without a reply from the shard.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    /// Who waits for it.
+    /// The destination of the reply.
     pub(crate) reply_to: ReplyTo,
-    /// Whether it is a write that may have been applied.
+    /// Whether the request is a write that may have been applied.
     pub(crate) uncertain: bool,
-    /// How it was to be done.
+    /// How the request was to be executed.
     pub(crate) way: Way,
     /// The command.
     pub(crate) args: ArgsBuf,

@@ -1,4 +1,4 @@
-//! A stream by itself.
+//! Unit tests of a stream.
 
 use super::*;
 use flotilla_kv::ArgsBuf;
@@ -23,7 +23,7 @@ fn write(stream: &mut Stream, seq: u64, joined: bool) {
     push(stream, seq, Way::Write, joined, &[b"INCR", b"k"], to(seq));
 }
 
-/// Who waits for each request that ended.
+/// The reply destinations of the failed requests.
 fn waiting(ended: Vec<Ended>) -> Vec<ReplyTo> {
     ended.into_iter().map(|ended| ended.reply_to).collect()
 }
@@ -53,7 +53,7 @@ fn started() -> Stream {
     stream
 }
 
-/// A leader that has no room keeps chunks for long.
+/// A leader under back pressure holds batches for long.
 #[test]
 fn a_chunk_has_no_more_memory_than_it_needs() {
     let mut stream = started();
@@ -93,8 +93,8 @@ fn an_epoch_with_reads_only_still_lists_its_writes_later() {
     assert_eq!(sent(&mut stream, 0), Some((1, Some(vec![1]), vec![1])));
 }
 
-/// The leader refused them, since it had not seen the writes, and with them all reads of this
-/// node, every few milliseconds.
+/// If such reads were sent, the leader would reject them for lack of the writes, and with them all
+/// reads of this node, every few milliseconds.
 #[test]
 fn reads_behind_a_write_that_waits_for_room_wait_with_it_and_others_go() {
     let mut stream = started();
@@ -117,7 +117,7 @@ fn reads_behind_a_write_that_waits_for_room_wait_with_it_and_others_go() {
     assert_eq!(gone, [(2, false), (1, true)]);
 }
 
-/// The answer to an earlier attempt may come while others' writes still wait.
+/// The reply to an earlier attempt may arrive while other clients' writes still wait.
 #[test]
 fn a_read_that_waited_for_a_write_goes_before_later_ones() {
     let mut stream = started();
@@ -296,8 +296,8 @@ fn silence_starts_over() {
     assert_eq!(sent(&mut stream, SILENCE_MICROS).map(|(epoch, ..)| epoch), Some(2));
 }
 
-/// Tens of megabytes that take seconds to arrive were sent again each second, behind the copies
-/// before.
+/// Without back-off, tens of megabytes that take seconds to arrive would be resent every second,
+/// behind the earlier copies.
 #[test]
 fn who_is_silent_again_is_given_more_time() {
     let mut stream = started();
@@ -313,8 +313,8 @@ fn who_is_silent_again_is_given_more_time() {
     assert!(stream.is_silent(Time(now + SILENCE_MICROS)), "an answer is a new beginning");
 }
 
-/// The link broke between two packets of replies: an MGET had one part from before another
-/// client's MSET and one from behind it.
+/// If the link breaks between two reply packets, an MGET must not combine parts from before and
+/// after another client's MSET.
 #[test]
 fn a_restart_asks_for_all_parts_of_a_command_again() {
     let mut stream = Stream::new(CHUNK_BYTES);
@@ -340,7 +340,7 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
     assert_eq!(stream.take_kept(3), [(to(99), b"new too".to_vec()), (to(99), b"new".to_vec())]);
     assert_eq!((stream.bytes, stream.kept.len(), stream.reads.len()), (0, 0, 0));
 
-    // What is too long for one reply is not kept.
+    // Parts beyond the reply limit are not buffered.
     (0..3).for_each(|_| read(&mut stream, 0));
     stream.reads.values_mut().for_each(|read| read.joined = true);
     assert_eq!(ask(&mut stream), [4, 5, 6]);
