@@ -1,14 +1,15 @@
-//! Clients that wait until a key has something for them, such as those of `BLPOP`.
+//! The leader's side of blocking commands such as `BLPOP`: wakes clients when a key has data.
 //!
-//! Such a client sleeps at its node. The leader of each shard with one of its keys has a *bell* for
-//! it, and rings when there is something: then the node executes the command like any other. So
-//! nothing is taken out for a client that may be gone, and who sleeps costs no entries of the log.
+//! A blocked client waits on its own node. That node registers a wake-up (a *bell*) with the leader
+//! of each shard that owns one of the keys. When a key has data, the leader notifies the node
+//! (*rings*), and the node executes the command like any other. So the leader pops nothing for a
+//! client that may be gone, and waiting costs no log entries.
 //!
-//! Bells of one key ring in the order in which the clients began to wait, one for each element. A
-//! client that does not come within [`PATIENCE_MICROS`] may be gone, and the next one has its turn.
+//! The leader wakes a key's clients in the order in which they blocked, one per element. If a
+//! client does not execute its command within [`PATIENCE_MICROS`], the leader wakes the next one.
 //!
-//! A bell is no part of the state. It goes with the leader's term, and with the link to its node;
-//! the node hangs it again at the next leader.
+//! Registrations are not replicated. They end with the leader's term or with the link to their
+//! node, which then registers again with the next leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,32 +25,32 @@ use crate::transport::codec::{
     BellItem, BellItems, BellNews, LinkError, PacketKind, Since, put_bell,
 };
 
-/// So long a client has for taking what its bell was rung for, microseconds.
+/// The time that a woken client has to take its element, microseconds.
 const PATIENCE_MICROS: u64 = 100_000;
 
-/// A client that waits; the first one to begin is the least.
+/// A blocked client. The client that blocked first sorts first.
 pub(crate) type Sleeper = (Since, NodeId);
 
-/// The bells that hang in a shard.
+/// The wake-up registrations of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Bells {
     all: BTreeMap<Sleeper, Bell>,
     by_key: BTreeMap<AwaitedKey, BTreeSet<Sleeper>>,
-    /// When a client is late that was rung for; that may be over.
+    /// The next timeout of a woken client; may be stale.
     late_at: Option<Time>,
 }
 
 #[derive(Debug)]
 struct Bell {
     args: ArgsBuf,
-    /// The keys of this shard that it waits for, in the order of the command.
+    /// The awaited keys in this shard, in the command's order.
     keys: Vec<(AwaitedKey, Vec<u8>)>,
-    /// For which key it was rung, and when.
+    /// The key for which the client was woken, and when.
     rung: Option<(AwaitedKey, Time)>,
 }
 
 impl Bells {
-    /// A client wants to be told. Gives those who are to hear now, which may be this one.
+    /// Registers a blocked client. Returns the clients to wake now, possibly including this one.
     pub(crate) fn hang(
         &mut self,
         machine: &mut Machine,
@@ -79,7 +80,7 @@ impl Bells {
         awaited.into_iter().flat_map(|key| self.look(machine, key, now)).collect()
     }
 
-    /// A client waits no more. Gives those who are to hear now: it may have left something.
+    /// Unregisters a client. Returns the clients to wake now for any elements that it has left.
     pub(crate) fn take_down(
         &mut self,
         machine: &mut Machine,
@@ -106,7 +107,7 @@ impl Bells {
         left
     }
 
-    /// A node is out of reach: its clients wait no more, or hang their bells again.
+    /// Drops the registrations of an unreachable node. Clients that still wait will register again.
     pub(crate) fn forget_node(&mut self, machine: &mut Machine, node: NodeId) {
         let of_node = self.all.keys().filter(|(_, of)| *of == node);
         for sleeper in of_node.copied().collect::<Vec<_>>() {
@@ -114,7 +115,7 @@ impl Bells {
         }
     }
 
-    /// Looks at what has changed in the shard, and who is late. Gives those who are to hear now.
+    /// Checks the changed keys and the timeouts of woken clients. Returns the clients to wake now.
     pub(crate) fn look_around(&mut self, machine: &mut Machine, now: Time) -> Vec<Sleeper> {
         let mut keys = BTreeSet::new();
         if let Some(news) = machine.take_awaited_news() {
@@ -132,7 +133,7 @@ impl Bells {
         keys.into_iter().flat_map(|key| self.look(machine, key, now)).collect()
     }
 
-    /// Databases were exchanged: each client waits for the keys that have the names now.
+    /// Registers all clients again after `SWAPDB`, since their key names now refer to other keys.
     fn hang_all_again(&mut self, machine: &mut Machine, now: Time) -> Vec<Sleeper> {
         let mut rung = Vec::new();
         for sleeper in self.all.keys().copied().collect::<Vec<_>>() {
@@ -143,7 +144,7 @@ impl Bells {
         rung
     }
 
-    /// Rings for as many clients as a key has something for, less those that are on their way.
+    /// Wakes as many clients as the key can serve, minus the clients already woken for it.
     fn look(&mut self, machine: &Machine, key: AwaitedKey, now: Time) -> Vec<Sleeper> {
         let Some(sleepers) = self.by_key.get(&key) else { return Vec::new() };
         let (mut on_their_way, mut rung) = (0, Vec::new());
@@ -161,7 +162,7 @@ impl Bells {
                     bell.rung = Some((key, now));
                     rung.push(*sleeper);
                 }
-                // Others may wait for another kind of value.
+                // Later clients may wait for another type of value.
                 Some(Supply::WrongKind) => {}
                 _ => break,
             }
@@ -172,7 +173,8 @@ impl Bells {
         rung
     }
 
-    /// The shard has another leader, or another table. Gives all who have waited.
+    /// Drops all registrations because the leader or the state machine has changed, and returns
+    /// their clients.
     pub(crate) fn end(&mut self, machine: Option<&mut Machine>) -> Vec<Sleeper> {
         if let Some(machine) = machine {
             self.by_key.keys().for_each(|key| machine.set_awaited(*key, false));
@@ -180,7 +182,7 @@ impl Bells {
         std::mem::take(self).all.into_keys().collect()
     }
 
-    /// When somebody is late.
+    /// The next timeout of a woken client.
     pub(crate) fn deadline(&self) -> Time {
         self.late_at.unwrap_or(Time::NEVER)
     }
@@ -190,9 +192,9 @@ fn is_late(rung_at: Time, now: Time) -> bool {
     now.since(rung_at) >= PATIENCE_MICROS
 }
 
-/// Bells as this node has them for all shards that it leads.
+/// Wake-ups of blocked clients, for all shards that this node leads.
 impl Shards {
-    /// Tells a leader something about a bell: this node, or another one.
+    /// Sends a registration or its cancellation to a local or remote leader.
     pub(crate) fn tell_of_bell(
         &mut self,
         cx: &mut Context,
@@ -207,7 +209,7 @@ impl Shards {
         }
     }
 
-    /// What a peer says of bells: its own, or those that this node has hung there.
+    /// Handles a peer's packet: its registrations here, and wake-ups for this node's clients.
     pub(crate) fn on_bells(
         &mut self,
         cx: &mut Context,
@@ -239,7 +241,7 @@ impl Shards {
                 let Ok(args) = Args::parse(command) else { return };
                 lead.bells.hang(machine, sleeper, (args.into(), is_first), now)
             }
-            // The command itself waits until there is a table, and the bell is hung again.
+            // Wake the client: its command waits until the data is loaded, then registers again.
             (BellNews::Hang { .. }, _) => vec![sleeper],
             (BellNews::TakeDown, State::Serving(machine)) => {
                 lead.bells.take_down(machine, sleeper, now)
@@ -249,7 +251,7 @@ impl Shards {
         ring(cx, shard, rung);
     }
 
-    /// Rings for clients whose keys have something now.
+    /// Wakes the clients whose keys now have data.
     pub(crate) fn ring_bells(&mut self, cx: &mut Context, now: Time) {
         let replicas = self.replicas.glance();
         if !replicas.has_rings && replicas.bells_at > now {
@@ -264,7 +266,7 @@ impl Shards {
         }
     }
 
-    /// Has the leaders here note what happens to their keys, or not: nobody else does.
+    /// Turns the recording of keyspace events on or off. Only leaders record them.
     pub(crate) fn note_key_events(&mut self, are_wanted: bool) {
         if !are_wanted && !self.replicas.glance().notes_events {
             return;
@@ -278,7 +280,7 @@ impl Shards {
         }
     }
 
-    /// A node is out of reach.
+    /// Drops the registrations of an unreachable node in all shards.
     pub(crate) fn forget_bells_of(&mut self, node: NodeId) {
         for replica in self.replicas.values_mut() {
             if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
@@ -288,7 +290,7 @@ impl Shards {
     }
 }
 
-/// Tells the nodes of clients that there is something for these.
+/// Sends wake-ups to the nodes of these clients.
 pub(crate) fn ring(cx: &mut Context, shard: ShardId, sleepers: Vec<Sleeper>) {
     for (since, node) in sleepers {
         if node == cx.me {

@@ -1,16 +1,16 @@
 //! The clock of a shard (P9).
 //!
-//! It follows the median of its voters' wall clocks. Every frame between nodes carries its sender's
-//! wall clock. What is kept is the difference to the own monotonic clock when the frame arrived, so
-//! the estimate advances between frames. With fewer clocks known than a quorum there is no median:
-//! one wrong clock could decide alone.
+//! The shard clock follows the median of the voters' wall clocks. Every frame between nodes carries
+//! the sender's wall clock. The receiver stores the offset to its own monotonic clock, so the
+//! estimate advances between frames. The median needs the clocks of a quorum; with fewer, one wrong
+//! clock could decide alone.
 //!
-//! The median jumps when wall clocks are set, and the shard's clock can't go back. The leader sees
-//! a jump by its own monotonic clock. After one ahead the shard's clock follows. After one back it
-//! goes on at its pace, *ahead* of the median by what that has lost; entries tell the replicas how
-//! far ahead it is, and later jumps ahead use that up first.
+//! The median jumps when wall clocks are set, but the shard clock cannot go back. The leader
+//! detects a jump against its monotonic clock. The shard clock follows a forward jump. After a
+//! backward jump the shard clock keeps its pace and runs *ahead* of the median by the size of the
+//! jump. Entries replicate this amount, and later forward jumps reduce it first.
 //!
-//! Invariants: stamps never go back; the clock is never behind the median.
+//! Invariants: entry timestamps never decrease; the shard clock is never behind the median.
 
 use std::collections::BTreeMap;
 
@@ -24,38 +24,37 @@ use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
-/// A median that moves by more than this against the monotonic clock was set, milliseconds. Smaller
-/// differences are those of clocks that are kept right, and of late frames: the shard's clock waits
-/// for the median, if it must.
+/// A larger move of the median against the monotonic clock is a jump, milliseconds. Smaller moves
+/// come from clock synchronization and late frames; the shard clock then waits for the median if
+/// necessary.
 const JUMP_MS: u64 = 250;
-/// The operator is told of jumps of so many milliseconds.
+/// Jumps of at least this many milliseconds are reported to the operator.
 const TOLD_MS: u64 = 1_000;
-/// The clocks of the shards led here are looked at this often, microseconds.
+/// The interval at which a leader checks its shard clocks for jumps, microseconds.
 const LOOK_MICROS: u64 = 1_000_000;
-/// Clocks that are kept right drift apart by less than one part in so many.
+/// Synchronized clocks drift apart by less than one part in this many.
 const DRIFT_PART: u64 = 1_000;
-/// A leader that begins does not know whether clocks were set since the last stamp. Where the
-/// shard's clock was further ahead than this and the median has reached it, they may have been,
-/// milliseconds.
+/// A new leader cannot know whether clocks were set since the last timestamp. It assumes so if the
+/// shard clock was more than this many milliseconds ahead and the median has caught up.
 const CERTAIN_MS: u64 = 60_000;
 
-/// The wall clocks of other nodes, as far as they were heard.
+/// Estimates of the other nodes' wall clocks.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {
-    /// Wall clock less own monotonic clock, milliseconds.
+    /// Each node's wall clock minus this node's monotonic clock, milliseconds.
     offsets_ms: SmallMap<NodeId, i64>,
-    /// When the shards' clocks were last looked at for jumps.
+    /// When the shard clocks were last checked for jumps.
     looked_at: Time,
 }
 
 impl Clock {
-    /// `node` said that its wall clock was `wall_ms`.
+    /// Records the wall clock that `node` has reported.
     pub(crate) fn heard(&mut self, node: NodeId, wall_ms: u64, now: Now) {
         self.offsets_ms.insert(node, (wall_ms as i64).wrapping_sub(monotonic_ms(now)));
     }
 
-    /// The median of the voters' wall clocks, milliseconds since 1970; of an even number the lower
-    /// middle one. `None` while fewer than a quorum are known.
+    /// The median of the voters' wall clocks, milliseconds since 1970; the lower median for an even
+    /// count. `None` while fewer than a quorum of clocks are known.
     pub(crate) fn median_ms(
         &self,
         voters: impl Iterator<Item = NodeId>,
@@ -83,42 +82,42 @@ impl Clock {
 /// The clock of a shard, as its leader keeps it.
 #[derive(Debug, Default)]
 pub(crate) struct ShardClock {
-    /// The stamp of the last entry that this leader proposed, milliseconds.
+    /// The timestamp of the last entry that this leader proposed, milliseconds.
     stamp_ms: u64,
-    /// By how much it is ahead of the median, milliseconds.
+    /// How far the shard clock is ahead of the median, milliseconds.
     ahead_ms: u64,
-    /// The median less the monotonic clock, milliseconds, but for jumps since the last look; `None`
-    /// before the first look of the term.
+    /// The median minus the monotonic clock, milliseconds, excluding jumps since the last check.
+    /// `None` before the first check of the term.
     offset_ms: Option<i64>,
-    /// The jumps since the last regular look, taken together.
+    /// The sum of the jumps since the last periodic check.
     jumps: Jump,
 }
 
-/// Wall clocks were set.
+/// A jump of the wall clocks.
 #[derive(Clone, Copy, Debug, Default)]
 struct Jump {
-    /// By how much the median went ahead, milliseconds; below 0 if it went back.
+    /// How far the median jumped forward, milliseconds; negative for a backward jump.
     median_ms: i64,
-    /// By how much the shard's clock went ahead with it, milliseconds.
+    /// How far the shard clock jumped forward as a result, milliseconds.
     clock_ms: u64,
 }
 
-/// What the clock of a shard shows at a moment.
+/// A reading of a shard clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reading {
-    /// The clock: what an entry would be stamped with, milliseconds.
+    /// The timestamp that an entry would get, milliseconds.
     pub(crate) clock_ms: u64,
-    /// By how much it is ahead of the median, milliseconds.
+    /// How far the shard clock is ahead of the median, milliseconds.
     ahead_ms: u64,
-    /// The median less the monotonic clock, milliseconds.
+    /// The median minus the monotonic clock, milliseconds.
     offset_ms: i64,
-    /// By how much the median has jumped since the last look, if it has, milliseconds.
+    /// The median's jump since the last check, if any, milliseconds.
     jump: Option<i64>,
 }
 
 impl ShardClock {
-    /// Reads it, by the median of the wall clocks. Every entry before this leader's first is
-    /// applied.
+    /// Reads the shard clock, given the median of the wall clocks. All entries of earlier terms
+    /// must be applied.
     pub(crate) fn read(&self, machine: &Machine, median_ms: u64, now: Now) -> Reading {
         let last_ms = self.stamp_ms.max(machine.clock_ms());
         let offset_ms = (median_ms as i64).wrapping_sub(monotonic_ms(now));
@@ -133,7 +132,7 @@ impl ShardClock {
         Reading { clock_ms, ahead_ms, offset_ms, jump }
     }
 
-    /// Goes by a reading from now on.
+    /// Adopts a reading and records its jump, if any.
     fn take(&mut self, reading: Reading) {
         if let Some(by_ms) = reading.jump {
             let used_up_ms = self.ahead_ms.saturating_sub(reading.ahead_ms);
@@ -147,8 +146,8 @@ impl ShardClock {
         }
     }
 
-    /// The stamp of the next entry, which is never below the last one's; and by how much the clock
-    /// is ahead, if the replicas don't know. Without a reading the clock stands still.
+    /// Returns the next entry's timestamp, which never decreases, and how far the clock is ahead if
+    /// the replicas do not know that yet. Without a reading the clock stands still.
     pub(crate) fn stamp(
         &mut self,
         reading: Option<Reading>,
@@ -162,8 +161,8 @@ impl ShardClock {
         (self.stamp_ms, news)
     }
 
-    /// The regular look, `since` microseconds after the last one: gives what the operator is to
-    /// hear of the shard.
+    /// Runs the periodic check, `since` microseconds after the previous one. Returns a warning for
+    /// the operator, if any.
     fn look(&mut self, reading: Reading, since: u64) -> Option<String> {
         self.take(reading);
         if let Some(offset_ms) = &mut self.offset_ms {
@@ -176,7 +175,7 @@ impl ShardClock {
 }
 
 impl Jump {
-    /// What it means for a shard, whose clock is ahead of the median by so much now.
+    /// Describes the jump's effect on a shard whose clock is now `ahead_ms` ahead of the median.
     fn text(self, ahead_ms: u64) -> String {
         let by = span(self.median_ms.unsigned_abs());
         if self.median_ms < 0 {
@@ -201,7 +200,7 @@ impl Jump {
     }
 }
 
-/// A time for people, in the largest unit of which it has several.
+/// Formats a duration in the largest unit that fits at least twice.
 fn span(ms: u64) -> String {
     const UNITS: [(u64, &str); 4] =
         [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];
@@ -210,12 +209,12 @@ fn span(ms: u64) -> String {
     format!("{} {unit}", (ms + unit_ms / 2) / unit_ms)
 }
 
-/// By how much the clock is ahead when a leader begins, and by how much the median has jumped since
-/// the last stamp, if it has; the replicas know how far ahead the clock was then.
+/// For a new leader: how far the shard clock is ahead, and the median's jump since the last
+/// timestamp, if any. `known_ms` is how far the clock was ahead then, as replicated.
 fn first_ahead(known_ms: u64, last_ms: u64, median_ms: u64) -> (u64, Option<i64>) {
     if known_ms > CERTAIN_MS && median_ms >= last_ms {
-        // Either so much time has passed, or wall clocks that had been behind were set right: then
-        // going on ahead of them would end all keys too early. As it is, some may live longer.
+        // Either that much time has passed, or slow wall clocks were corrected. After a correction,
+        // staying ahead would expire all keys early. This choice only lets some keys live longer.
         return (0, None);
     }
     let lost_ms = last_ms.saturating_sub(median_ms.saturating_add(known_ms));
@@ -225,7 +224,7 @@ fn first_ahead(known_ms: u64, last_ms: u64, median_ms: u64) -> (u64, Option<i64>
     (known_ms.saturating_add(lost_ms), Some(-i64::try_from(lost_ms).unwrap_or(i64::MAX)))
 }
 
-/// What is left of being ahead after a jump of the median.
+/// How far the shard clock is ahead after a jump of the median.
 fn less(ahead_ms: u64, jumped_ms: i64) -> u64 {
     match u64::try_from(jumped_ms) {
         Ok(jumped_ms) => ahead_ms.saturating_sub(jumped_ms),
@@ -234,8 +233,8 @@ fn less(ahead_ms: u64, jumped_ms: i64) -> u64 {
 }
 
 impl Shards {
-    /// Sees, about once a second, whether the wall clocks of the shards led here were set: their
-    /// replicas have to know at once, for times of day, and the operator too.
+    /// Checks the shards led here for wall-clock jumps, about once a second. Replicates a jump at
+    /// once, since absolute expiry times depend on it, and warns the operator.
     pub(crate) fn watch_clocks(&mut self, cx: &mut Context, now: Now) {
         let since = now.time.since(self.clock.looked_at);
         if since < LOOK_MICROS {
@@ -244,7 +243,7 @@ impl Shards {
         self.clock.looked_at = now.time;
         let mut told = BTreeMap::<String, Vec<String>>::new();
         let shards = self.replicas.shards_of(|_| true);
-        // Meta has no keys.
+        // The meta shard has no keys.
         for shard in shards.into_iter().filter(|shard| *shard != META) {
             let Some(reading) = self.shard_clock(cx, shard, now) else { continue };
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
@@ -263,7 +262,7 @@ impl Shards {
         }
     }
 
-    /// By how much the clocks of the shards here that have keys are ahead, at most.
+    /// The most that the clock of any local data shard is ahead of the median.
     pub(crate) fn data_clocks_ahead_ms(&self) -> u64 {
         let data = self.replicas.values().filter(|replica| replica.shard != META);
         data.filter_map(|replica| Some(replica.machine()?.ahead_ms())).max().unwrap_or(0)
@@ -271,7 +270,7 @@ impl Shards {
 }
 
 impl Now {
-    /// By how much the wall clock was set since `before`, milliseconds; below 0 if it was set back.
+    /// How far the wall clock has jumped since `before`, milliseconds; negative if backward.
     pub(crate) fn wall_shift_ms(self, before: Self) -> i64 {
         let wall_less_monotonic = |now: Self| (now.wall_ms as i64).wrapping_sub(monotonic_ms(now));
         wall_less_monotonic(self).wrapping_sub(wall_less_monotonic(before))
@@ -311,7 +310,7 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    /// A node of its own whose wall clock can be set, and who hears of that.
+    /// A single node with a settable wall clock, which may log warnings.
     fn host() -> Host {
         let mut host = Host::start(None, BTreeMap::new());
         host.may_warn = true;
@@ -329,7 +328,7 @@ mod tests {
         answer.strip_prefix(':').and_then(|digits| digits.parse().ok()).expect(&answer)
     }
 
-    /// Sets a key for two seconds, one until then, and sees them go.
+    /// Sets keys with a relative and an absolute two-second expiry, and checks that they expire.
     #[track_caller]
     fn check_times(host: &mut Host) {
         assert_eq!(answer(host, "SET lock me NX PX 2000"), "+OK");
@@ -361,7 +360,7 @@ mod tests {
         assert_eq!(seen(&host), (0, HOUR_MS as u64));
     }
 
-    /// A lock that was set after the correction stayed for as long as the clocks had been ahead.
+    /// A lock set after the correction must not outlive its TTL by the clocks' earlier error.
     #[test]
     fn times_are_right_at_once_after_clocks_were_ahead() {
         for ahead_ms in [3_000, HOUR_MS, 365 * 24 * HOUR_MS] {
@@ -374,7 +373,7 @@ mod tests {
             host.wall_ahead_ms = 0;
             host.wait(10_000);
             check_times(&mut host);
-            // Every replica knows, so that whoever starts again does.
+            // The offset is replicated, so it survives a restart.
             let until = host.now.wall_ms as i64 + 10_000;
             assert_eq!(answer(&mut host, &format!("SET later v PXAT {until}")), "+OK");
             host.now = Now { time: host.now.time + 7_000_000, wall_ms: host.now.wall_ms + 7_000 };
@@ -400,8 +399,8 @@ mod tests {
         check_times(&mut host);
     }
 
-    /// Who stops a cluster whose clocks are behind, sets them right and starts it again must not
-    /// lose every key that expires.
+    /// An operator may stop a cluster with slow clocks, correct them and restart. That must not
+    /// expire every key with a TTL.
     #[test]
     fn a_leader_that_begins_takes_an_hour_for_an_hour_only_once() {
         assert_eq!(first_ahead(0, 1_000, 2_000), (0, None));

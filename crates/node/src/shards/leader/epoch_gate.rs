@@ -1,8 +1,8 @@
-//! The leader's gate for streams: in order, whole, and only from the start of an epoch (P8).
+//! The leader admits a stream's batches in order, without gaps, from the start of an epoch (P8).
 //!
-//! A leader takes the chunks of a stream's epoch in the order they come. After it refused one it
-//! refuses all later ones of that epoch, or a later write would overtake an earlier one. A leader
-//! that has not seen an epoch begin in its own term can't know what came before, so it refuses too.
+//! After the leader rejects one batch, it rejects the rest of that epoch; otherwise a later write
+//! would overtake an earlier one. The leader also rejects an epoch whose start it has not seen in
+//! its own term, because it cannot know the earlier batches.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ struct Epoch {
     broken: bool,
 }
 
-/// What a leader has accepted of each origin's stream in its present term.
+/// The latest epoch of each origin's stream in the leader's term.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
     epochs: BTreeMap<Origin, Epoch>,
 }
 
 impl Intake {
-    /// Whether a chunk may be taken. `begins` says that it carries its epoch's list of unsettled
-    /// writes.
+    /// Whether the leader may accept a batch. `begins` means that the batch is the first of its
+    /// epoch, with the list of unsettled writes.
     pub(crate) fn admits(&mut self, origin: Origin, number: u64, begins: bool) -> bool {
         match self.epochs.get_mut(&origin) {
             Some(epoch) if epoch.number == number => !epoch.broken,
@@ -34,12 +34,12 @@ impl Intake {
         }
     }
 
-    /// What was taken of the present epochs was given back: nothing more of them is taken.
+    /// Rejects the rest of every current epoch, after the leader has dropped accepted requests.
     pub(crate) fn refuse_all(&mut self) {
         self.epochs.values_mut().for_each(|epoch| epoch.broken = true);
     }
 
-    /// Nothing of this epoch is taken from now on.
+    /// Rejects the rest of this epoch.
     pub(crate) fn refuse(&mut self, origin: Origin, number: u64) {
         let epoch = self.epochs.entry(origin).or_insert(Epoch { number, broken: true });
         if number >= epoch.number {
@@ -47,8 +47,8 @@ impl Intake {
         }
     }
 
-    /// Whether a read of this epoch may be taken; one that must see writes of its epoch only if
-    /// those were.
+    /// Whether the leader may accept a read of this epoch. A read that must see writes of its epoch
+    /// is accepted only if those writes were.
     pub(crate) fn admits_read(&self, origin: Origin, number: u64, after_writes: bool) -> bool {
         match self.epochs.get(&origin) {
             Some(epoch) if epoch.number == number => !epoch.broken,

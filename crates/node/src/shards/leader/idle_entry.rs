@@ -1,9 +1,8 @@
-//! Shards that nobody writes to get an entry all the same, now and then.
+//! Appends a periodic no-op entry to idle shards.
 //!
-//! Who finds that its snapshot on disk can't be read any more writes another as soon as that would
-//! say more than the former one [P11]. Where nothing is written nothing more would ever be said:
-//! one replica after the other could lose its snapshot, and the next loss of power would take the
-//! shard.
+//! A replica whose snapshot file has become unreadable writes a new snapshot, but only at a higher
+//! index than the old one [P11]. In an idle shard the index would never rise: one replica after
+//! another could lose its snapshot, and the next power loss would destroy the shard.
 
 use flotilla_raft::Time;
 
@@ -12,7 +11,7 @@ use crate::event::Now;
 use crate::options::Options;
 use crate::shards::Shards;
 
-/// When idle shards are looked for next.
+/// The time of the next check for idle shards.
 pub(crate) fn next_look(options: &Options, now: Now) -> Time {
     match options.idle_entry_ms {
         0 => Time::NEVER,
@@ -21,7 +20,7 @@ pub(crate) fn next_look(options: &Options, now: Now) -> Time {
 }
 
 impl Shards {
-    /// Has every shard that is led here, and has had no entry since the last look, get one.
+    /// Requests a no-op entry in every shard led here whose log has not grown since the last check.
     pub(crate) fn stir_idle_shards(&mut self, cx: &mut Context, now: Now) {
         if now.time < self.stir_at {
             return;
@@ -46,7 +45,7 @@ mod tests {
     use crate::options::Options;
     use crate::single_node::Host;
 
-    /// A node whose shards have a snapshot each, and nothing behind it. Gives one of them.
+    /// Starts a node whose shards each have a snapshot and no later entry. Returns one shard.
     fn at_rest() -> (Host, ShardId) {
         let mut host = Host::start(None, BTreeMap::new());
         for number in 0..16 {
@@ -91,7 +90,7 @@ mod tests {
         assert!(snapshot(&host, shard) > index);
     }
 
-    /// Whoever looks for rot tells of each file once, which was then.
+    /// The background check of the disk reports each damaged file only once.
     #[test]
     fn a_snapshot_that_could_not_be_read_once_is_replaced() {
         let (host, shard) = at_rest();

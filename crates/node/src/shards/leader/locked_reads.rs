@@ -1,8 +1,8 @@
-//! Reads of keys that are locked by a transaction over several shards (P16).
+//! Reads of keys that a cross-shard transaction has locked (P16).
 //!
-//! A read waits for those who stood in the line for its keys when it could have been served, and
-//! for nobody who came later: so it has its turn however busy a key is. Later reads of its
-//! connection wait with it, since nobody must see an older state behind a newer one.
+//! A read waits only for the requests that were in its keys' lock queue when the read became
+//! servable, so a busy key cannot starve it. Later reads of the same connection wait behind it,
+//! because a client must not see an older state after a newer one.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +11,16 @@ use flotilla_raft::Index;
 
 use crate::shards::leader::LeaderRead;
 
-/// Reads that wait for locked keys, in the order in which they were asked.
+/// Reads that wait for locked keys, in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct HeldUp {
     reads: Vec<LeaderRead>,
-    /// The last entry that was applied when they were looked at.
+    /// The applied index at the last check.
     seen: Index,
 }
 
 impl HeldUp {
-    /// Takes out of `reads` what has to wait.
+    /// Moves the reads that must wait from `reads` into this queue.
     pub(crate) fn take_from(&mut self, reads: &mut Vec<LeaderRead>, machine: &Machine) {
         let Some(end) = machine.end_of_line() else { return };
         let mut senders: BTreeSet<_> = self.reads.iter().map(LeaderRead::from).collect();
@@ -46,12 +46,12 @@ impl HeldUp {
         }
     }
 
-    /// Whether some may go since `applied` is the last entry that was applied.
+    /// Whether entries were applied since the last check, so that a read may be unblocked.
     pub(crate) fn may_go(&self, applied: Index) -> bool {
         !self.reads.is_empty() && self.seen < applied
     }
 
-    /// Takes out those that wait no longer.
+    /// Removes and returns the reads that are no longer blocked.
     pub(crate) fn let_go(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
         self.seen = applied;
         let mut senders = BTreeSet::new();
@@ -70,20 +70,20 @@ impl HeldUp {
         free
     }
 
-    /// Gives up all.
+    /// Removes and returns all reads.
     pub(crate) fn take(&mut self) -> Vec<LeaderRead> {
         std::mem::take(&mut self.reads)
     }
 }
 
 impl LeaderRead {
-    /// Node and connection that it is of.
+    /// The node and connection that sent the read.
     fn from(&self) -> (u32, u8) {
         (self.origin.node, self.sender)
     }
 }
 
-/// Where the reads end that are served at one moment with the one at `at`.
+/// The end (exclusive) of the run of joined reads that starts at `at`.
 fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
     let last = reads[at..].iter().position(|read| !read.joined);
     last.map_or(reads.len(), |last| at + last + 1)

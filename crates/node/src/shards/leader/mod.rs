@@ -1,13 +1,11 @@
-//! What a leader holds for its clients: chunks that wait to be proposed, reads that wait to be
-//! served.
+//! A leader's request state: write batches (*chunks*) to propose and reads to serve.
 //!
-//! All of a turn's chunks become one Raft entry (P8). A read waits for its round (Raft's
-//! `ReadReady`) unless it came with a word that is enough (P6), and for the entries of its own
-//! connection that were proposed before it.
+//! All batches of a turn become one Raft entry (P8). A read waits for a quorum round (Raft's
+//! `ReadReady`), unless it carries a confirming term (`Word`) that completes a quorum (P6). A read
+//! also waits for the entries with earlier writes of its connection.
 //!
-//! Reads of one node are served in the order they were asked: of two of one connection the first
-//! may have to wait for an entry while the second would not, and the second must not see an older
-//! state.
+//! The leader serves each node's reads in arrival order. Of two reads of one connection only the
+//! first may have to wait for an entry, and the second must not see an older state.
 
 pub(crate) mod bells;
 pub(crate) mod clock;
@@ -39,18 +37,18 @@ use crate::shards::leader::locked_reads::HeldUp;
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::{RefusalReason, Word};
 
-/// Reads are served until the replies of the round have so many bytes.
+/// The leader stops serving reads once the pending replies have this many bytes.
 const SERVED_BYTES: usize = 4 << 20;
-/// What a look at all keys counts as, and one at a page of them.
+/// The cost of a `KEYS` and of a `SCAN`, in reply bytes.
 const WALK_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
-/// Stands for the index of a tick that is not proposed yet.
+/// Placeholder for the index of a clock entry (tick) that is not proposed yet.
 const TICK: Index = Index(u64::MAX);
 
-/// A chunk that waits for the turn's entry.
+/// A write batch that waits to be proposed.
 #[derive(Debug)]
 struct Staged {
-    /// Its number among all that this leader took.
+    /// The arrival number among this leader's batches.
     number: u64,
     origin: Origin,
     epoch: u64,
@@ -59,96 +57,96 @@ struct Staged {
     bytes: Vec<u8>,
 }
 
-/// A read that somebody waits for.
+/// A pending read at the leader.
 #[derive(Debug)]
 pub(crate) struct LeaderRead {
-    /// Whose stream.
+    /// The origin of the read's stream.
     pub(crate) origin: Origin,
     /// The stream's epoch.
     pub(crate) epoch: u64,
-    /// Its number there.
+    /// The read's number in the stream.
     pub(crate) id: u64,
-    /// Its slot, or the whole shard.
+    /// The command's slot, or `WHOLE_SHARD`.
     pub(crate) slot: u16,
-    /// The slot's ownership generation it was routed by.
+    /// The slot's ownership generation when the read was routed.
     pub(crate) generation: u32,
-    /// Whether writes of its connection go before it.
+    /// Whether the read must see earlier writes of its connection.
     pub(crate) after_writes: bool,
-    /// Whether the next one is served at the same moment.
+    /// Whether this read and the next are served from the same state.
     pub(crate) joined: bool,
-    /// Which connection of its node it is of, as far as that is known.
+    /// A hash of the client's connection on the origin, if known.
     pub(crate) sender: u8,
     /// The command.
     pub(crate) args: ArgsBuf,
-    /// The chunks with lower numbers go before it; [`Lead::take_read`] says which.
+    /// Batches with lower numbers precede the read. Set by [`Lead::take_read`].
     pub(crate) before: u64,
-    /// Its place behind those in the line for its keys, once it had to wait for them.
+    /// The read's position in the lock queue, once it has had to wait for locked keys.
     pub(crate) behind: Option<u64>,
-    /// What the replica of the node that sent it said then.
+    /// The confirming term that the origin's replica sent with the read.
     pub(crate) word: Option<Word>,
 }
 
-/// Reads that wait for the same thing.
+/// A batch of reads that wait for the same index.
 #[derive(Debug)]
 struct Group {
     reads: Vec<LeaderRead>,
     index: Index,
-    /// Whether it has waited for a tick: then what it reads is what that entry left.
+    /// Whether the group has waited for a clock entry; it then reads that entry's result.
     ticked: bool,
 }
 
 impl Group {
-    /// They wait until `index` is applied, or all that is in the log so far if one of them has to
-    /// see a write of its connection.
+    /// Creates a group that waits until `index` is applied. If a read must see a write of its
+    /// connection, the group waits for `last`, the end of the log.
     fn new(reads: Vec<LeaderRead>, index: Index, last: Index) -> Self {
         let after_writes = reads.iter().any(|read| read.after_writes);
         Self { reads, index: if after_writes { last } else { index }, ticked: false }
     }
 }
 
-/// What a leader holds.
+/// The state of a shard's leader during one term.
 #[derive(Debug)]
 pub(crate) struct Lead {
-    /// Its term.
+    /// The leader's term.
     pub(crate) term: Term,
-    /// Whether the first entry of its term is applied.
+    /// Whether the first entry of the term is applied.
     pub(crate) open: bool,
     /// The shard's clock.
     pub(crate) clock: ShardClock,
-    /// When it last proposed an entry for the clock's sake.
+    /// When the leader last proposed a clock entry.
     pub(crate) ticked_at: Time,
-    /// What it does about a disk without room.
+    /// How the leader reacts to a full disk.
     pub(crate) shortage: Shortage,
-    /// An entry takes no further chunk from this size on, bytes.
+    /// An entry takes no further batch once it has this many bytes.
     entry_bytes: usize,
     intake: Intake,
-    /// The core had no room for the last proposal: what waits is proposed when it has.
+    /// The Raft core rejected the last proposal as busy; staged batches wait until it has room.
     blocked: bool,
     staged: Vec<Staged>,
-    /// The number of the next one.
+    /// The number of the next batch.
     next_chunk: u64,
-    /// How many of `staged` are in the entry made last.
+    /// How many of `staged` are in the entry built last.
     in_entry: usize,
-    /// What it has proposed lately.
+    /// The recent proposals, for group commit.
     pub(crate) under_way: UnderWay,
     asked: Vec<LeaderRead>,
     rounds: BTreeMap<RequestId, Group>,
-    /// Those that wait for no round any more; those of one node in the order they were asked.
+    /// Confirmed reads that wait to be served. Each node's reads are in arrival order.
     ready: VecDeque<Group>,
     held_up: HeldUp,
-    /// Of clients that wait for keys of the shard.
+    /// The wake-up registrations of clients blocked on this shard's keys.
     pub(crate) bells: Bells,
     next_request: u64,
-    /// How many replicas it has given an id to.
+    /// The number of replica ids that this leader has assigned.
     pub(crate) admitted: u64,
-    /// The last entry when the shard was looked at for being idle.
+    /// The last log index at the previous idle check.
     seen_last: Index,
-    /// Whether it was, or has a snapshot to replace, and waits for an entry.
+    /// Whether the shard needs a no-op entry, because it is idle or must replace a snapshot.
     wants_entry: bool,
 }
 
 impl Lead {
-    /// The beginning of a term; an entry takes no further chunk from so many bytes on.
+    /// Creates the state for a new term. An entry takes no further batch beyond `entry_bytes`.
     pub(crate) fn new(term: Term, entry_bytes: usize) -> Self {
         Self {
             term,
@@ -175,7 +173,7 @@ impl Lead {
         }
     }
 
-    /// Takes a chunk, or answers that it is refused.
+    /// Stages a write batch, or replies with a rejection.
     pub(crate) fn take_chunk(
         &mut self,
         shard: ShardId,
@@ -189,7 +187,7 @@ impl Lead {
             let reason = RefusalReason::NoRoom;
             replies.push(shard, origin, Answer::Refused { epoch, from_seq: first_seq, reason });
         } else if self.intake.admits(origin, epoch, begins) {
-            // What an older epoch has waiting here is in this one again.
+            // The new epoch resends the requests of older epochs that are still queued here.
             self.staged.retain(|staged| staged.origin != origin || staged.epoch >= epoch);
             self.asked.retain(|read| read.origin != origin || read.epoch >= epoch);
             let number = self.next_chunk;
@@ -200,13 +198,13 @@ impl Lead {
         }
     }
 
-    /// Nothing of an epoch is taken from now on.
+    /// Rejects all further requests of an epoch.
     pub(crate) fn refuse_epoch(&mut self, origin: Origin, epoch: u64) {
         self.intake.refuse(origin, epoch);
     }
 
-    /// Refuses all that waits here, and with it the epochs that it is of: the table is being
-    /// loaded. What waits was never proposed.
+    /// Rejects the queued requests and their epochs, because the shard is loading its data. None of
+    /// these requests was proposed.
     pub(crate) fn refuse_waiting(&mut self, shard: ShardId, replies: &mut Replies) {
         let held_up = self.held_up.take();
         if self.staged.is_empty()
@@ -230,7 +228,7 @@ impl Lead {
         }
     }
 
-    /// Takes a read, or answers that it is refused.
+    /// Queues a read, or replies with a rejection.
     pub(crate) fn take_read(
         &mut self,
         shard: ShardId,
@@ -239,7 +237,7 @@ impl Lead {
     ) {
         if self.intake.admits_read(read.origin, read.epoch, read.after_writes) {
             let (origin, epoch) = (read.origin, read.epoch);
-            // Behind one of the same epoch there is nothing older: many come in a row.
+            // Skip the scan after a read of the same epoch: older epochs are already removed.
             if self.asked.last().is_none_or(|last| (last.origin, last.epoch) != (origin, epoch)) {
                 self.asked.retain(|read| read.origin != origin || read.epoch >= epoch);
             }
@@ -250,39 +248,39 @@ impl Lead {
         }
     }
 
-    /// Whether chunks wait that can be proposed now.
+    /// Whether staged batches can be proposed now.
     pub(crate) fn has_staged(&self) -> bool {
         !self.blocked && !self.staged.is_empty()
     }
 
-    /// How many commands wait that can be proposed now.
+    /// The number of staged commands that can be proposed now.
     pub(crate) fn staged_commands(&self) -> usize {
         let staged = if self.blocked { &[][..] } else { &self.staged };
         staged.iter().map(|staged| staged.commands).sum()
     }
 
-    /// Whether reads wait for commands that are not proposed.
+    /// Whether reads wait for writes that are not proposed yet.
     pub(crate) fn holds_reads(&self) -> bool {
         !self.staged.is_empty() && self.free_to_go() < self.asked.len()
     }
 
-    /// Whether a round can begin for reads that wait.
+    /// Whether a quorum round can begin for pending reads.
     pub(crate) fn has_asked(&self) -> bool {
         self.asked.first().is_some_and(|read| !self.has_staged_before(read))
     }
 
-    /// Whether a write that may have to go before a read still waits itself.
+    /// Whether a write that may have to precede `read` is not proposed yet.
     fn has_staged_before(&self, read: &LeaderRead) -> bool {
         self.staged.first().is_some_and(|first| first.number < read.before)
     }
 
-    /// The core may have room again.
+    /// Allows proposals again, since the Raft core may have room.
     pub(crate) fn unblock(&mut self) {
         self.blocked = false;
     }
 
-    /// The payload of one entry with the chunks that wait, all of them unless they are very long,
-    /// in the form of this feature level; they wait on until [`Lead::on_proposed`] or
+    /// Builds the payload of one entry from the staged batches, up to the size limit, in the format
+    /// of feature level `level`. Follow with [`Lead::on_proposed`], which removes the batches, or
     /// [`Lead::on_busy`].
     pub(crate) fn entry(
         &mut self,
@@ -307,34 +305,33 @@ impl Lead {
         entry.finish()
     }
 
-    /// The entry is in the log at `index`.
+    /// Removes the batches of the entry that was appended at `index`.
     pub(crate) fn on_proposed(&mut self, index: Index, now: Time) {
         let proposed = self.staged.drain(..self.in_entry);
         self.under_way.add(index, proposed.map(|staged| staged.commands).sum(), now);
     }
 
-    /// The entry was refused for want of room: its chunks wait on. They are bounded by what their
-    /// origins may have unsettled.
+    /// Handles a proposal that the Raft core rejected as busy. The batches stay staged; the
+    /// origins' limits on unsettled requests bound their size.
     pub(crate) fn on_busy(&mut self) {
         self.blocked = true;
     }
 
-    /// How many of the reads that were asked have to wait for no write; all behind one that does
-    /// wait with it.
+    /// The number of pending reads before the first one that depends on an unproposed write.
     fn free_to_go(&self) -> usize {
         let waits = self.asked.iter().position(|read| self.has_staged_before(read));
         waits.unwrap_or(self.asked.len())
     }
 
-    /// Has the reads served without a round for which a replica's word is enough: `index_by` says
-    /// at which index. A word speaks for all that its node had asked before, too; none of them is
-    /// overtaken. `last` is the log's last index.
+    /// Confirms reads without a quorum round if the sender's term confirms this leader; `index_by`
+    /// returns the read index in that case. The confirmation also covers that node's earlier reads,
+    /// in order. `last` is the log's last index.
     pub(crate) fn take_words(&mut self, last: Index, index_by: impl Fn(Word) -> Option<Index>) {
         let mut end = self.free_to_go();
         while let Some(at) = self.asked[..end].iter().rposition(|read| read.word.is_some()) {
             let LeaderRead { origin, word, .. } = self.asked[at];
             let Some(index) = word.and_then(&index_by) else {
-                // Those that came with it have the same.
+                // Skip the reads that arrived with the same confirming term.
                 let other = self.asked[..at].iter().rposition(|read| read.word != word);
                 end = other.map_or(0, |other| other + 1);
                 continue;
@@ -350,8 +347,8 @@ impl Lead {
         }
     }
 
-    /// Begins a round for the reads asked since the last one, up to the first that has to wait for
-    /// a write; `last` is the log's last index.
+    /// Begins a quorum round for the pending reads, up to the first one that depends on an
+    /// unproposed write. `last` is the log's last index.
     pub(crate) fn begin_round(&mut self, last: Index) -> RequestId {
         let rest = self.asked.split_off(self.free_to_go());
         let reads = mem::replace(&mut self.asked, rest);
@@ -366,7 +363,7 @@ impl Lead {
         RequestId(self.next_request)
     }
 
-    /// The round of these reads is over: they may be served once `index` is applied.
+    /// Ends the quorum round `id`: its reads may be served once `index` is applied.
     pub(crate) fn on_read_ready(&mut self, id: RequestId, index: Index) {
         if let Some(mut group) = self.rounds.remove(&id)
             && !group.reads.is_empty()
@@ -376,9 +373,9 @@ impl Lead {
         }
     }
 
-    /// Serves the reads whose index is applied, in order, all of them unless that gets very long. A
-    /// group with a read of a key that expires between the applied clock and the leader's waits for
-    /// a `Tick` first, once (P9).
+    /// Serves the reads whose index is applied, in order, up to a byte budget. If a read's key
+    /// expires between the applied clock and the leader's clock, the read's group first waits for
+    /// one `Tick` (P9).
     pub(crate) fn serve(
         &mut self,
         shard: ShardId,
@@ -408,7 +405,8 @@ impl Lead {
             }
             let (mut served, mut joined) = (0, false);
             while let Some(read) = group.reads.get(served) {
-                // More than a reply may have is refused as a whole.
+                // Joined reads may exceed the budget, up to the limit at which their whole reply is
+                // rejected.
                 let more = if joined { MAX_REPLY_BYTES } else { 0 };
                 if replies.bytes.len() + work >= SERVED_BYTES + more {
                     break;
@@ -429,26 +427,27 @@ impl Lead {
         }
     }
 
-    /// Asks for an entry if there was none since the last look; `last` is the log's last index.
+    /// Requests a no-op entry if the log has not grown since the last check. `last` is the log's
+    /// last index.
     pub(crate) fn stir(&mut self, last: Index) {
         self.wants_entry |= self.seen_last == last;
         self.seen_last = last;
     }
 
-    /// Asks for an entry, whatever it says.
+    /// Requests an entry with any content.
     pub(crate) fn ask_for_entry(&mut self) {
         self.wants_entry = true;
     }
 
-    /// Whether reads, or an idle shard, wait for a tick that is not in the log yet, and can be. A
-    /// full disk is spared those that nobody reads for.
+    /// Whether a clock entry is needed and can be proposed. On a full disk only reads justify one;
+    /// an idle shard does not.
     pub(crate) fn wants_tick(&self) -> bool {
         let waits = (self.wants_entry && self.shortage == Shortage::None)
             || self.ready.iter().any(|group| group.index == TICK);
         waits && !self.blocked
     }
 
-    /// Whether anything can be done now, beside proposing what waits.
+    /// Whether the leader has work to do now, apart from proposing staged batches.
     pub(crate) fn has_work(&self, applied: Index) -> bool {
         self.has_asked() || self.wants_tick() || self.has_servable(applied)
     }
@@ -459,7 +458,7 @@ impl Lead {
             || self.held_up.may_go(applied)
     }
 
-    /// The tick that was waited for is in the log at `index`.
+    /// Records that the requested clock entry was appended at `index`.
     pub(crate) fn on_tick(&mut self, index: Index) {
         if std::mem::take(&mut self.wants_entry) {
             self.seen_last = index;
@@ -472,7 +471,8 @@ impl Lead {
         }
     }
 
-    /// The lead is lost: nothing that waits here will be done, except perhaps what is in the log.
+    /// Rejects all queued requests after a loss of leadership. Writes that are already in the log
+    /// may still commit.
     pub(crate) fn give_up(mut self, shard: ShardId, replies: &mut Replies) {
         let held_up = self.held_up.take();
         for staged in self.staged {
@@ -487,8 +487,7 @@ impl Lead {
     }
 }
 
-/// What a read costs beside its reply, as bytes of one: short as that is, it may have looked at
-/// many keys.
+/// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.
 fn work_of(read: &LeaderRead) -> usize {
     match read.args.as_args().get(0) {
         Some(name) if read.slot == WHOLE_SHARD && name.eq_ignore_ascii_case(b"KEYS") => WALK_BYTES,
@@ -497,7 +496,7 @@ fn work_of(read: &LeaderRead) -> usize {
     }
 }
 
-/// Serves a read; `now_ms` counts for how long keys have yet to live.
+/// Serves one read. Remaining TTLs are computed from `now_ms`.
 fn serve_one(
     shard: ShardId,
     read: &LeaderRead,
@@ -515,7 +514,7 @@ fn serve_one(
     replies.push(shard, read.origin, Answer::Read { id: read.id, epoch: read.epoch, reply });
 }
 
-/// Tells an origin that its epoch is refused from `from_seq` on.
+/// Tells an origin that its epoch is rejected from `from_seq` on.
 pub(crate) fn refuse(
     shard: ShardId,
     origin: Origin,
@@ -562,7 +561,7 @@ mod tests {
         }
     }
 
-    /// The reads that were answered since the last time.
+    /// The ids of the reads answered since the last call.
     fn served(replies: &mut Replies) -> Vec<u64> {
         let id = |answer| match answer {
             Answer::Read { id, .. } => id,
@@ -588,8 +587,8 @@ mod tests {
         assert_eq!(lead.entry(None, &machine, 0), entry);
     }
 
-    /// The first of two pipelined reads waits for a write before it. The second was sent when that
-    /// write was answered, and would be served at an earlier index than the first.
+    /// The first of two pipelined reads waits for an earlier write. The second was sent after that
+    /// write's reply, and must not be served at an earlier index than the first.
     #[test]
     fn a_later_read_waits_with_an_earlier_one() {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
@@ -608,8 +607,8 @@ mod tests {
         assert_eq!(served(&mut replies), [1, 2]);
     }
 
-    /// The first waits for a round, and the third needs none: what confirms that was said when the
-    /// first had been asked.
+    /// The first read waits for a quorum round and the third needs none. The third's confirming
+    /// term was sent after the first read arrived, so it covers both.
     #[test]
     fn a_read_that_is_confirmed_confirms_those_before_it() {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
@@ -633,7 +632,7 @@ mod tests {
         assert_eq!(served(&mut replies), [2, 4]);
     }
 
-    /// Two of five are no quorum, and reads of nodes without a replica bring no word.
+    /// Two of five are no quorum, and nodes without a replica send no confirming term.
     #[test]
     fn reads_for_which_no_word_is_enough_share_a_round() {
         let mut lead = Lead::new(Term(1), usize::MAX);
@@ -651,7 +650,7 @@ mod tests {
         assert!(!lead.has_asked());
     }
 
-    /// A shard that was written to faster than its disk took it answered no read at all.
+    /// A shard must answer reads even when writes arrive faster than its disk takes them.
     #[test]
     fn reads_wait_for_no_writes_but_their_own() {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
@@ -685,7 +684,7 @@ mod tests {
         assert!(!lead.has_servable(Index(7)) && lead.has_servable(Index(8)));
     }
 
-    /// Thousands of `KEYS` that find nothing were served in one turn.
+    /// One turn must not serve thousands of `KEYS` just because their replies are empty.
     #[test]
     fn a_turn_looks_at_all_keys_once() {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
@@ -706,7 +705,7 @@ mod tests {
         }
     }
 
-    /// An MGET over several slots saw what was written between two of its parts.
+    /// An MGET over several slots must not see a write between two of its parts.
     #[test]
     fn parts_of_a_command_are_served_at_one_moment() {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
