@@ -1,4 +1,5 @@
-//! Commands over several slots or shards: the replies of their parts, until all are there.
+//! Scatter/gather: collects and combines the partial replies of a command over several slots or
+//! shards.
 
 use flotilla_kv::command::{Combine, PartReply};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
@@ -8,43 +9,44 @@ use flotilla_resp::encode;
 use crate::clients::refusals::is_refusal;
 use crate::clients::scripts::ScriptJob;
 
-/// One command whose parts are being answered.
+/// A command that waits for the replies of its parts.
 #[derive(Debug)]
 pub(crate) struct Gather {
-    /// The place in its client's row of replies.
+    /// The command's place in the client's reply queue.
     pub(crate) place: u64,
-    /// Whether it changes anything.
+    /// Whether the command writes.
     write: bool,
     whole: Whole,
     parts: Vec<Part>,
     missing: usize,
     /// Bytes of the replies so far.
     bytes: usize,
-    /// What is to be known of the scripts among the commands, if there are any.
+    /// The state of the scripts among the commands, if any.
     pub(crate) scripts: Option<Box<ScriptJob>>,
 }
 
-/// What the parts make up.
+/// The kind of request that the parts belong to.
 #[derive(Debug)]
 enum Whole {
     /// One command.
     Command(Combine),
     /// All commands of a transaction, in their order.
     Transaction {
-        /// Whether the first part says if it is done at all.
+        /// Whether the first part is a check that decides if the transaction runs.
         is_watched: bool,
         members: Vec<Member>,
     },
-    /// Several commands, each with a reply of its own.
+    /// A batch of pipelined commands, each with its own reply.
     Row(Vec<Member>),
 }
 
 /// A command of a transaction.
 #[derive(Debug)]
 pub(crate) enum Member {
-    /// It has its reply.
+    /// The command already has its reply.
     Answered(Vec<u8>),
-    /// It is the next so many parts, and their replies combine so, if there is anything to combine.
+    /// The command consists of this many consecutive parts, with the rule to combine their replies,
+    /// if any.
     Parts(usize, Option<Combine>),
 }
 
@@ -55,13 +57,13 @@ struct Part {
 }
 
 impl Gather {
-    /// A command whose parts hold the keys at `positions` of the whole (empty where the order of
-    /// keys does not matter).
+    /// Starts gathering one command. `positions` lists, for each part, the positions of its keys in
+    /// the whole command (empty if the order of keys does not matter).
     pub(crate) fn new(place: u64, write: bool, combine: Combine, positions: Vec<Vec<u32>>) -> Self {
         Self::of(place, write, Whole::Command(combine), positions)
     }
 
-    /// The same for the commands of a transaction.
+    /// Like `new`, for the commands of a transaction.
     pub(crate) fn of_transaction(
         place: u64,
         write: bool,
@@ -71,7 +73,7 @@ impl Gather {
         Self::of(place, write, Whole::Transaction { is_watched, members }, positions)
     }
 
-    /// The same for commands that go together and have a reply each.
+    /// Like `new`, for a batch of commands with one reply each.
     pub(crate) fn of_row(
         place: u64,
         write: bool,
@@ -88,18 +90,18 @@ impl Gather {
         Self { place, write, whole, parts, missing, bytes: 0, scripts: None }
     }
 
-    /// Forgets all replies: the command is tried again.
+    /// Discards all replies before a retry.
     pub(crate) fn begin_anew(&mut self) {
         self.parts.iter_mut().for_each(|part| part.reply = None);
         (self.missing, self.bytes) = (self.parts.len(), 0);
     }
 
-    /// Whether the first part says if the others are done at all.
+    /// Whether the first part is a check that decides if the other parts run.
     pub(crate) fn begins_with_answer(&self) -> bool {
         matches!(self.whole, Whole::Transaction { is_watched: true, .. })
     }
 
-    /// There is no such part any more.
+    /// Removes that leading check, if present.
     pub(crate) fn forget_first_answer(&mut self) {
         if let Whole::Transaction { is_watched, .. } = &mut self.whole
             && std::mem::take(is_watched)
@@ -113,7 +115,7 @@ impl Gather {
         self.missing == 0
     }
 
-    /// The reply of one part; true when it was the last one missing.
+    /// Stores the reply of one part. Returns true if no reply is missing any more.
     pub(crate) fn answer(&mut self, part: usize, reply: &[u8]) -> bool {
         if self.parts[part].reply.is_some() {
             return self.missing == 0;
@@ -121,7 +123,7 @@ impl Gather {
         self.missing -= 1;
         let was_long = self.is_too_long();
         self.bytes += reply.len();
-        // What will not be sent is not kept.
+        // Do not buffer a reply that is too long to send.
         self.parts[part].reply = Some(if self.is_too_long() { Vec::new() } else { reply.to_vec() });
         if self.is_too_long() && !was_long {
             self.parts.iter_mut().filter_map(|part| part.reply.as_mut()).for_each(|reply| {
@@ -131,7 +133,7 @@ impl Gather {
         self.missing == 0
     }
 
-    /// Whether a read has found more than a reply may have. What writes answer is short.
+    /// Whether a read's replies exceed the reply limit. Replies to writes are short.
     fn is_too_long(&self) -> bool {
         let commands = if let Whole::Row(members) = &self.whole { members.len().min(4) } else { 1 };
         !self.write && self.bytes > commands * MAX_REPLY_BYTES
@@ -143,7 +145,7 @@ impl Gather {
         answered.map(|(reply, positions)| PartReply { reply, positions }).collect()
     }
 
-    /// The replies: of a row one for each command, and else that of the whole.
+    /// The combined replies: one per command for a batch, otherwise a single reply.
     pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
         let mut answers = Vec::new();
         match &self.whole {
@@ -159,8 +161,8 @@ impl Gather {
         answers
     }
 
-    /// Appends the reply of the whole. An error of any part is the reply; an unknown outcome goes
-    /// before other errors, since it is the one that the client can't retry.
+    /// Appends the combined reply. An error in any part becomes the reply. `UNCERTAIN` takes
+    /// precedence over other errors, because the client cannot safely retry it.
     pub(crate) fn combined(&self, out: &mut Vec<u8>) {
         if self.is_too_long() {
             out.extend_from_slice(REPLY_TOO_LONG);
@@ -171,7 +173,7 @@ impl Gather {
             out.extend_from_slice(uncertain);
             return;
         }
-        // An error that clients retry on would have the parts that were applied applied again.
+        // After a retryable error the client would apply the successful parts twice.
         if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
             out.extend_from_slice(TORN);
             return;
@@ -189,8 +191,8 @@ impl Gather {
     }
 }
 
-/// An array with the reply of each command. All parts are of one entry, or of one moment: where one
-/// was refused, all were.
+/// Encodes an array with the reply of each command. All parts share one entry or one read, so if
+/// one part was rejected, all were.
 fn answer_members(
     is_watched: bool,
     members: &[Member],
@@ -210,7 +212,7 @@ fn answer_members(
     answer_each(members, parts, |member| out.extend_from_slice(&member));
 }
 
-/// Gives the reply of each command.
+/// Passes the reply of each command to `answer`.
 fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl FnMut(Vec<u8>)) {
     for member in members {
         let mut reply = Vec::new();

@@ -1,9 +1,9 @@
-//! Which requests of which shards a command becomes.
+//! Plans a command: turns it into requests to shards.
 //!
-//! A command with one key is one request. One over several slots is split by slot (P8), its parts
-//! for one shard joined into one atomic entry, and its replies combined. Keyless commands go to
-//! every shard; on the cluster port, where clients ask every leader, those that read go to the
-//! shards led here.
+//! A command with one key becomes one request. A command over several slots is split by slot (P8);
+//! the parts for one shard are joined into one atomic entry, and the replies are combined. Keyless
+//! commands go to every shard. On the cluster port, where clients ask every leader, keyless reads
+//! go only to the shards led here.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::{Combine, Part, Reach, Spec, split};
@@ -20,22 +20,22 @@ use crate::context::Context;
 use crate::event::Face;
 use crate::shards::Shards;
 
-/// One request that a command becomes.
+/// One request to one shard.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) shard: ShardId,
     pub(crate) slot: u16,
     args: ArgsBuf,
     pub(crate) positions: Vec<u32>,
-    /// Whether it has keys in other shards too, and can't be cut.
+    /// Whether the command also has keys in other shards and cannot be split.
     pub(crate) is_spread: bool,
 }
 
-/// What a command becomes of requests.
+/// The requests of one command.
 pub(crate) type Requests = SmallVec<[Request; 1]>;
 
 impl Request {
-    /// All of a command.
+    /// A request for an unsplit command.
     pub(crate) fn whole(shard: ShardId, slot: u16, args: ArgsBuf) -> Self {
         Self { shard, slot, args, positions: Vec::new(), is_spread: false }
     }
@@ -45,37 +45,37 @@ impl Request {
         self.args.as_args()
     }
 
-    /// The same, to keep.
+    /// Consumes the request and returns the command.
     pub(crate) fn into_args(self) -> ArgsBuf {
         self.args
     }
 }
 
-/// The refusal of a command before there is a map of slots.
+/// The error for a command that arrives before the slot map exists.
 pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
 
-/// The refusal of a command that can't be cut.
+/// The error for a cross-shard command that cannot be split.
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
     them in one: give them names with the same {tag}\r\n";
 
-/// The refusal of a `SORT` that names keys by patterns, and others in several shards.
+/// The error for a `SORT` that has `BY` or `GET` patterns and keys in several shards.
 const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so that this \
     command needs all its keys in one: give them names with the same {tag}\r\n";
 
-/// What a command becomes.
+/// The result of planning a command.
 pub(crate) enum Plan {
     /// Requests, and how their replies combine; `None` for a single one.
     Requests(Requests, Option<Combine>),
-    /// A reply at once.
+    /// An immediate reply.
     Reply(Vec<u8>),
 }
 
-/// For each request, where its keys stand in the whole command.
+/// For each request, the positions of its keys in the whole command.
 pub(crate) fn positions_of(requests: &[Request]) -> Vec<Vec<u32>> {
     requests.iter().map(|request| request.positions.clone()).collect()
 }
 
-/// Plans commands by what the node knows of its cluster.
+/// Plans commands from the node's view of the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Planner<'a> {
     cx: &'a Context,
@@ -83,12 +83,12 @@ pub(crate) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// Plans by this.
+    /// Creates a planner.
     pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
         Self { cx, shards }
     }
 
-    /// Which requests a command of a client becomes.
+    /// Plans a client's command.
     pub(crate) fn plan(
         self,
         client: &Client,
@@ -103,8 +103,8 @@ impl<'a> Planner<'a> {
         match spec.reach {
             Reach::Node => Plan::Reply(Vec::new()),
             Reach::EveryShardRead(combine) => self.plan_every_shard(args, face, combine),
-            // Leads change without a word to clients: what is done twice does no harm, and a shard
-            // that nobody was asked to empty would.
+            // Leaders change without notice to clients, so send to every shard: flushing a shard
+            // twice is harmless, but missing one is not.
             Reach::EveryShardWrite(combine) => self.plan_every_shard(args, Face::Plain, combine),
             Reach::Scan => self.plan_scan(args, face, map),
             Reach::MetaRead | Reach::MetaWrite => {
@@ -115,7 +115,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A keyless command: to every shard, or for a client of the cluster port to those led here.
+    /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
     fn plan_every_shard(self, args: Args<'_>, face: Face, combine: Combine) -> Plan {
         let shards = match face {
             Face::Plain => self.cx.data_shards.clone(),
@@ -126,12 +126,12 @@ impl<'a> Planner<'a> {
         Plan::Requests(requests.collect(), Some(combine))
     }
 
-    /// The next page of a client of the plain port.
+    /// Plans the next `SCAN` page for a client of the plain port.
     pub(crate) fn plan_next_page(self, args: Args<'_>) -> Option<Plan> {
         Some(self.plan_scan(args, Face::Plain, self.cx.map.as_ref()?))
     }
 
-    /// `SCAN`: to the shard that owns the cursor's slot, or the next slot that is served here.
+    /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
     fn plan_scan(self, args: Args<'_>, face: Face, map: &SlotMap) -> Plan {
         let cursor = args.get(1).and_then(parse_cursor);
         let from = cursor.and_then(cursor_slot).unwrap_or(Slot(0));
@@ -144,7 +144,7 @@ impl<'a> Planner<'a> {
             return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
         };
         let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
-        // What is no cursor is for the shard to refuse.
+        // The shard rejects an invalid cursor.
         if slot != from && cursor.is_some() {
             let first = cursor_at(slot).to_string();
             let mut words: Vec<&[u8]> = args.iter().collect();
@@ -154,7 +154,7 @@ impl<'a> Planner<'a> {
         Plan::Requests(smallvec![request], None)
     }
 
-    /// A command with keys: one request where they share a slot, else one for each slot.
+    /// Plans a command with keys: one request if they share a slot, else one per slot.
     fn plan_keyed(
         self,
         spec: &'static Spec,
@@ -170,7 +170,7 @@ impl<'a> Planner<'a> {
         };
         if let Some(slot) = one_slot {
             let Some(shard) = map.owner(slot) else { return Plan::Reply(NOT_SERVED.to_vec()) };
-            // A replica that may answer asks the leader: the read is as good as any other.
+            // A replica forwards a `READONLY` client's read to the leader, so it is never stale.
             let may_stay = spec.reach == Reach::Read
                 && client.is_read_only()
                 && self.shards.replicas.get(shard).is_some();
@@ -210,13 +210,13 @@ impl<'a> Planner<'a> {
         else {
             return Plan::Reply(NOT_SERVED.to_vec());
         };
-        // The parts of a shard stand together, to be joined into one entry.
+        // Group the parts by shard, so that each shard's parts join into one entry.
         requests.sort_by_key(|request| request.shard);
         Plan::Requests(requests, Some(combine))
     }
 
-    /// The redirection to the leader of a slot's shard, if that is known to be another node, and
-    /// one within reach: else the request is held here.
+    /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node
+    /// queues the request.
     pub(crate) fn moved(self, client: &Client, slot: Slot, shard: ShardId) -> Option<Vec<u8>> {
         let leader =
             self.shards.leaders.get(shard).1.filter(|leader| self.cx.peers.is_linked(*leader))?;
@@ -226,7 +226,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// A command that is never cut, as one request of the shard with its first key.
+/// Makes an unsplit command one request to the shard of its first key.
 pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Option<Request> {
     let (shard, slot, is_common) = shard_of(spec, args.as_args(), map)?;
     let request = Request::whole(shard, slot.0, args.clone());

@@ -1,20 +1,20 @@
-//! Scripts and functions: `EVAL`, `FCALL` and their kin.
+//! Scripts and functions: `EVAL`, `FCALL` and their variants.
 //!
-//! A script whose keys are all in one shard runs there, on every replica, as one command of the log
-//! (P16). One with keys in several runs on this node, on values that they lend
-//! ([`super::over_shards`]). So do all scripts of a user who may not do everything, since shards
-//! know no users. The shard may find that a script needs something else first; then it has changed
-//! nothing, and this node begins anew:
+//! A script whose keys are all in one shard runs on every replica of that shard, as one command of
+//! the log (P16). A cross-shard script runs on this node, on values borrowed from the shards
+//! ([`super::over_shards`]). So does every script of a user with ACL restrictions, because shards
+//! do not know users. If the shard finds that a script lacks something, the script has no effect
+//! and this node restarts it:
 //!
 //! | the script | is |
 //! |---|---|
-//! | is not known there | sent again, with its text |
-//! | uses keys of other shards, or locked ones | run here, with these lent too |
+//! | is not cached in the shard | resent with its text |
+//! | uses locked keys or keys of other shards | run here, with those keys borrowed too |
 //!
-//! Later commands of a client must not be done before an earlier one that begins anew. So a client
-//! waits for the reply of a script, unless that one has always run at once: then it goes through
-//! like any write. If it is the first time that it fails, with other commands behind it, the client
-//! gets an error.
+//! A client's later commands must not overtake a restarted script. So the client waits for each
+//! script's reply, unless the script has a record of running without restarts; such a script is
+//! pipelined like any write. If a pipelined script does need a restart and has commands behind it,
+//! the client gets an error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -41,97 +41,97 @@ use crate::context::Context;
 use crate::event::{ConnId, Face, Now};
 use crate::shards::Shards;
 
-/// Bytes of the scripts that a node was sent and knows: beyond, it forgets the oldest.
+/// The size of the node's script cache, bytes. The oldest scripts are evicted first.
 const KNOWN_BYTES_MAX: usize = 64 << 20;
 
-/// A text up to this length always goes with its call.
+/// A script up to this many bytes is always sent with its text.
 const SHORT_TEXT_BYTES: usize = 256;
 
-/// So long after its last use a shard surely knows a script: it keeps one for a minute.
+/// A shard certainly still caches a script this long after its last use; it keeps one a minute.
 const KNOWN_MICROS: u64 = 30_000_000;
 
-/// A client does not wait for a script that has run at once so often.
+/// A script is pipelined after this many runs without a restart.
 const RUNS_WAITED_FOR: u32 = 16;
 
-/// Of so many scripts a node remembers how they run, at most.
+/// The most scripts whose run history the node keeps.
 const RUNS_MAX: usize = 10_000;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NO_FUNCTION: &str = "ERR Function not found";
 
-/// The error where a script that was not waited for can't run at once. No client library sends the
-/// pipeline again for it.
+/// The error for a pipelined script that needs a restart. No client library resends the pipeline on
+/// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
     shard that KEYS does not name, and the client has sent other commands behind it\r\n";
 
-/// What a node knows of scripts.
+/// A node's script cache and run history.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
-    /// Those that it was sent, by their SHA-1 in hexadecimal digits.
+    /// The scripts that clients have sent, by hexadecimal SHA-1.
     texts: BTreeMap<String, Vec<u8>>,
-    /// In the order in which they came.
+    /// Their SHA-1s, oldest first.
     order: VecDeque<String>,
     bytes: usize,
-    /// It changes when all nodes are to forget them.
+    /// The cluster's count of script flushes; a change clears the cache.
     flushes: u64,
     functions: Functions,
     runs: BTreeMap<[u8; 20], Runs>,
-    /// Clients whose scripts are not known here, and perhaps elsewhere.
+    /// Clients that called a script which this node lacks but the cluster may have.
     missing: BTreeMap<ConnId, Missing>,
-    /// What meta was asked for them, by number.
+    /// The version requests sent to the meta shard for these clients, by number.
     asked: BTreeMap<u64, ConnId>,
 }
 
-/// How a script has run.
+/// The run history of a script.
 #[derive(Clone, Debug, Default)]
 struct Runs {
-    /// How often at once.
+    /// The number of runs without a restart.
     good: u32,
-    /// Whether it has ever used keys that it does not name.
+    /// Whether the script has ever used undeclared keys.
     is_wild: bool,
-    /// When each shard has last used it, and whether it did so by its name alone.
+    /// When each shard last ran the script, and whether it did so from its cache.
     used: BTreeMap<ShardId, (Time, bool)>,
 }
 
-/// What is known of a script that is missing here.
+/// The state of the lookup of a script that this node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
-    /// Meta was asked for the versions of functions and scripts.
+    /// The node has asked the meta shard for the versions of functions and scripts.
     Asked,
-    /// These are the versions: if they are here too, nobody has it.
+    /// The meta shard's versions. A script still missing at these versions does not exist.
     Told(u64, u64),
 }
 
 /// Commands with scripts that were sent to their shard.
 #[derive(Debug)]
 pub(crate) struct ScriptJob {
-    /// The client, if it waits for this alone.
+    /// The client, unless the script is pipelined.
     client: Option<Waiting>,
-    /// The commands as the client has sent them.
+    /// The commands as the client sent them.
     requests: Requests,
-    /// Where the client watches keys.
+    /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
-    /// What a script needs first.
+    /// The input that a script lacked.
     needs: ScriptNeeds,
-    /// What scripts publish.
+    /// Messages that the scripts publish.
     said: Vec<Message>,
-    /// Whether one has used keys that it does not name.
+    /// Whether a script has used undeclared keys.
     used_others: bool,
-    /// The scripts, each with whether its text went along.
+    /// Each script's SHA-1, and whether its text was sent.
     scripts: Vec<([u8; 20], bool)>,
     sent_at: Time,
 }
 
-/// Why a script can't be begun.
+/// Why a script cannot start.
 pub(crate) enum Unplanned {
-    /// For this reason.
+    /// The script is rejected with this reply.
     Refused(Vec<u8>),
-    /// This node does not know it, which is the reply if no other does.
+    /// This node lacks the script. The text is the error if the cluster lacks it too.
     Unknown(&'static str),
 }
 
 impl Scripts {
-    /// Remembers a script that a client has sent.
+    /// Caches a script that a client has sent.
     pub(crate) fn add(&mut self, text: &[u8]) {
         let name = sha1_hex(text);
         if self.texts.insert(name.clone(), text.to_vec()).is_none() {
@@ -146,7 +146,7 @@ impl Scripts {
         }
     }
 
-    /// Follows what the cluster knows.
+    /// Applies the meta shard's function libraries and script flushes.
     fn follow(&mut self, documents: Option<&Documents>) {
         let Some(documents) = documents else { return };
         self.functions.follow(documents);
@@ -162,7 +162,7 @@ impl Scripts {
         own.or_else(|| loaded_script(documents?, name))
     }
 
-    /// A client's command as a call with its text.
+    /// Resolves a client's command into a call with the script's text.
     fn call<'a>(
         &'a self,
         documents: Option<&'a Documents>,
@@ -205,7 +205,7 @@ impl Scripts {
         Ok((call, flags))
     }
 
-    /// Whether a client need not wait for a script, and whether the shard knows its text.
+    /// Whether a script may be pipelined, and whether its text can be omitted for this shard.
     fn expects(&self, call: &ScriptCall<'_>, shard: ShardId, now: Time) -> (bool, bool) {
         let is_short = call.text.is_none_or(|text| text.len() <= SHORT_TEXT_BYTES);
         let Some(runs) = self.runs.get(&call.sha1) else { return (false, false) };
@@ -215,7 +215,7 @@ impl Scripts {
         (goes_through, !is_short && used.is_some())
     }
 
-    /// A script has run at once, or needed something.
+    /// Records a run without a restart or, if `sent` is `None`, a run that lacked something.
     fn note(&mut self, name: [u8; 20], shard: ShardId, sent: Option<(Time, bool)>) {
         if self.runs.len() >= RUNS_MAX && !self.runs.contains_key(&name) {
             self.runs.clear();
@@ -230,14 +230,14 @@ impl Scripts {
         }
     }
 
-    /// A script uses keys that it does not name. The next time they may be in other shards.
+    /// Records that a script uses undeclared keys, which may be in other shards next time.
     fn note_wild(&mut self, name: [u8; 20]) {
         if let Some(runs) = self.runs.get_mut(&name) {
             runs.is_wild = true;
         }
     }
 
-    /// Answers those subcommands of `SCRIPT` and `FUNCTION` that need nobody else.
+    /// Answers the node-local subcommands of `SCRIPT` and `FUNCTION`.
     pub(crate) fn answer(
         &mut self,
         shards: &Shards,
@@ -274,19 +274,19 @@ impl Unplanned {
     }
 }
 
-/// What the cluster keeps in meta, of which every node has a replica.
+/// The documents in this node's replica of the meta shard.
 pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
     shards.replicas.get(META)?.machine()?.documents()
 }
 
-/// Whether a command of a client is a script or a function.
+/// Whether a command calls a script or a function.
 pub(crate) fn is_script(spec: &Spec) -> bool {
     spec.is_of_node() && (spec.name.starts_with("eval") || spec.name.starts_with("fcall"))
 }
 
 impl Clients {
-    /// What a script becomes: a request of the shard that has all its keys, or else a command that
-    /// this node executes.
+    /// Plans a script: a request to the shard with all its keys, or else a command for this node to
+    /// execute.
     pub(crate) fn plan_script(
         &self,
         cx: &Context,
@@ -309,14 +309,14 @@ impl Clients {
         if let Some(refusal) = refusal {
             return Err(Unplanned::Refused(refusal));
         }
-        // Only this node knows what others may do.
+        // Only this node can check the permissions of a restricted user.
         let shard = shard.filter(|_| client.user().may_everything());
         let mut request = Request::whole(shard.unwrap_or(META), WHOLE_SHARD, args.into());
         request.is_spread = shard.is_none();
         Ok(request)
     }
 
-    /// Gives scripts the form in which this node executes them, with their texts.
+    /// Rewrites scripts, with their texts, for execution on this node.
     pub(crate) fn spread_scripts(
         &self,
         shards: &Shards,
@@ -337,7 +337,7 @@ impl Clients {
         requests.into_iter().map(spread).collect()
     }
 
-    /// Starts a script. Gives the command that its client has to wait with, if it has to.
+    /// Starts a script. Returns the command if the client must wait first.
     pub(crate) fn start_script(
         &mut self,
         cx: &mut Context,
@@ -401,8 +401,8 @@ impl Clients {
         call.is_ok_and(|(call, _)| self.scripts.expects(&call, request.shard, now).0)
     }
 
-    /// Sends commands with scripts to the one shard that has all their keys. Where there are
-    /// several commands, the first part of the gathered reply says whether they are done.
+    /// Sends commands with scripts to the one shard that has all their keys. For a transaction, the
+    /// first part of the gathered reply says whether the commands ran.
     pub(crate) fn ask_with_scripts(
         &mut self,
         cx: &mut Context,
@@ -443,7 +443,7 @@ impl Clients {
         self.ask_shards(cx, conn, (true, false), asked, (place, Some(gather)), now);
     }
 
-    /// All replies of commands with scripts are there.
+    /// Completes or restarts commands with scripts once all their replies have arrived.
     pub(crate) fn on_scripts_answered(
         &mut self,
         cx: &mut Context,
@@ -475,7 +475,7 @@ impl Clients {
         self.answer_whole(conn, gather.place, &replies[0]);
     }
 
-    /// A script has changed nothing yet, since it needs something else first.
+    /// Restarts a script that lacked its text or some keys, and so had no effect.
     fn begin_scripts_anew(
         &mut self,
         cx: &mut Context,
@@ -511,8 +511,8 @@ impl Clients {
         }
     }
 
-    /// A script or function is not known here, and may be on its way: whether its client waits
-    /// until this node knows what meta knows.
+    /// Whether the client must wait until this node has caught up with the meta shard, because the
+    /// missing script or function may still be replicating.
     fn waits_for_meta(&mut self, cx: &mut Context, shards: &Shards, conn: ConnId) -> bool {
         let versions = versions(documents(shards));
         match self.scripts.missing.get(&conn) {
@@ -539,13 +539,13 @@ impl Clients {
         true
     }
 
-    /// Takes what meta says of its versions, or that it can't be reached, if that is what a reply
-    /// is about.
+    /// Handles the meta shard's reply or error for a version request. Returns false if `number` is
+    /// no such request.
     pub(crate) fn take_versions(&mut self, number: u64, reply: &[u8]) -> bool {
         let Some(conn) = self.scripts.asked.remove(&number) else { return false };
         let told =
             versions_in(reply).map(|[functions, scripts, _]| Missing::Told(functions, scripts));
-        // Without meta a node goes by what it knows.
+        // If the meta shard is unreachable, the node uses its local state.
         let told = told.unwrap_or(Missing::Told(0, 0));
         if let Some(missing) = self.scripts.missing.get_mut(&conn) {
             *missing = told;
@@ -554,7 +554,7 @@ impl Clients {
         true
     }
 
-    /// Clients may go on whose scripts this node knows by now.
+    /// Resumes the clients for which this node has caught up with the meta shard.
     pub(crate) fn wake_for_scripts(&mut self, shards: &Shards) {
         if self.scripts.missing.is_empty() {
             return;
@@ -573,20 +573,20 @@ impl Clients {
     }
 }
 
-/// How often functions and scripts were changed, as far as this node knows.
+/// The versions of functions and scripts in this node's replica.
 fn versions(documents: Option<&Documents>) -> (u64, u64) {
     let version = |kind| documents.map_or(0, |documents| documents.version(kind));
     (version(DocumentKind::Functions), version(DocumentKind::Scripts))
 }
 
-/// What meta says of functions, scripts and users.
+/// Parses the meta shard's versions of functions, scripts and users.
 pub(crate) fn versions_in(reply: &[u8]) -> Option<[u64; 3]> {
     let text = str::from_utf8(reply).ok()?.strip_prefix('+')?;
     let mut numbers = text.trim_end().split(' ').map(|number| number.parse().ok());
     Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
-/// The client waits for the reply of the command that it has sent last.
+/// Makes the client wait for the reply to its last command.
 pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> Waiting {
     let (number, usual_bytes) = (caller.client.id(), caller.client.wait_alone());
     let user = Arc::clone(caller.client.user());
@@ -594,7 +594,7 @@ pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> Waiting 
 }
 
 impl Gather {
-    /// A part of commands with scripts has its reply: gives what it says to the client.
+    /// Unwraps a script's reply from the shard and returns the part meant for the client.
     pub(crate) fn open_script_reply(&mut self, reply: &[u8]) -> Option<Vec<u8>> {
         let job = self.scripts.as_mut().filter(|_| reply.first() == Some(&b'>'))?;
         match ScriptReply::read(reply) {

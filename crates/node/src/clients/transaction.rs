@@ -1,12 +1,12 @@
-//! `EXEC`: all that a client has queued since `MULTI` is done at one moment.
+//! `EXEC` and `WATCH`: executes the commands queued since `MULTI` atomically.
 //!
-//! Each command becomes the requests that it would be alone, and these are joined: what only reads
-//! is answered at one read index, and anything else reaches the log as one part of one entry (P8).
-//! Reads between writes take their place in the log with them. So all keys have to be in one shard.
-//! What the node answers by itself it answers when the transaction is on its way.
+//! The node plans each command as if it stood alone and joins the requests. Within one shard, a
+//! read-only transaction is served at one read index; any other becomes one part of one log entry,
+//! including its reads (P8). Transactions over several shards go to `over_shards`. The node answers
+//! node-local commands when it submits the transaction.
 //!
-//! `WATCH` is a write that has the shard remember who watches which keys (see `kv`). A transaction
-//! of that client begins with the question whether its watch still holds, in the same entry.
+//! `WATCH` is a write that registers the client and its keys in the shard (see `kv`). That client's
+//! transaction then begins with a check of the watch, in the same entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,35 +32,35 @@ use crate::context::Context;
 use crate::event::{ConnId, Face, Now};
 use crate::shards::Shards;
 
-/// The refusal of a transaction that no shard can do alone.
+/// The error for a cross-shard transaction at feature level 0.
 const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
-/// The refusal of a transaction that is about all keys in two ways.
+/// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
 const WHOLE_TWICE: &[u8] = b"-EXECABORT Transaction discarded because of: over several shards it \
     can either list and count keys, or empty and exchange databases, or have a command such as \
     RENAME or SINTERSTORE with keys in two shards\r\n";
 const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-/// What is watched was touched, as far as anybody knows.
+/// The reply of `EXEC` if a watched key was or may have been modified.
 const NOT_DONE: &[u8] = b"_\r\n";
-/// How the refusal of a transaction begins that can't be done for want of room.
+/// The prefix of the error for a transaction that is rejected for lack of space.
 const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
-/// What a transaction becomes.
+/// The plan of a transaction.
 struct Planned {
     requests: Requests,
     /// One for each command.
     members: Vec<Member>,
-    /// Whether they are for several shards.
+    /// Whether the transaction spans several shards.
     is_over_shards: bool,
-    /// Whether these have to lock keys, even if all only read.
+    /// Whether the shards must lock keys even if all commands only read.
     is_locking: bool,
-    /// Whether there are scripts among them.
+    /// Whether the commands include scripts.
     has_scripts: bool,
 }
 
 impl Clients {
-    /// Starts the transaction that a client ends with `EXEC`; false if the client must wait first.
+    /// Starts a client's transaction at `EXEC`. Returns false if the client must wait.
     pub(crate) fn start_transaction(
         &mut self,
         cx: &mut Context,
@@ -119,7 +119,7 @@ impl Clients {
         let mut is_held = false;
         for (queued, member) in caller.client.take_queued().into_iter().zip(&mut members) {
             self.commands.count(queued.spec);
-            // It was refused, or no shard has to be asked.
+            // The command was rejected or needs no shard.
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 continue;
             }
@@ -174,7 +174,7 @@ impl Clients {
         !is_held
     }
 
-    /// A command may name a script that one before it has brought.
+    /// Caches the queued scripts, since a later command may call one by its SHA-1.
     fn learn_queued_scripts(&mut self, conn: ConnId) {
         let queued = self.callers.get(conn).and_then(|caller| caller.client.queued());
         for Queued { spec, args, .. } in queued.unwrap_or_default() {
@@ -187,7 +187,7 @@ impl Clients {
         }
     }
 
-    /// What the queued commands become together, or why none of them is done.
+    /// Plans the queued commands, or returns the reply that rejects the whole transaction.
     fn plan_transaction(
         &self,
         cx: &Context,
@@ -260,7 +260,7 @@ impl Clients {
             }
             planned.requests = self.spread_scripts(shards, planned.requests)?;
         } else if planned.has_scripts {
-            // They begin with a question of their own.
+            // `ask_with_scripts` adds its own leading check.
         } else if let Some(&shard) = client.watched_shards().first() {
             let args = about_watch(cx, b"UNTOUCHED", client.id(), &[]);
             planned.requests.insert(0, Request::whole(shard, WHOLE_SHARD, args));
@@ -268,7 +268,7 @@ impl Clients {
         Ok(planned)
     }
 
-    /// `WATCH`; false if the client must wait first.
+    /// Starts `WATCH`. Returns false if the client must wait.
     pub(crate) fn start_watch(
         &mut self,
         cx: &mut Context,
@@ -323,20 +323,20 @@ impl Clients {
         Ok(by_shard.into_iter().map(request).collect())
     }
 
-    /// A client watches no keys any more.
+    /// Cancels a client's watches.
     pub(crate) fn end_watch(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let (number, shards) = (caller.client.id(), caller.client.take_watched());
         self.unwatch(cx, cx.watcher(number), &shards);
     }
 
-    /// The same for one whose connection is gone.
+    /// Cancels the watches of a client that has disconnected.
     pub(crate) fn forget_watches(&mut self, cx: &mut Context, caller: &mut Caller) {
         let (number, shards) = (caller.client.id(), caller.client.take_watched());
         self.unwatch(cx, cx.watcher(number), &shards);
     }
 
-    /// The reply of the node to a command of its own.
+    /// Executes a queued node-local command and returns its reply.
     fn answer_queued(
         &mut self,
         cx: &mut Context,
@@ -365,7 +365,7 @@ impl Clients {
 }
 
 impl Context {
-    /// A client of this node, as shards know it.
+    /// The id under which shards know a watching client of this node.
     fn watcher(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
@@ -375,7 +375,7 @@ fn is_message(spec: &Spec) -> bool {
     matches!(spec.name, "publish" | "spublish")
 }
 
-/// A command about what a client of this node watches.
+/// Builds an internal command about the watches of one of this node's clients.
 pub(super) fn about_watch(cx: &Context, verb: &[u8], client: u64, keys: &[&[u8]]) -> ArgsBuf {
     let Origin { node, incarnation, .. } = cx.origin;
     let numbers = [node.into(), incarnation, client].map(|number: u64| number.to_string());
@@ -385,7 +385,7 @@ pub(super) fn about_watch(cx: &Context, verb: &[u8], client: u64, keys: &[&[u8]]
     ArgsBuf::from_slices(&words)
 }
 
-/// Refuses a transaction with a command that can grow what has no room.
+/// Rejects a transaction if a command could grow a shard that has no space.
 fn may_grow(
     shards: &Shards,
     spec: &Spec,
@@ -397,7 +397,7 @@ fn may_grow(
     }
 }
 
-/// Whether what answers one command says that no node can do the transaction, or not this one.
+/// Whether one command's reply rejects or redirects the whole transaction.
 fn is_of_all(reply: &[u8]) -> bool {
     is_refusal(reply) || reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CROSSSLOT ")
 }
@@ -409,14 +409,14 @@ mod tests {
     use crate::event::Event;
     use crate::single_node::{CLIENT, Host};
 
-    /// The answers to these lines, sent at once.
+    /// Sends these lines as one pipeline and returns the replies.
     fn answers(host: &mut Host, lines: &str) -> String {
         host.take_answer();
         host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
         host.take_answer().replace("\r\n", " ")
     }
 
-    /// Commands with what Redis answers, which is for others to look at.
+    /// Command scripts with Redis's replies; other tests check those replies.
     const SCRIPTS: [&str; 12] = [
         include_str!("../../../kv/tests/scripts/commands/bitmaps"),
         include_str!("../../../kv/tests/scripts/commands/dumps"),
@@ -432,7 +432,7 @@ mod tests {
         include_str!("../../../kv/tests/scripts/commands/subsequences"),
     ];
 
-    /// All keys are in one shard, or in three.
+    /// Two hosts: one with a single shard and one with three.
     fn hosts() -> [Host; 2] {
         [1, 3].map(|shards| Host::with_shards(shards, None, BTreeMap::new()))
     }
@@ -539,7 +539,7 @@ mod tests {
         }
     }
 
-    /// Their keys are lent, and written back with what has become of them.
+    /// The node borrows the keys' values and writes the results back.
     #[test]
     fn what_is_lent_comes_back_whole() {
         for mut host in hosts() {
@@ -576,14 +576,14 @@ mod tests {
         }
     }
 
-    /// Whatever works in one shard works in three, with the same replies.
+    /// Every command gives the same reply with three shards as with one.
     #[test]
     fn commands_do_the_same_wherever_their_keys_are() {
         let mut count = 0;
         for script in SCRIPTS {
             let mut hosts = hosts();
             let lines = script.lines().filter_map(|line| line.strip_prefix("> "));
-            // A cursor says in which shard it is.
+            // A cursor depends on the shard layout.
             for line in lines.filter(|line| !line.starts_with("SCAN ")) {
                 let [one, three] = hosts.each_mut().map(|host| answers(host, line));
                 assert_eq!(one, three, "{line}");

@@ -1,9 +1,8 @@
-//! Commands that no shard can do alone, such as `RENAME` or `SUNIONSTORE` over several (P16).
+//! Cross-shard commands that cannot be split, such as `RENAME` or `SUNIONSTORE` (P16).
 //!
-//! All shards with a key hold it, and lend its value. This node executes the commands on a small
-//! table of its own, and the keys that these have changed are written back: by a transaction whose
-//! keys are locked already. What such a command costs is in proportion to the length of all its
-//! values.
+//! Each shard locks its keys and *lends* their values to this node. The node executes the commands
+//! on a small temporary keyspace, then writes the changed keys back in a transaction that already
+//! holds the locks. The cost is proportional to the total size of the values.
 
 use std::collections::BTreeSet;
 
@@ -28,12 +27,12 @@ use crate::clients::plan::Requests;
 use crate::clients::refusals::is_refusal;
 use crate::context::Context;
 
-/// Bytes that may be lent to one transaction.
+/// The most bytes that one transaction may borrow.
 const LENT_BYTES_MAX: usize = 64 << 20;
 const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
     of several shards\r\n";
 
-/// So often a script may be found to use keys that it does not name.
+/// The most restarts of a script for undeclared keys or whole-keyspace queries.
 const RUNS_MAX: u32 = 16;
 const ALL_KEYS: &[u8] = b"-ERR the script was not executed: it lists, counts \
     or deletes all keys, which a script can do only where one shard has them all\r\n";
@@ -48,59 +47,60 @@ pub(super) struct Computation {
     client: Waiting,
     gather: Gather,
     requests: Requests,
-    /// The whole of it, if it is no more than that.
+    /// Set if the computation is a single command that moves one element.
     moves: Option<Move>,
-    /// Whether it is a command that is executed on the first of its keys that has something.
+    /// Whether the computation is a single command that pops from its first non-empty key.
     takes: bool,
     keys: Vec<Lent>,
-    /// Where the client watches keys.
+    /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
-    /// By ascending number.
+    /// The participants, by ascending number.
     shards: Vec<ShardId>,
-    /// The one that decides.
+    /// The shard that decides the transaction.
     home: ShardId,
-    /// How many were asked, and how many of those hold their keys.
+    /// How many shards were asked, and how many of those have locked their keys.
     asked: usize,
     held: usize,
-    /// Those that were certainly not reached.
+    /// Shards that certainly did not get the request.
     refused: Vec<ShardId>,
-    /// Bytes that were lent.
+    /// Bytes borrowed so far.
     bytes: usize,
-    /// What scripts publish.
+    /// Messages that scripts publish.
     said: Vec<Message>,
-    /// What they were denied.
+    /// The ACL denials of scripts.
     denied: Vec<(Reason, Vec<u8>)>,
     terms: Terms,
 }
 
-/// How commands are begun.
+/// The parameters of a computation that carry over to a retry.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
-    /// Whether shards are asked one after the other.
+    /// Whether the shards are asked one at a time.
     in_turn: bool,
-    /// When they are given up.
+    /// When the commands time out.
     deadline: Time,
-    /// Keys that scripts have used without naming them, with their databases.
+    /// Undeclared keys that scripts have used, with their databases.
     more: Vec<(u8, Vec<u8>)>,
-    /// What scripts have asked about all keys, and the answers.
+    /// The scripts' whole-keyspace queries and their results.
     pub(super) known: Vec<(ArgsBuf, Vec<u8>)>,
-    /// How often such keys or questions were found.
+    /// The number of restarts for undeclared keys or such queries.
     runs: u32,
 }
 
 impl Terms {
-    /// Those of the first attempt.
+    /// The parameters of the first attempt.
     pub(super) fn new(deadline: Time) -> Self {
         Self { in_turn: false, deadline, more: Vec::new(), known: Vec::new(), runs: 0 }
     }
 
-    /// Those of the next one: in the order in which nobody waits for ever.
+    /// The parameters of a retry, which locks in shard order and so cannot deadlock.
     pub(super) fn in_turn(self) -> Self {
         Self { in_turn: true, ..self }
     }
 }
 
-/// A key, and its value as `DUMP` and `PEXPIRETIME` tell it; or what a [`Move`] asks about it.
+/// A borrowed key with its `DUMP` and `PEXPIRETIME` replies, or the replies to a [`Move`]'s
+/// queries.
 #[derive(Debug)]
 struct Lent {
     shard: ShardId,
@@ -111,19 +111,19 @@ struct Lent {
 }
 
 impl Lent {
-    /// When it expires, as a time of day.
+    /// The key's expiry, in Unix milliseconds.
     fn expires_at_ms(&self) -> Option<u64> {
         number(self.expires_at.as_ref()?)
     }
 
-    /// A command about it.
+    /// Builds a command on this key, with its slot and database.
     fn ask(&self, words: &[&[u8]]) -> (u16, ArgsBuf) {
         let mut args = ArgsBuf::from_slices(words);
         args.set_database(self.database);
         (slot_of(&self.key).0, args)
     }
 
-    /// The command that gives it this value and expiry, as they are told.
+    /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
     fn write(&self, value: &[u8], expires_at: &[u8]) -> (u16, ArgsBuf) {
         match parse_value(value) {
             Ok(Some((Value::Bulk(payload), _))) => {
@@ -136,13 +136,13 @@ impl Lent {
     }
 }
 
-/// The number that a reply is, if it is one and not negative.
+/// Parses a non-negative integer reply.
 fn number(reply: &[u8]) -> Option<u64> {
     str::from_utf8(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).ok()?.parse().ok()
 }
 
 impl Clients {
-    /// Begins commands with scripts that use these keys too.
+    /// Begins a computation whose scripts also use the undeclared keys `more`.
     pub(in crate::clients) fn begin_computation_with(
         &mut self,
         cx: &mut Context,
@@ -155,7 +155,7 @@ impl Clients {
         self.begin_computation(cx, client, asked, gather, terms);
     }
 
-    /// Begins commands of which some have keys in several shards.
+    /// Begins a computation: commands of which at least one has keys in several shards.
     pub(super) fn begin_computation(
         &mut self,
         cx: &mut Context,
@@ -186,7 +186,7 @@ impl Clients {
         }
         terms.more.iter().for_each(|(database, key)| lend(*database, key));
         let mut shards: Vec<ShardId> = keys.iter().map(|lent| lent.shard).collect();
-        // Most that are stored somewhere are stored in the first key.
+        // Most commands that store a result store it in their first key.
         let home = shards.first().copied().unwrap_or(META);
         shards.extend(watched);
         shards.sort_unstable();
@@ -223,7 +223,7 @@ impl Clients {
         }
     }
 
-    /// Asks shards to hold and lend keys.
+    /// Asks shards to lock their keys and return the values.
     fn ask_lenders(&mut self, number: u64) {
         let Some(it) = self.transactions.computing.get_mut(&number) else { return };
         let until = if it.terms.in_turn { it.asked + 1 } else { it.shards.len() };
@@ -250,7 +250,7 @@ impl Clients {
         }
     }
 
-    /// A shard has answered something.
+    /// Handles a shard's reply to the lock request or to a value query.
     pub(super) fn on_lender_reply(
         &mut self,
         cx: &mut Context,
@@ -292,7 +292,7 @@ impl Clients {
         }
     }
 
-    /// All values are here: executes the commands, and has what they have changed written back.
+    /// Executes the commands once all values have arrived, and starts the write-back.
     fn compute(&mut self, cx: &mut Context, number: u64) {
         let Some(mut it) = self.transactions.computing.remove(&number) else { return };
         let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
@@ -319,13 +319,13 @@ impl Clients {
             };
         }
         self.log_denials_of_script(it.client.conn, std::mem::take(&mut it.denied), cx.last_now);
-        // The key that something is taken from has the reply.
+        // For a pop, the reply comes from the shard that executes it.
         let replies = if it.gather.is_complete() { it.gather.answers() } else { Vec::new() };
         if it.shards.is_empty() {
             self.publish_all(cx, it.said);
             return self.answer_waiting(cx, &it.client, &[], &replies);
         }
-        // Also if nothing is to be written: home says whether all keys were held all the time.
+        // Commit even without writes: home confirms that all locks were held throughout.
         let part = |shard: ShardId| {
             let commands = deeds.iter().filter(|(of, ..)| *of == shard);
             let commands = commands.map(|(_, slot, args)| (0, *slot, args.clone())).collect();
@@ -351,7 +351,7 @@ impl Clients {
         self.ask_holders(cx, number);
     }
 
-    /// A script wants to know something about all keys: it begins anew with the answer.
+    /// Releases the locks and runs a script's whole-keyspace query; the script then restarts.
     fn ask_first(&mut self, cx: &mut Context, number: u64, question: Question) {
         let Some(it) = self.transactions.computing.remove(&number) else { return };
         self.give_back(cx, &it, number);
@@ -359,7 +359,7 @@ impl Clients {
         self.ask_all_shards(cx, question, Waits { client, requests, watched, gather, terms });
     }
 
-    /// Somebody else holds keys: they are asked for in the order in which nobody waits for ever.
+    /// Releases the locks and retries in shard order, which cannot deadlock.
     fn compute_again(&mut self, cx: &mut Context, number: u64) {
         let Some(it) = self.transactions.computing.remove(&number) else { return };
         self.give_back(cx, &it, number);
@@ -367,7 +367,7 @@ impl Clients {
         self.begin_computation(cx, client, (requests, &watched), gather, terms.in_turn());
     }
 
-    /// The commands are not executed.
+    /// Aborts the computation and sends `reply` to the client.
     fn end_computation(&mut self, cx: &mut Context, number: u64, reply: &[u8]) {
         let Some(it) = self.transactions.computing.remove(&number) else { return };
         self.give_back(cx, &it, number);
@@ -382,8 +382,7 @@ impl Clients {
 }
 
 impl Computation {
-    /// What is left to be done of a command that takes from the first key with something in it: the
-    /// same command on that key alone.
+    /// Reduces a pop over several keys to the same command on the first non-empty key.
     fn taken(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
         let request = self.requests.first().filter(|_| self.takes)?;
         let has_value = |lent: &&Lent| lent.value.as_deref() != Some(b"+none\r\n");
@@ -395,7 +394,7 @@ impl Computation {
         Some(vec![(lent.shard, slot_of(&lent.key).0, only_on(request.args(), &lent.key)?)])
     }
 
-    /// The same for one element that is moved.
+    /// Computes the reply and the writes of a single-element move.
     fn moved(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
         let (moves, [from, to]) = (self.moves.as_ref()?, self.keys.as_slice()) else {
             return None;
@@ -413,8 +412,8 @@ impl Computation {
         Some(deeds)
     }
 
-    /// Executes the commands on the values that were lent, in a table like those of all shards.
-    /// Gives what has to be done for that, by shards: slot and arguments.
+    /// Executes the commands on the borrowed values in a temporary keyspace. Returns the writes
+    /// (shard, slot, arguments) and any input that scripts still lack.
     fn execute(
         &mut self,
         (hash_seed, seed): (u64, u64),
@@ -423,7 +422,7 @@ impl Computation {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.choose_by(seed);
-        // Its shard has said whether a key has expired: here none does.
+        // The shards have already decided which keys expired, so none may expire here.
         let expiries = self.keys.iter().filter_map(Lent::expires_at_ms);
         let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(now_ms, u64::min);
         let lent = self.keys.iter().map(|lent| (lent.database, lent.key.as_slice()));

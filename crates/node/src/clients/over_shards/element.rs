@@ -1,5 +1,4 @@
-//! Commands that move one element from one key to another: only that is lent, however many others
-//! there are.
+//! Cross-shard commands that move or pop elements without borrowing the whole collection.
 
 use flotilla_kv::command::{FurtherKeys, resolve};
 use flotilla_kv::{Args, ArgsBuf};
@@ -7,25 +6,25 @@ use flotilla_resp::{Value, encode, parse_value};
 
 use crate::clients::plan::Requests;
 
-/// The error for a value of another kind.
+/// The error for a value of the wrong type.
 const WRONG_KIND: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
 
-/// Such a command.
+/// A command that moves one element between two keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Move {
-    /// From this end of a list, if it is the left one, to this end of another.
+    /// A move from one end of a list to one end of another.
     List {
-        /// Of the first list.
+        /// Whether to pop from the left of the source.
         from_left: bool,
-        /// Of the second one.
+        /// Whether to push to the left of the destination.
         to_left: bool,
     },
-    /// A member of a set to another set.
+    /// A move of this member from one set to another.
     Member(Vec<u8>),
 }
 
 impl Move {
-    /// The command that these requests are, if it is one of these and nothing else.
+    /// Recognizes requests that consist of a single move command.
     pub(super) fn of(requests: &Requests) -> Option<Self> {
         let [request] = requests.as_slice() else { return None };
         let args = request.args();
@@ -41,7 +40,7 @@ impl Move {
         is_move.then_some(Self::List { from_left: from_left?, to_left: to_left? })
     }
 
-    /// What is asked about the first key, or the second.
+    /// The two queries about the source key (`is_first`) or the destination key.
     pub(super) fn asks<'a>(&'a self, is_first: bool, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
         let about = match self {
             _ if !is_first => vec![b"EXISTS", key],
@@ -52,8 +51,8 @@ impl Move {
         [vec![b"TYPE", key], about]
     }
 
-    /// The reply, and what is to be done with the two keys, if anything. `kinds` are the types of
-    /// both, and `found` is what was found in the first.
+    /// Computes the reply and the writes to both keys, if any. `kinds` holds the types of both
+    /// keys, and `found` is the result of the element query on the source.
     pub(super) fn done(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -95,7 +94,7 @@ impl Move {
     }
 }
 
-/// Whether this is one command that takes something out of the first of its keys that has anything.
+/// Whether the requests are a single command that pops from its first non-empty key.
 pub(super) fn takes_from_first(requests: &Requests) -> bool {
     const NAMES: [&[u8]; 8] =
         [b"blpop", b"brpop", b"lmpop", b"blmpop", b"bzpopmin", b"bzpopmax", b"zmpop", b"bzmpop"];
@@ -104,7 +103,7 @@ pub(super) fn takes_from_first(requests: &Requests) -> bool {
     NAMES.iter().any(|it| name.eq_ignore_ascii_case(it))
 }
 
-/// The same command with one of its keys.
+/// Rewrites a command to use only `key`.
 pub(super) fn only_on(args: Args<'_>, key: &[u8]) -> Option<ArgsBuf> {
     let spec = resolve(args).ok()?;
     let keys: Vec<usize> = spec.keys(args).ok()?.map(|(at, _)| at).collect();
@@ -118,7 +117,7 @@ pub(super) fn only_on(args: Args<'_>, key: &[u8]) -> Option<ArgsBuf> {
     Some(ArgsBuf::from_slices(&words).with_context_of(args))
 }
 
-/// Whether an argument says `LEFT`; `None` if it does not say `RIGHT` either.
+/// True for `LEFT`, false for `RIGHT`, `None` for any other argument.
 fn is_left(args: Args<'_>, at: usize) -> Option<bool> {
     let side = args.get(at)?;
     let is = |word: &[u8]| side.eq_ignore_ascii_case(word);

@@ -1,4 +1,4 @@
-//! Telling shards how a transaction over several of them has ended (P16).
+//! The second phase of two-phase commit: sends the decision to the participants (P16).
 
 use flotilla_kv::TransactionId;
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -10,27 +10,28 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::Now;
 
-/// Who has not answered is asked again after so long, microseconds.
+/// The delay before a retry to a shard that has not answered, microseconds.
 const PAUSE_MICROS: u64 = 50_000;
 
-/// So many transactions that are not committed are remembered, at most, of which shards could not
-/// be told the end: leaders see to the others by themselves.
+/// Above this many pending decisions, the node stops retrying undelivered aborts. The shards'
+/// leaders resolve those transactions themselves.
 const UNTOLD_MAX: usize = 1_000;
 
-/// A transaction whose end some shards have to be told.
+/// A transaction whose decision must still reach some shards.
 #[derive(Debug)]
 pub(super) struct Ending {
     pub(super) id: TransactionId,
     home: ShardId,
-    /// Whether it is committed, if that is known: else home is asked first.
+    /// Whether the transaction committed. If unknown, the node asks home first.
     outcome: Option<bool>,
-    /// Those that have not answered.
+    /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
-    /// Whether these were all: then home may forget that it is committed.
+    /// Whether `shards` began as all participants, so that home may drop its commit record at the
+    /// end.
     are_all: bool,
-    /// Those that are asked now.
+    /// The shards with a request in flight.
     asked: Vec<ShardId>,
-    /// When the others are asked.
+    /// The time of the next retry.
     next_at: Time,
 }
 
@@ -45,12 +46,12 @@ impl Ending {
         Self { id, home, outcome, shards, are_all, asked, next_at }
     }
 
-    /// The same where only one of the shards is to be told.
+    /// Resolves a transaction for a single participant.
     pub(super) fn of_one(id: TransactionId, home: ShardId, shard: ShardId) -> Self {
         Self { are_all: false, ..Self::new(id, home, None, vec![shard]) }
     }
 
-    /// Whom to tell what now.
+    /// The next verb to send, and the shards to send it to.
     fn next(&self) -> (&'static [u8], Vec<ShardId>) {
         match self.outcome {
             None => (b"RESOLVE", vec![self.home]),
@@ -60,14 +61,14 @@ impl Ending {
         }
     }
 
-    /// When it has to go on by itself.
+    /// The time of the next retry; never while requests are in flight.
     pub(super) fn deadline(&self) -> Time {
         if self.asked.is_empty() { self.next_at } else { Time::NEVER }
     }
 }
 
 impl Clients {
-    /// Begins to tell the end of a transaction, by the number of its attempt or another one.
+    /// Begins the second phase under `number`: the attempt's number or a new one.
     pub(super) fn begin_ending(&mut self, cx: &mut Context, number: u64, ending: Ending) {
         self.transactions.ending.insert(number, ending);
         self.go_on_ending(cx, number);
@@ -91,7 +92,7 @@ impl Clients {
         }
     }
 
-    /// A shard has answered, or has not been reached.
+    /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
     pub(super) fn on_ending_reply(
         &mut self,
         cx: &mut Context,
@@ -124,7 +125,7 @@ impl Clients {
         }
     }
 
-    /// Asks those again that could not be reached.
+    /// Retries the shards that were unreachable.
     pub(crate) fn go_on_endings(&mut self, cx: &mut Context, now: Now) {
         let endings = self.transactions.ending.iter();
         let due = endings.filter(|(_, ending)| ending.deadline() <= now.time);
@@ -133,7 +134,7 @@ impl Clients {
         }
     }
 
-    /// When [`Node::go_on_endings`] has something to do.
+    /// When [`Clients::go_on_endings`] next has work to do.
     pub(crate) fn next_ending_at(&self) -> Time {
         self.transactions.ending.values().map(Ending::deadline).min().unwrap_or(Time::NEVER)
     }
@@ -143,8 +144,8 @@ impl Clients {
 mod tests {
     use super::*;
 
-    /// Home forgot that a transaction was committed when the first of two shards had asked it; the
-    /// second one gave its part up.
+    /// If home dropped the commit record after the first of two shards had asked, the second shard
+    /// would abort its part.
     #[test]
     fn home_may_forget_a_transaction_only_when_all_know() {
         let id = TransactionId { node: 1, incarnation: 1, number: 1 };

@@ -1,8 +1,8 @@
 //! `SCAN` over several shards.
 //!
-//! A shard lists keys up to the end of a range of its slots. Many ranges are empty, or have fewer
-//! keys than the client wants to have looked at: then the node goes on with the next range for it.
-//! So who has few keys gets all of them at once, as from one Redis.
+//! A shard scans up to the end of one of its slot ranges. Many ranges are empty or have fewer keys
+//! than `COUNT`; the node then continues with the next range. So a small database fits in one page,
+//! as on a single Redis.
 
 use std::sync::Arc;
 
@@ -18,16 +18,16 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
-/// So many ranges are asked for one page at most.
+/// The most ranges scanned for one page.
 const RANGES_MAX: u32 = 64;
-/// Keys that are looked at where the client does not say how many.
+/// The default `COUNT`.
 const COUNT: usize = 10;
 
-/// A page that is being put together.
+/// A page that is being assembled.
 #[derive(Debug)]
 pub(super) struct Listing {
     client: Waiting,
-    /// The command, with the cursor to go on from.
+    /// The command, with the cursor to continue from.
     args: ArgsBuf,
     wanted: usize,
     found: Vec<Vec<u8>>,
@@ -35,7 +35,7 @@ pub(super) struct Listing {
 }
 
 impl Clients {
-    /// Starts a `SCAN`; false if its client must wait first.
+    /// Starts a `SCAN`. Returns false if the client must wait.
     pub(crate) fn start_listing(
         &mut self,
         cx: &mut Context,
@@ -57,7 +57,7 @@ impl Clients {
         true
     }
 
-    /// Asks for the next range.
+    /// Requests the next range.
     fn list_on(&mut self, cx: &mut Context, mut listing: Listing, requests: Requests) {
         listing.asked += 1;
         self.last_seq += 1;
@@ -72,7 +72,7 @@ impl Clients {
         }
     }
 
-    /// A shard has listed a range.
+    /// Adds a shard's keys to the page, then continues or replies.
     pub(super) fn on_listed(
         &mut self,
         cx: &mut Context,
@@ -105,7 +105,7 @@ impl Clients {
     }
 }
 
-/// Cursor and keys of a reply, if it is no error.
+/// The cursor and keys of a reply, or `None` for an error.
 fn page_of(reply: &[u8]) -> Option<(Vec<u8>, impl Iterator<Item = Vec<u8>>)> {
     let bytes = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
     let Ok(Some((Value::Array(page), _))) = parse_value(reply) else { return None };
@@ -113,7 +113,7 @@ fn page_of(reply: &[u8]) -> Option<(Vec<u8>, impl Iterator<Item = Vec<u8>>)> {
     Some((bytes(cursor)?, keys.into_iter().filter_map(bytes)))
 }
 
-/// How many keys are to be looked at, if the command says so.
+/// The command's `COUNT` argument, if any.
 fn count_of(args: Args<'_>) -> Option<usize> {
     let mut words = args.iter().skip(2);
     words.find(|word| word.eq_ignore_ascii_case(b"count"))?;

@@ -1,10 +1,12 @@
-//! Transactions over several shards: what this node does for its clients (P16).
+//! The coordinator of cross-shard transactions: two-phase commit (P16).
 //!
-//! The shards are asked in the order of their numbers, and the last one is *home*. First all others
-//! hold their keys; then home does its part, which commits the whole; [`Ending`] tells the others.
-//! Two shards never wait for each other, since whoever waits does so above all that it holds. Where
-//! more than one has to hold keys, all are asked at once, and none of them waits: if one is busy,
-//! all is given back and they are asked again, one after the other.
+//! The participants are ordered by shard number, and the last one is the *home* shard. First all
+//! others prepare by locking their keys (`HOLD`). Then home executes its part (`RUN`), which
+//! commits the transaction, and [`Ending`] sends the decision to the others.
+//!
+//! There are no deadlocks, because a transaction waits only in a shard above all shards where it
+//! holds locks. If several shards must lock keys, the first attempt asks them in parallel and none
+//! waits. If one is busy, the coordinator releases all locks and retries one shard at a time.
 
 mod computed;
 mod element;
@@ -44,98 +46,98 @@ use listing::Listing;
 use question::Question;
 use reading::Reading;
 
-/// The part of a shard's answer that is about its part of the transaction, not about a command.
+/// The part number of a shard's reply to `HOLD` or `RUN` itself, as opposed to a command.
 const ABOUT_ALL: u32 = u32::MAX;
-/// The part of an answer to how the transaction has ended.
+/// The part number of a reply in the second phase.
 const THE_END: u32 = u32::MAX - 1;
-/// The number of no transaction: nobody waits for the answer.
+/// The transaction number of a request whose reply is ignored.
 const NO_NUMBER: u64 = 0;
 
-/// The transactions that this node has begun, or ends for others.
+/// The transactions that this node coordinates, or finishes for other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Attempts that are not decided, by their numbers.
+    /// Undecided attempts, by number.
     open: BTreeMap<u64, Attempt>,
-    /// Commands that are executed here, on values that shards lend.
+    /// Commands that this node executes on values borrowed from the shards.
     computing: BTreeMap<u64, Computation>,
-    /// Those that only read.
+    /// Cross-shard reads.
     reading: BTreeMap<u64, Reading>,
-    /// Pages of keys.
+    /// `SCAN` pages in progress.
     listing: BTreeMap<u64, Listing>,
-    /// Questions of scripts.
+    /// Whole-keyspace queries of scripts.
     questions: BTreeMap<u64, Question>,
-    /// Those of which shards have to be told the end.
+    /// Transactions whose decision must still reach some shards.
     ending: BTreeMap<u64, Ending>,
-    /// When transactions of others are looked at again.
+    /// The time of the next check for orphaned transactions.
     look_at: Time,
 }
 
-/// A client's transaction, and what an attempt at it has reached.
+/// A client's transaction and the progress of its current attempt.
 #[derive(Debug)]
 struct Attempt {
     id: TransactionId,
     client: Waiting,
     gather: Gather,
-    /// By ascending number; the last one is home.
+    /// The participants by ascending number; the last one is home.
     shards: Vec<Part>,
-    /// How many of them were asked, and how many of those have answered.
+    /// How many participants were asked, and how many of those have answered.
     asked: usize,
     answered: usize,
-    /// Those that were certainly not reached: they need not be told the end.
+    /// Shards that certainly did not get the request, and so need no decision.
     refused: Vec<ShardId>,
-    /// Whether they are asked one after the other.
+    /// Whether the shards are asked one at a time.
     in_turn: bool,
-    /// When it is given up.
+    /// When the transaction times out.
     deadline: Time,
     is_committed: bool,
-    /// The commands and their replies, if it writes back what they have changed: then all shards
-    /// hold their keys already. Without replies these are still to come.
+    /// For the write-back of a computation, whose keys are already locked: the original commands
+    /// and their replies. Empty replies mean that the shards will supply them.
     computed: Option<(Requests, Vec<Vec<u8>>)>,
-    /// What scripts among them publish once it is committed.
+    /// Messages of scripts, published on commit.
     said: Vec<Message>,
 }
 
-/// The client that waits for it.
+/// The client that waits for a transaction.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
-    /// Which.
+    /// The client's connection.
     pub(crate) conn: ConnId,
-    /// The places of its replies: one for each command that goes with the first.
+    /// The places in the reply queue, one per command of the batch.
     pub(crate) places: Vec<u64>,
-    /// What `CLIENT ID` says.
+    /// The client's id, as in `CLIENT ID`.
     pub(crate) number: u64,
-    /// How long its replies were before, bytes.
+    /// The expected reply size to restore afterwards, bytes.
     pub(crate) usual_bytes: usize,
-    /// Whether anything is changed.
+    /// Whether the transaction writes.
     pub(crate) is_write: bool,
-    /// The user that it is, for what its scripts do.
+    /// The client's user, for the ACL checks of scripts.
     pub(crate) user: Arc<User>,
 }
 
-/// What a transaction has to do in a shard.
+/// A transaction's work in one shard.
 #[derive(Debug)]
 struct Part {
     shard: ShardId,
-    /// Slot and arguments of each command, and which part of the whole it is.
+    /// The part number, slot and arguments of each command.
     commands: Vec<(usize, u16, ArgsBuf)>,
     is_watched: bool,
 }
 
 impl Transactions {
-    /// The lowest number that an attempt has.
+    /// The lowest number of an undecided attempt or computation.
     pub(crate) fn lowest(&self) -> Option<u64> {
         let attempts = self.open.first_key_value().map(|(number, _)| *number);
         let computations = self.computing.first_key_value().map(|(number, _)| *number);
         attempts.into_iter().chain(computations).min()
     }
 
-    /// Whether there are none.
+    /// Whether no attempt, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn are_over(&self) -> bool {
         self.open.is_empty() && self.computing.is_empty() && self.ending.is_empty()
     }
 
-    /// Whether this node still knows one that it has begun.
+    /// Whether this node still tracks its transaction `number`.
     fn knows(&self, number: u64) -> bool {
         self.open.contains_key(&number)
             || self.computing.contains_key(&number)
@@ -148,18 +150,18 @@ impl Attempt {
         self.shards[self.shards.len() - 1].shard
     }
 
-    /// Where its client watches keys.
+    /// The shards in which the client watches keys.
     fn watched(&self) -> Vec<ShardId> {
         self.shards.iter().filter(|part| part.is_watched).map(|part| part.shard).collect()
     }
 
-    /// How many shards have to hold keys.
+    /// The number of shards that must lock keys: all but home.
     fn holders(&self) -> usize {
         self.shards.len() - 1
     }
 }
 
-/// The shards that requests are for, and those that are watched: each once, in their order.
+/// The shards of the requests and the watches, sorted and without duplicates.
 pub(crate) fn shards_of(requests: &[Request], watched: &[ShardId]) -> Vec<ShardId> {
     let mut shards: Vec<ShardId> = requests.iter().map(|request| request.shard).collect();
     shards.extend(watched);
@@ -169,8 +171,7 @@ pub(crate) fn shards_of(requests: &[Request], watched: &[ShardId]) -> Vec<ShardI
 }
 
 impl Clients {
-    /// Begins a transaction over several shards, with the commands of each in the order in which
-    /// they stand.
+    /// Begins a cross-shard transaction. Each shard gets its commands in their original order.
     pub(crate) fn begin_over_shards(
         &mut self,
         cx: &mut Context,
@@ -208,7 +209,7 @@ impl Clients {
         self.attempt(cx, attempt);
     }
 
-    /// Begins an attempt, under a number of its own.
+    /// Begins an attempt under a new transaction number.
     fn attempt(&mut self, cx: &mut Context, mut attempt: Attempt) {
         self.last_seq += 1;
         let number = self.last_seq;
@@ -219,13 +220,13 @@ impl Clients {
         self.ask_holders(cx, number);
     }
 
-    /// Asks shards to hold their keys; home to do its part, if all others do.
+    /// Asks the next shards to lock their keys or, once all have, asks home to commit.
     fn ask_holders(&mut self, cx: &mut Context, number: u64) {
         let (now, hold_micros) = (cx.last_now.time, cx.options.hold_ms * 1_000);
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         let (from, holders) = (attempt.asked, attempt.holders());
         if from == holders && attempt.deadline.since(now) < hold_micros / 8 {
-            // Whether home does its part in time would not be known.
+            // Too little time is left to learn whether home commits.
             let home = attempt.home();
             return self.give_up(cx, number, home);
         }
@@ -246,7 +247,7 @@ impl Clients {
         }
     }
 
-    /// Asks one shard for its part.
+    /// Sends one shard its part of the transaction.
     fn ask_part(&mut self, number: u64, at: usize, waits: bool) {
         let Some(attempt) = self.transactions.open.get(&number) else { return };
         let (home, is_home) = (attempt.home(), at == attempt.holders());
@@ -265,13 +266,13 @@ impl Clients {
         }
         let own = part.commands.iter();
         commands.extend(own.map(|(part, slot, args)| (*part as u32, *slot, args.clone())));
-        // Who waits for a key is told in the end what home has done: nothing is taken out in vain.
+        // A blocked client must learn home's outcome, or a popped element could be lost.
         let sleeps = self.callers.get(attempt.client.conn).is_some_and(|it| it.sleeps.is_some());
         let deadline = if is_home && sleeps { Time::NEVER } else { attempt.deadline };
         self.ask_joined(part.shard, number, commands, deadline);
     }
 
-    /// Puts commands into the stream of a shard that are done at one moment.
+    /// Queues commands that one shard applies atomically.
     fn ask_joined(
         &mut self,
         shard: ShardId,
@@ -288,7 +289,7 @@ impl Clients {
         }
     }
 
-    /// A shard has answered something of a transaction.
+    /// Dispatches a shard's reply to the transaction or internal request `number`.
     pub(crate) fn on_transaction_reply(
         &mut self,
         cx: &mut Context,
@@ -332,7 +333,7 @@ impl Clients {
             return self.conclude(cx, number);
         }
         if reply.starts_with(b"-UNCERTAIN ") && is_home {
-            // Home will say later what has become of it.
+            // The outcome is unknown; the second phase asks home for it.
             return self.end_attempt(cx, number, None, &[reply.to_vec()]);
         }
         if reply.starts_with(b"-BUSY ") || reply.starts_with(b"-ABORTED ") {
@@ -347,13 +348,13 @@ impl Clients {
         self.end_attempt(cx, number, Some(false), &[reply.to_vec()]);
     }
 
-    /// A shard has not held its keys in time.
+    /// Aborts a transaction because `shard` has not locked its keys in time.
     fn give_up(&mut self, cx: &mut Context, number: u64, shard: ShardId) {
         let reply = out_of_reach(cx, shard);
         self.end_attempt(cx, number, Some(false), &[reply.into_bytes()]);
     }
 
-    /// One more shard holds its keys.
+    /// Records that one more shard has locked its keys.
     fn on_held(&mut self, cx: &mut Context, number: u64) {
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         attempt.answered += 1;
@@ -362,7 +363,7 @@ impl Clients {
         }
     }
 
-    /// Answers the client, if the transaction is committed and all its commands are answered.
+    /// Replies to the client once the transaction is committed and all commands have replies.
     fn conclude(&mut self, cx: &mut Context, number: u64) {
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         if attempt.is_committed && attempt.gather.is_complete() {
@@ -376,8 +377,8 @@ impl Clients {
         }
     }
 
-    /// Somebody else holds keys, or has taken this node for dead: all is given back, and asked for
-    /// again in the order in which nobody waits for ever.
+    /// Releases all locks and retries in shard order, which cannot deadlock. Another transaction
+    /// held a key, or another node took this one for dead and aborted the attempt.
     fn begin_again(&mut self, cx: &mut Context, number: u64) {
         let Some(mut attempt) = self.transactions.open.remove(&number) else { return };
         self.end_parts(cx, number, &attempt, Some(false));
@@ -391,7 +392,7 @@ impl Clients {
         self.attempt(cx, attempt);
     }
 
-    /// An attempt is over, with this outcome, if it is known, and these replies.
+    /// Ends an attempt with its outcome, if known, and sends `replies` to the client.
     fn end_attempt(
         &mut self,
         cx: &mut Context,
@@ -404,7 +405,7 @@ impl Clients {
         self.answer_waiting(cx, &attempt.client, &attempt.watched(), replies);
     }
 
-    /// A client watches nothing any more in these shards.
+    /// Cancels a client's watches in these shards.
     pub(crate) fn unwatch(&mut self, cx: &mut Context, client: TransactionId, shards: &[ShardId]) {
         for shard in shards {
             let unwatch = vec![(ABOUT_ALL, WHOLE_SHARD, about(b"UNWATCH", client, &[]))];
@@ -412,8 +413,8 @@ impl Clients {
         }
     }
 
-    /// The client has its replies, watches nothing any more, and may go on. One reply is that of
-    /// all.
+    /// Sends a client its replies, cancels its watches and resumes it. A single reply answers every
+    /// command of the batch.
     pub(in crate::clients) fn answer_waiting(
         &mut self,
         cx: &mut Context,
@@ -443,7 +444,7 @@ impl Clients {
         }
     }
 
-    /// Tells the shards that were asked how an attempt has ended.
+    /// Starts the second phase: sends the outcome to the shards that were asked.
     fn end_parts(
         &mut self,
         cx: &mut Context,
@@ -463,7 +464,7 @@ impl Clients {
     }
 }
 
-/// The error where a shard has not held its keys in time.
+/// The error for a shard that has not locked its keys in time.
 pub(crate) fn out_of_reach(cx: &Context, shard: ShardId) -> String {
     let seconds = cx.options.hold_ms as f64 / 1_000.0;
     format!(
@@ -472,7 +473,7 @@ pub(crate) fn out_of_reach(cx: &Context, shard: ShardId) -> String {
     )
 }
 
-/// A command about a transaction, or about what a client watches.
+/// Builds an internal command about a transaction or a client's watches.
 fn about(verb: &[u8], id: TransactionId, words: &[String]) -> ArgsBuf {
     let name = [id.node.into(), id.incarnation, id.number].map(|number: u64| number.to_string());
     let mut all: Vec<&[u8]> = vec![b"FLOTILLA", verb];

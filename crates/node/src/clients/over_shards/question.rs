@@ -1,8 +1,8 @@
-//! Questions of scripts about all keys, such as `KEYS`.
+//! Whole-keyspace queries in scripts, such as `KEYS`.
 //!
-//! A script that asks one is given up, as if it had used a key that it did not name: it has changed
-//! nothing. All shards are asked, and the script begins anew with their answer. So that is of a
-//! moment just before the script.
+//! Such a query aborts the script without effect, as an undeclared key does. The node runs the
+//! query on all shards and restarts the script with the result. The result therefore reflects the
+//! state shortly before the script.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Combine, PartReply};
@@ -19,7 +19,7 @@ use crate::clients::refusals::is_refusal;
 use crate::clients::requests::stream::{Ask, ReplyTo, Way};
 use crate::context::Context;
 
-/// A question that all shards were asked, and the commands that wait for the answer.
+/// A query sent to all shards, and the commands that wait for its result.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) args: ArgsBuf,
@@ -29,7 +29,7 @@ pub(super) struct Question {
     commands: Option<Waits>,
 }
 
-/// Commands that are begun anew.
+/// Commands to restart.
 #[derive(Debug)]
 pub(super) struct Waits {
     pub(super) client: Waiting,
@@ -40,14 +40,14 @@ pub(super) struct Waits {
 }
 
 impl Question {
-    /// A command whose replies of all shards combine in this way.
+    /// Creates a query whose replies from the shards are merged by `combine`.
     pub(super) fn new(args: ArgsBuf, combine: Combine) -> Self {
         Self { args, combine, replies: Vec::new(), commands: None }
     }
 }
 
 impl Clients {
-    /// Asks all shards.
+    /// Sends the query to all data shards.
     pub(super) fn ask_all_shards(&mut self, cx: &mut Context, mut it: Question, commands: Waits) {
         let shards = cx.data_shards.clone();
         it.replies = vec![None; shards.len()];
@@ -64,7 +64,7 @@ impl Clients {
         self.transactions.questions.insert(number, it);
     }
 
-    /// A shard has answered.
+    /// Records a shard's reply, and restarts the commands after the last one.
     pub(super) fn on_question_reply(
         &mut self,
         cx: &mut Context,

@@ -1,9 +1,9 @@
-//! Reads over several shards, such as `MGET`, at one moment (P16).
+//! Atomic cross-shard reads, such as `MGET`, by optimistic validation (P16).
 //!
-//! Each shard is read by itself, and says when these keys were changed last. When all have answered
-//! they are asked for that again: if nothing has changed, all that was read was so at the moment of
-//! the last answer. Nothing is locked or written. Where keys change all the time the read becomes a
-//! transaction that locks them.
+//! Each shard serves its part together with a *mark* that says when those keys last changed. After
+//! all shards have answered, the node fetches the marks again. If none has changed, all values were
+//! current at the last reply of the first round. This takes no locks and writes nothing. If the
+//! keys keep changing, the read falls back to a locking transaction.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::resolve;
@@ -19,9 +19,9 @@ use crate::clients::refusals::is_refusal;
 use crate::clients::requests::stream::{Ask, ReplyTo, Way};
 use crate::context::Context;
 
-/// So often it is read anew before the keys are locked.
+/// The number of optimistic attempts before the keys are locked.
 const ATTEMPTS_MAX: u32 = 3;
-/// From this part on answers are about changes, not about commands.
+/// Part numbers from here on belong to marks, not to commands.
 const FIRST_MARK: u32 = 1 << 30;
 
 /// A read over several shards.
@@ -31,26 +31,26 @@ pub(super) struct Reading {
     gather: Gather,
     requests: Requests,
     marks: Vec<Mark>,
-    /// How many of them have no answer in this round.
+    /// The number of marks still unanswered in this round.
     missing: usize,
-    /// Whether they are asked for the second time.
+    /// Whether this is the validation round.
     is_checked: bool,
     attempts: u32,
     deadline: Time,
 }
 
-/// When some keys of a shard were changed last.
+/// The last change of some keys in one shard.
 #[derive(Debug)]
 struct Mark {
     shard: ShardId,
     slot: u16,
-    /// The question.
+    /// The `FLOTILLA MARK` command.
     args: ArgsBuf,
-    /// The answer.
+    /// The shard's reply.
     told: Option<Vec<u8>>,
 }
 
-/// What a shard is asked: which part of the answer that is, slot and arguments.
+/// A request: shard, part number, slot and arguments.
 type Asked = (ShardId, u32, u16, ArgsBuf);
 
 impl Reading {
@@ -60,7 +60,7 @@ impl Reading {
     }
 }
 
-/// One for each shard and database.
+/// Builds one mark for each shard and database.
 fn marks_of(requests: &Requests) -> Vec<Mark> {
     let mut marks: Vec<Mark> = Vec::new();
     for request in requests {
@@ -83,7 +83,7 @@ fn marks_of(requests: &Requests) -> Vec<Mark> {
 }
 
 impl Clients {
-    /// Begins a read.
+    /// Begins a cross-shard read.
     pub(crate) fn begin_reading(
         &mut self,
         cx: &mut Context,
@@ -99,7 +99,7 @@ impl Clients {
         self.read_anew(cx, reading);
     }
 
-    /// Asks all shards for everything, under another number: earlier answers may still come.
+    /// Starts an attempt under a new number, since replies to earlier attempts may still arrive.
     fn read_anew(&mut self, cx: &mut Context, mut it: Reading) {
         it.attempts += 1;
         if it.attempts > ATTEMPTS_MAX {
@@ -112,7 +112,7 @@ impl Clients {
             (request.shard, part, request.slot, ArgsBuf::from(request.args()))
         });
         let mut asks: Vec<Asked> = asks.chain(it.about_marks()).collect();
-        // The parts of a shard are read at one moment.
+        // Group the parts by shard, so that each shard serves them from one state.
         asks.sort_by_key(|(shard, ..)| *shard);
         self.last_seq += 1;
         let (number, deadline) = (self.last_seq, it.deadline);
@@ -131,7 +131,7 @@ impl Clients {
         }
     }
 
-    /// A shard has answered something.
+    /// Handles a shard's reply to a read or a mark query.
     pub(super) fn on_reader_reply(
         &mut self,
         cx: &mut Context,

@@ -1,8 +1,8 @@
-//! Ending the transactions of nodes that are gone (P16).
+//! Recovers transactions whose coordinator has failed (P16).
 //!
-//! Whoever leads a shard looks several times a second whether it has a part in a transaction whose
-//! node is gone, or takes too long. Home knows how such a transaction ends. To take a living node
-//! for gone costs it an attempt, and nothing else.
+//! Several times a second, each leader checks its shard for transactions whose coordinator is gone
+//! or too slow. The home shard decides their outcome. Mistaking a live coordinator for dead only
+//! costs it one attempt.
 
 use flotilla_kv::{OpenTransaction, Share, TransactionId};
 use flotilla_raft::Time;
@@ -15,13 +15,13 @@ use crate::event::Now;
 use crate::shards::Shards;
 use crate::transport::peers::Peer;
 
-/// So often a leader looks, microseconds.
+/// The interval between checks, microseconds.
 const LOOK_MICROS: u64 = 100_000;
-/// A transaction that has gone on for so long is ended, whoever began it, milliseconds.
+/// A transaction this old is ended regardless of its coordinator, milliseconds.
 const LONGEST_MS: u64 = 10_000;
 
 impl Clients {
-    /// Ends what others have left open in the shards that are led here.
+    /// Resolves orphaned transactions in the shards led here.
     pub(crate) fn rescue_transactions(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if now.time < self.next_rescue_at(shards) {
             return;
@@ -58,7 +58,7 @@ impl Clients {
         }
     }
 
-    /// Whether the node that began a transaction is gone, or knows nothing of it any more.
+    /// Whether a transaction's coordinator is disconnected, has restarted or has forgotten it.
     fn is_gone(&self, cx: &Context, id: TransactionId) -> bool {
         if id.node == cx.me.0 {
             let is_known = self.transactions.knows(id.number);
@@ -70,7 +70,7 @@ impl Clients {
             || origin.is_none_or(|origin| origin.incarnation != id.incarnation)
     }
 
-    /// When [`Node::rescue_transactions`] has something to do.
+    /// When [`Clients::rescue_transactions`] next has work to do.
     pub(crate) fn next_rescue_at(&self, shards: &Shards) -> Time {
         if shards.replicas.glance().has_transactions {
             self.transactions.look_at
@@ -81,7 +81,7 @@ impl Clients {
 }
 
 impl Context {
-    /// Whether nothing was heard of a node for an election timeout. Perhaps it had nothing to say.
+    /// Whether a node has sent nothing for an election timeout. The node may merely be idle.
     fn is_silent(&self, node: u32, now: Now) -> bool {
         let peer = self.peers.map.get(&NodeId(node));
         let timeout = self.options.election_timeout_ms * 1_000;

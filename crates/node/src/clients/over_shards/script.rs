@@ -1,8 +1,8 @@
-//! Scripts with keys in several shards, and those of users who may not do everything: they run on
-//! this node, on values that the shards lend.
+//! Key access for scripts that run on this node, on values borrowed from the shards: cross-shard
+//! scripts, and all scripts of users with ACL restrictions.
 //!
-//! If a script uses other keys than were lent, it has changed nothing yet, and begins anew with
-//! those lent too ([`super::computed`]).
+//! A script that uses a key that was not borrowed has no effect, and restarts with that key
+//! borrowed too ([`super::computed`]).
 
 use std::collections::BTreeSet;
 
@@ -16,26 +16,26 @@ use crate::clients::connection::reason_of;
 
 /// The keys that a script may use.
 pub(super) struct LentKeys<'a> {
-    /// Those that were lent, with their databases.
+    /// The borrowed keys, with their databases.
     pub(super) lent: &'a BTreeSet<(u8, &'a [u8])>,
-    /// What scripts have asked about all keys, and the answers.
+    /// The scripts' whole-keyspace queries and their results.
     pub(super) known: &'a [(ArgsBuf, Vec<u8>)],
-    /// What else it needs.
+    /// The input that the script still lacks.
     pub(super) lacks: Lacks,
-    /// Whose it is.
+    /// The user who runs the script.
     pub(super) user: &'a User,
-    /// What that user may not do.
+    /// The script's ACL denials.
     pub(super) denied: &'a mut Vec<(Reason, Vec<u8>)>,
 }
 
-/// What scripts need that is not there yet.
+/// Input that scripts need and do not have yet.
 #[derive(Debug, Default)]
 pub(super) struct Lacks {
-    /// Other keys, with their databases.
+    /// Keys that were not borrowed, with their databases.
     pub(super) keys: BTreeSet<(u8, Vec<u8>)>,
-    /// The first question about all keys that has no answer.
+    /// The first whole-keyspace query without a result.
     pub(super) question: Option<Question>,
-    /// Whether it changes all keys.
+    /// Whether a script used a whole-keyspace command that cannot run here, such as a flush.
     pub(super) all_keys: bool,
 }
 

@@ -1,8 +1,8 @@
-//! Beginning commands over several shards.
+//! Starts cross-shard commands and batches the pipelined commands behind them.
 //!
-//! The writes that a client has sent behind such a write go with it, and reads with a read: a
-//! pipeline of a hundred costs as much time as one. All of them are done at one moment, which
-//! nobody can tell from one after the other.
+//! Writes pipelined behind a cross-shard write join its transaction, and reads join a read, so a
+//! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
+//! cannot distinguish from serial execution.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
-/// So many commands go together at most, and so many bytes of them, unless the first has more.
+/// The most commands in a write batch. `BYTES_MAX` limits a batch beyond its first command.
 const COMMANDS_MAX: usize = 128;
-/// The same for those that only read, whose replies may be long.
+/// The most commands in a read batch, whose replies may be long.
 const READS_MAX: usize = 16;
 const BYTES_MAX: usize = 64 << 10;
 
-/// Commands that go together.
+/// A batch of pipelined commands.
 struct Row {
     requests: Requests,
     /// One for each command.
@@ -43,8 +43,8 @@ impl Row {
 }
 
 impl Clients {
-    /// Starts a command whose parts are done at one moment in several shards, and others behind it.
-    /// Gives the one that its client has to wait with: this one or a later one.
+    /// Starts an atomic cross-shard command, batched with the commands behind it. Returns the
+    /// command that the client must wait with, if any: this one or a later one.
     pub(crate) fn start_over_shards(
         &mut self,
         cx: &mut Context,
@@ -87,7 +87,7 @@ impl Clients {
         left
     }
 
-    /// Adds the command that a client has sent next, if it can go with those before it.
+    /// Adds the client's next command to the batch if it fits. Returns whether it did.
     fn joins(
         &mut self,
         cx: &mut Context,
@@ -96,7 +96,7 @@ impl Clients {
         spec: &'static Spec,
         row: &mut Row,
     ) -> bool {
-        // Every replica keeps the replies of a write, and of reads beside it.
+        // Do not mix reads with writes: every replica would have to store the reads' replies.
         let is_alike = spec.is_write() == row.is_write;
         if !is_alike || !matches!(spec.reach, Reach::Read | Reach::Write) {
             return false;
@@ -122,7 +122,7 @@ impl Clients {
     }
 }
 
-/// Whether requests are for several shards, and this cluster can do them at one moment.
+/// Whether the requests span several shards and the feature level can run them atomically.
 pub(crate) fn are_of_several_shards(cx: &Context, requests: &[Request]) -> bool {
     let is_other = |request: &Request| request.is_spread || request.shard != requests[0].shard;
     cx.level > 0 && requests.iter().any(is_other)
