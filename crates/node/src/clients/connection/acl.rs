@@ -1,4 +1,4 @@
-//! `ACL`: users, what they may do, and what they were denied.
+//! `ACL`: users, their permissions and the log of denials.
 
 use flotilla_access::{
     AccessLog, CATEGORIES, DEFAULT, Place, Reason, SelectorDescription, User, category,
@@ -17,16 +17,16 @@ use super::{Client, Order, View};
 const PASSWORD_BITS_MAX: i64 = 4_096;
 const BAD_BITS: &[u8] = b"ERR ACL GENPASS argument must be the number of bits for the output \
     password, a positive number up to 4096";
-/// Bits if nothing is said.
+/// The default number of bits.
 const PASSWORD_BITS: i64 = 256;
 const NO_FILE: &[u8] =
     b"ERR This Redis instance is not configured to use an ACL file. You may want \
     to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you \
     have a Redis configuration file set) in order to store users in the Redis configuration.";
-/// Entries that `ACL LOG` gives if nothing is said.
+/// The default number of entries for `ACL LOG`.
 const LOGGED: i64 = 10;
 
-/// Answers a subcommand, but `HELP`.
+/// Answers any subcommand except `HELP`.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let users = view.users();

@@ -1,16 +1,16 @@
-//! The `CLUSTER` commands: the flotilla as Redis Cluster's clients expect to see one.
+//! The `CLUSTER` commands: present the cluster as Redis Cluster clients expect it.
 //!
-//! A flotilla's node may lead several shards and follow in others; Redis knows only masters and
-//! their replicas. So a node that leads a shard is a master in every answer and never a replica:
-//! clients keep the first role they see, and would otherwise leave its shard out of `SCAN`,
-//! `DBSIZE` and `FLUSHALL`. A shard without a known leader shows its first voter in the leader's
-//! place, so that every slot always has a master, and no answer waits for an election.
+//! A Flotilla node may lead several shards and follow in others, but Redis knows only masters and
+//! replicas. So a node that leads any shard is a master in every reply. Clients keep the first role
+//! they see, and would otherwise leave that node's shards out of `SCAN`, `DBSIZE` and `FLUSHALL`. A
+//! shard without a known leader shows its first voter as master, so every slot always has a master
+//! and no reply waits for an election.
 //!
-//! All ports named here are cluster ports. On the plain port the answers are the same, so that a
-//! cluster client may be pointed at either; but for `CLUSTER NODES`, by which StackExchange.Redis
-//! tells a cluster from a server of its own, and would then refuse what the plain port is for.
+//! All ports in the replies are cluster ports. The plain port gives the same replies, so a cluster
+//! client may connect to either. The exception is `CLUSTER NODES`: StackExchange.Redis uses it to
+//! detect a cluster, and would then reject the commands that the plain port exists for.
 //!
-//! Source: the shapes of Redis 7's replies, and what its clients read of them.
+//! Source: the shapes of Redis 7's replies, and the fields that its clients read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -22,7 +22,7 @@ use super::local::{error_about, integer, text};
 use super::{Client, View};
 use crate::{Face, NodeStatus, ShardStatus, Status};
 
-/// `CLUSTER` and its subcommands, but `HELP`.
+/// `CLUSTER` and its subcommands, except `HELP`.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) {
     match verb {
         "keyslot" => {
@@ -50,7 +50,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
     }
 }
 
-/// `CLUSTER COUNTKEYSINSLOT slot`: of this node's own replica, like Redis; 0 where it has none.
+/// `CLUSTER COUNTKEYSINSLOT slot`: counts in the local replica, like Redis; 0 without one.
 fn count_keys_in_slot(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     let Some(slot) = client.args().get(2).and_then(integer) else {
         return encode::error(out, b"ERR value is not an integer or out of range");
@@ -64,20 +64,20 @@ fn count_keys_in_slot(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     }
 }
 
-/// A status in the words of Redis Cluster.
+/// The node's status in Redis Cluster's terms.
 pub(super) struct Topology<'a> {
     status: &'a Status,
-    /// What the asking client dialled, `ip:port`.
+    /// The address that the client connected to, `ip:port`.
     dialled: &'a str,
     nodes: BTreeMap<u32, &'a NodeStatus>,
-    /// The node shown in the leader's place, by shard.
+    /// The node shown as master, by shard.
     masters: BTreeMap<u32, u32>,
-    /// All nodes shown in some leader's place.
+    /// All nodes shown as the master of some shard.
     leading: BTreeSet<u32>,
 }
 
 impl<'a> Topology<'a> {
-    /// That status, for a client that has dialled this `ip:port`.
+    /// Builds the topology for a client that connected to `dialled` (`ip:port`).
     pub(super) fn new(status: &'a Status, dialled: &'a str) -> Self {
         let nodes: BTreeMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
         let known = |node: &u32| nodes.contains_key(node);
@@ -92,7 +92,7 @@ impl<'a> Topology<'a> {
         Self { status, dialled, nodes, masters, leading }
     }
 
-    /// The node in the leader's place first, then those with another replica that lead nothing.
+    /// The shard's master, then its other nodes that are not the master of any shard.
     fn members(&self, shard: &ShardStatus) -> Vec<&'a NodeStatus> {
         let master = self.masters.get(&shard.id).copied();
         let replicas: BTreeSet<u32> = shard.voters.iter().chain(&shard.learners).copied().collect();
@@ -101,12 +101,12 @@ impl<'a> Topology<'a> {
         members.filter_map(|node| self.nodes.get(&node).copied()).collect()
     }
 
-    /// Where the client reaches a node.
+    /// The IP at which the client can reach a node.
     pub(super) fn ip(&self, node: &'a NodeStatus) -> &'a str {
         reachable_ip(&node.ip, self.dialled)
     }
 
-    /// `CLUSTER SLOTS`: replicas that can't be reached are left out, since clients connect to all.
+    /// `CLUSTER SLOTS`. Omits unreachable replicas, since clients connect to every listed node.
     fn slots(&self, out: &mut Vec<u8>) {
         let mut ranges: Vec<_> = data_shards(self.status)
             .flat_map(|shard| shard.ranges.iter().map(move |range| (*range, shard)))
@@ -177,7 +177,7 @@ impl<'a> Topology<'a> {
         lines
     }
 
-    /// A node's line, without its end.
+    /// A node's line, without the newline.
     fn line(&self, node: &'a NodeStatus) -> String {
         let master = self.master_of(node.id);
         let mut flags = String::new();
@@ -209,7 +209,7 @@ impl<'a> Topology<'a> {
         line
     }
 
-    /// Whose replica a node is shown as: of the first shard it has, unless it leads one itself.
+    /// The master shown for a node: the master of its first shard, or `None` if it is a master.
     pub(super) fn master_of(&self, node: u32) -> Option<&'a NodeStatus> {
         if self.leading.contains(&node) {
             return None;
@@ -219,7 +219,7 @@ impl<'a> Topology<'a> {
         self.nodes.get(self.masters.get(&shard.id)?).copied()
     }
 
-    /// The slots of all shards in which the node has the leader's place, ascending.
+    /// The slot ranges of all shards that show the node as master, ascending.
     fn slots_of(&self, node: u32) -> Vec<(u16, u16)> {
         let led = data_shards(self.status).filter(|s| self.masters.get(&s.id) == Some(&node));
         let mut ranges: Vec<_> = led.flat_map(|shard| shard.ranges.iter().copied()).collect();
@@ -281,13 +281,13 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// The 40 digits of the node that answers; before the founding there are none yet.
+    /// This node's 40-digit name; empty before the founding.
     fn my_name(&self) -> &str {
         self.nodes.get(&self.status.me).map_or("", |node| node.name.as_str())
     }
 
-    /// 40 hex digits for the shard this node leads, else follows: the cluster's id and the shard's
-    /// number, so that all nodes call it the same.
+    /// A 40-digit hex name for the shard that this node leads, or else follows. The name consists
+    /// of the cluster's id and the shard's number, so all nodes agree on it.
     fn my_shard_name(&self) -> String {
         let me = self.status.me;
         let led = self.masters.iter().find(|(_, node)| **node == me).map(|(shard, _)| *shard);
@@ -298,13 +298,13 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// The shards that own slots or may; meta owns none.
+/// All shards except the meta shard, which owns no slots.
 fn data_shards(status: &Status) -> impl Iterator<Item = &ShardStatus> + Clone {
     status.shards.iter().filter(|shard| shard.id != META.0)
 }
 
-/// Where clients that follow the map find a node. One whose cluster port is off serves every key at
-/// its plain port; a thousand above that somebody else may listen.
+/// The port that cluster clients use for a node. A node without a cluster port serves every key on
+/// its plain port; another program may be listening a thousand ports higher.
 fn cluster_port(node: &NodeStatus) -> u16 {
     match node.cluster_port {
         0 => node.port,
@@ -322,8 +322,8 @@ fn integer_field(out: &mut Vec<u8>, name: &str, value: i64) {
     encode::integer(out, value);
 }
 
-/// Where a client reaches a node: its IP, or the one of what the client `dialled` (`ip:port`) if it
-/// listens on all.
+/// The IP at which a client can reach a node: the node's own or, for a wildcard address, the IP of
+/// `dialled` (`ip:port`).
 pub(super) fn reachable_ip<'a>(ip: &'a str, dialled: &'a str) -> &'a str {
     match unbracketed(ip) {
         "" | "0.0.0.0" | "::" => {
@@ -333,7 +333,7 @@ pub(super) fn reachable_ip<'a>(ip: &'a str, dialled: &'a str) -> &'a str {
     }
 }
 
-/// An IPv6 address as Redis's replies name it.
+/// Removes the brackets of an IPv6 address, as in Redis's replies.
 fn unbracketed(ip: &str) -> &str {
     ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip)
 }

@@ -1,5 +1,5 @@
-//! `CONFIG`: what is fixed, the limits of this node, and settings that only Redis needs, under the
-//! names that clients and tools look for.
+//! `CONFIG`: fixed values, this node's limits, and settings that only Redis needs, under the names
+//! that clients and tools expect.
 
 use flotilla_access::DEFAULT;
 use flotilla_kv::execute::Glob;
@@ -11,7 +11,7 @@ use super::{Client, View};
 use crate::clients::access::following::UserChange;
 use crate::{Face, memory_bytes};
 
-/// Getting a pattern ready takes longer than reading it: a request has room for a million of them.
+/// Limits the patterns of `CONFIG GET`: compiling one is slow, and a request can hold a million.
 const PATTERNS_MAX: usize = 1_024;
 
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
@@ -32,26 +32,26 @@ pub(super) fn get(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
         table.iter().zip(wanted).filter(|(_, wanted)| *wanted).map(|(one, _)| one).collect();
     encode::map_header(out, found.len());
     for (name, value) in found {
-        // As it was asked for: that is what clients look for in the answer.
+        // Echo the client's spelling, which clients look for in the reply.
         let same = |asked: &&[u8]| asked.eq_ignore_ascii_case(name.as_bytes());
         encode::bulk(out, client.args().iter().skip(2).find(same).unwrap_or(name.as_bytes()));
         encode::bulk(out, value);
     }
 }
 
-/// What `CONFIG SET` changes of a node.
+/// The changes that `CONFIG SET` makes to a node.
 #[derive(Debug, Default)]
 pub(crate) struct Reconfigured {
-    /// How much memory the node's process may use from now on, bytes; 0 for what it began with.
+    /// The new memory limit of the process, bytes; 0 restores the initial limit.
     pub(crate) max_memory: Option<u64>,
-    /// Settings that are kept for whoever asks.
+    /// The new values of stored settings.
     pub(crate) settings: Vec<Changed>,
-    /// Another password of the user `default`.
+    /// A new password for the user `default`.
     pub(crate) default_user: Option<UserChange>,
 }
 
-/// `CONFIG SET parameter value [parameter value …]`: all of them or none. What a node can't do
-/// otherwise may be set to what it is.
+/// `CONFIG SET parameter value [parameter value …]`: sets all parameters or none. An immutable
+/// parameter may be set to its current value.
 pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconfigured {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let (pairs, rest) = words.as_chunks::<2>();
@@ -101,7 +101,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
 fn parameters(face: Face, view: &dyn View) -> Vec<(&'static str, String)> {
     let options = view.options();
     let (cluster, databases) = if face == Face::Cluster { ("yes", "1") } else { ("no", "16") };
-    // Nobody knows it any more.
+    // The node keeps only a hash of the password.
     let needs_none = view.users().default_user().needs_no_password();
     let password = if needs_none { "" } else { "(redacted)" };
     let fixed = [

@@ -1,4 +1,4 @@
-//! `CLIENT KILL`, `PAUSE` and `UNPAUSE`: what a client does to all clients of its node.
+//! `CLIENT KILL`, `PAUSE` and `UNPAUSE`: commands that affect the node's other clients.
 
 use flotilla_access::Users;
 use flotilla_resp::encode;
@@ -8,7 +8,7 @@ use super::session_commands::{Kind, kind_named};
 use super::{Client, Order, View};
 use crate::event::ConnId;
 
-/// The answer, and what the node has to do.
+/// Writes the reply and returns the order for the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match verb {
         "kill" => return kill(client, view, out),
@@ -28,7 +28,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
     Change::default()
 }
 
-/// `CLIENT PAUSE timeout [WRITE | ALL]`: for how long, milliseconds, and whether only writes wait.
+/// Parses `CLIENT PAUSE timeout [WRITE | ALL]` into milliseconds and whether only writes wait.
 fn pause(client: &Client) -> Result<(u64, bool), &'static str> {
     let args = client.args();
     let writes_only = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
@@ -46,7 +46,7 @@ fn pause(client: &Client) -> Result<(u64, bool), &'static str> {
     }
 }
 
-/// Which clients are to be closed: those for which all of it is true.
+/// The filter of `CLIENT KILL`. A client must match every field.
 #[derive(Debug, Default)]
 struct Wanted<'a> {
     id: Option<u64>,
@@ -54,9 +54,9 @@ struct Wanted<'a> {
     local: Option<&'a [u8]>,
     kind: Option<Kind>,
     user: Option<&'a [u8]>,
-    /// Connected for so long at least, seconds.
+    /// The minimum age of the connection, seconds.
     age: Option<u64>,
-    /// Whether the client that asks may be among them.
+    /// Whether the filter may match the calling client.
     includes_me: bool,
 }
 
@@ -107,7 +107,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// `CLIENT KILL`, in its older form with an address and nothing else too.
+/// `CLIENT KILL`, including the older form with only an address.
 fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let wanted = match words.as_slice() {

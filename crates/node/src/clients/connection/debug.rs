@@ -1,4 +1,4 @@
-//! What tests of client libraries ask for: `DEBUG ERROR` and `DEBUG PROTOCOL`; and `LOLWUT`.
+//! `DEBUG ERROR` and `DEBUG PROTOCOL`, which the tests of client libraries use, and `LOLWUT`.
 
 use flotilla_resp::{Value, encode};
 
@@ -9,7 +9,7 @@ use super::{Client, Protocol};
 const WRONG_TYPE: &str = "ERR Wrong protocol type name. Please use one of the following: \
      string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";
 
-/// `DEBUG` and its subcommands, but `HELP`.
+/// `DEBUG` and its subcommands, except `HELP`.
 pub(super) fn reply(client: &Client, verb: &str, out: &mut Vec<u8>) {
     let word = client.args().get(2).unwrap_or_default();
     if verb == "error" {
@@ -54,7 +54,7 @@ pub(super) fn reply(client: &Client, verb: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Ships of a drawing at most.
+/// The most ships in a drawing.
 const SHIPS_MAX: i64 = 20;
 
 /// `LOLWUT [VERSION version] [ships]`: some ships, and the version.

@@ -1,47 +1,47 @@
-//! The errors that a client was answered with, until the node takes note.
+//! Counts a client's error replies until the node collects them.
 
 use flotilla_kv::command::Spec;
 
-/// A code is looked for in so many bytes of an error.
+/// Only this many bytes of an error are searched for its code.
 const CODE_MAX: usize = 32;
 
-/// What is counted of an error.
+/// The counter that an error increments.
 #[derive(Clone, Debug)]
 pub(crate) enum Counted {
-    /// The command had a wrong number of arguments, or came too early: it was not begun.
+    /// The command was rejected before it started: wrong arity, or sent too early.
     Rejected(&'static Spec),
-    /// The command was begun.
+    /// The command started and failed.
     Failed(&'static Spec),
-    /// With which code the error begins, such as `ERR`.
+    /// The error's code, such as `ERR`.
     Code(Vec<u8>),
 }
 
-/// Errors of a client, and how many there were of each.
+/// A client's error counts.
 #[derive(Debug, Default)]
 pub(crate) struct Errors(Vec<(Counted, u64)>);
 
 impl Errors {
-    /// Whether there were any.
+    /// Whether any error was counted.
     #[inline]
     pub(super) fn has_any(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// A command was not begun.
+    /// Counts a command that was rejected before it started.
     #[cold]
     pub(super) fn add_rejected(&mut self, spec: &'static Spec) {
         let is_same = |it: &Counted| matches!(it, Counted::Rejected(it) if std::ptr::eq(*it, spec));
         self.add(is_same, || Counted::Rejected(spec));
     }
 
-    /// A command was answered with an error.
+    /// Counts a command that failed.
     #[cold]
     pub(super) fn add_failed(&mut self, spec: &'static Spec) {
         let is_same = |it: &Counted| matches!(it, Counted::Failed(it) if std::ptr::eq(*it, spec));
         self.add(is_same, || Counted::Failed(spec));
     }
 
-    /// An error leaves as this reply.
+    /// Counts an error reply by its code.
     #[cold]
     pub(super) fn add_code(&mut self, reply: &[u8]) {
         let start = &reply[1..reply.len().min(CODE_MAX)];

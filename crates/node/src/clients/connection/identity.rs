@@ -1,4 +1,4 @@
-//! Which user a client is, and what of its requests that user may do.
+//! A client's authenticated user, and the permission checks of its requests.
 
 use std::sync::Arc;
 
@@ -9,43 +9,43 @@ use flotilla_resp::Limits;
 
 use super::{Client, Held};
 
-/// The error of a command that needs a password first.
+/// The error for a command that requires authentication.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 
-/// Arguments of one request, and bytes of one argument, of a client that has to log in first.
+/// The most arguments per request, and bytes per argument, for an unauthenticated client.
 const STRANGERS_LIMITS: (usize, usize) = (10, 16 << 10);
 
-/// So much that was denied is kept for a turn; more would push it out of the log anyway.
+/// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
 
-/// Who a client is.
+/// A client's user and authentication state.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
-    /// `default` until it says another one.
+    /// `default` until the client authenticates as another user.
     user: Arc<User>,
-    /// Whether it has shown that it is this user, or had no need to.
+    /// Whether the client has authenticated, or did not need to.
     has_logged_in: bool,
-    /// Whether nothing that it asks has to be checked.
+    /// Whether permission checks can be skipped.
     may_everything: bool,
 }
 
-/// Why a request is not begun.
+/// The reason for rejecting a request.
 #[derive(Debug)]
 pub(super) struct Refusal {
     /// The error text, code first.
     pub(super) text: String,
-    /// What is logged of it.
+    /// The reason and object for the ACL log.
     pub(super) denied: Option<(Reason, Vec<u8>)>,
 }
 
 impl Identity {
-    /// Of a client that has not said who it is.
+    /// The identity of a client that has not authenticated.
     pub(super) fn unnamed(users: &Users) -> Self {
         let user = users.default_user();
         Self::new(Arc::clone(user), user.is_on() && user.needs_no_password())
     }
 
-    /// Of one that has given the right password.
+    /// The identity of a client that has given the right password.
     pub(super) fn logged_in(user: &Arc<User>) -> Self {
         Self::new(Arc::clone(user), true)
     }
@@ -60,23 +60,23 @@ impl Identity {
         &self.user
     }
 
-    /// Whether it may ask anything besides who it is.
+    /// Whether the client may send more than authentication commands.
     pub(super) fn is_known(&self) -> bool {
         self.has_logged_in || (self.user.is_on() && self.user.needs_no_password())
     }
 
-    /// The same after its user's rules have changed.
+    /// This identity with its user's new rules.
     pub(super) fn with_rules_of(&self, user: &Arc<User>) -> Self {
         Self::new(Arc::clone(user), self.has_logged_in)
     }
 
-    /// Whether it may do a request.
+    /// Whether the client may execute a request.
     #[inline]
     pub(super) fn may(&self, spec: &Spec, args: Args<'_>) -> bool {
         self.may_everything || self.refusal(spec, args).is_none()
     }
 
-    /// Why it may not do a request, if so.
+    /// The reason why the client may not execute a request, if any.
     pub(super) fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Refusal> {
         if !self.is_known() && !spec.has_flag("no_auth") {
             return Some(Refusal { text: NOT_LOGGED_IN.to_owned(), denied: None });
@@ -95,7 +95,7 @@ impl Identity {
 }
 
 impl Client {
-    /// Whether it is the user of this name, or will be after a transaction that is on its way.
+    /// Whether the client is this user, now or after its transaction in flight.
     pub(crate) fn is_user(&self, name: &[u8]) -> bool {
         let after = match self.held.as_deref() {
             Some(Held::Waits(_, after)) => Some(after),
@@ -105,7 +105,7 @@ impl Client {
         sessions.any(|it| it.identity.user().name() == name)
     }
 
-    /// It has to log in again, if it has done so.
+    /// Revokes the client's authentication, if any.
     pub(crate) fn forget_login(&mut self, users: &Users) {
         if self.session.identity.has_logged_in {
             self.session.identity = Identity::unnamed(users);
@@ -113,7 +113,7 @@ impl Client {
         }
     }
 
-    /// That user has these rules from now on.
+    /// Applies a user's new rules to the client's sessions of that user.
     pub(crate) fn set_rules(&mut self, user: &Arc<User>) {
         let after = match self.held.as_deref_mut() {
             Some(Held::Waits(_, after)) => Some(after),
@@ -127,7 +127,7 @@ impl Client {
         self.limit_requests();
     }
 
-    /// Who has not logged in needs no long requests.
+    /// Sets the decoder's limits, which are lower for an unauthenticated client.
     pub(super) fn limit_requests(&mut self) {
         let limits = if self.session.identity.is_known() {
             self.limits
@@ -138,7 +138,7 @@ impl Client {
         self.decoder.set_limits(limits);
     }
 
-    /// It was denied something there.
+    /// Records denials in the context `place`.
     pub(crate) fn note_denials(&mut self, place: Place, all: Vec<(Reason, Vec<u8>)>) {
         let user = self.session.identity.user();
         for denied in all {
@@ -146,7 +146,7 @@ impl Client {
         }
     }
 
-    /// Has those commands of the transaction refused that its user may not do any more.
+    /// Marks the queued commands that the user may no longer execute as denied.
     pub(crate) fn check_queued(&mut self) {
         let identity = &self.session.identity;
         for queued in self.transaction.commands_mut().iter_mut().filter(|it| it.denied.is_none()) {
@@ -161,18 +161,18 @@ impl Client {
         }
     }
 
-    /// What it was denied since the last call.
+    /// Takes the denials since the last call.
     pub(crate) fn take_denials(&mut self) -> Vec<Denial> {
         std::mem::take(&mut self.denials)
     }
 
-    /// Whether it was denied something since then.
+    /// Whether there are denials to take.
     pub(crate) fn has_denials(&self) -> bool {
         !self.denials.is_empty()
     }
 }
 
-/// Under which reason something is logged.
+/// The ACL log's reason for a denial.
 pub(crate) fn reason_of(denied: Denied) -> Reason {
     match denied {
         Denied::Command => Reason::Command,
@@ -181,7 +181,7 @@ pub(crate) fn reason_of(denied: Denied) -> Reason {
     }
 }
 
-/// Adds one.
+/// Appends a denial, or counts it as a repeat of the last one.
 #[cold]
 pub(super) fn add(
     denials: &mut Vec<Denial>,

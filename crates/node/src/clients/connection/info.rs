@@ -1,8 +1,8 @@
 //! `INFO`: the node in Redis's `field:value` lines, for people, clients and monitors.
 //!
-//! Only fields that say something true are there. `# Keyspace` counts the keys of this node's own
-//! replicas: on the cluster port of the shards it leads, so that a sum over all leaders is the
-//! whole, on the plain port of all it has.
+//! The reply includes only the fields that the node can report truthfully. `# Keyspace` counts the
+//! keys of this node's own replicas. The cluster port counts only the shards led here, so the sum
+//! over all leaders is the total; the plain port counts all local replicas.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use super::session_commands::REDIS_VERSION;
 use super::{Client, View, local};
 use crate::{CommandCount, Face, ReplicaStatus, Status};
 
-/// A section's name as it is asked for, its heading, and who writes it.
+/// A section's argument name, heading and writer function.
 type Section = (&'static str, &'static str, fn(&Facts<'_>, &mut Lines));
 
 const SECTIONS: [Section; 14] = [
@@ -31,14 +31,14 @@ const SECTIONS: [Section; 14] = [
     ("raft", "Raft", raft),
 ];
 
-/// The sections that are left out if nothing else is said, as in Redis.
+/// The sections that are omitted by default, as in Redis.
 const COMMANDSTATS: &str = "commandstats";
 const LATENCYSTATS: &str = "latencystats";
 
-/// What the sections are written from.
+/// The inputs of the sections.
 struct Facts<'a> {
     face: Face,
-    /// What the client dialled, `ip:port`.
+    /// The address that the client connected to, `ip:port`.
     dialled: &'a str,
     view: &'a dyn View,
     status: &'a Status,
@@ -53,7 +53,7 @@ impl Lines {
         write!(self.0, "{name}:{value}\r\n").expect("a String takes everything");
     }
 
-    /// A number of bytes, and again in a unit in which it is short.
+    /// Writes a size in bytes, and again as a `_human` field.
     fn size(&mut self, name: &str, bytes: u64) {
         self.field(name, bytes);
         let unit = ["B", "K", "M", "G", "T", "P"].into_iter().zip(0..);
@@ -109,7 +109,7 @@ fn server(facts: &Facts<'_>, lines: &mut Lines) {
     lines.field("os", std::env::consts::OS);
     if let Some(node) = status.nodes.iter().find(|node| node.id == status.me) {
         lines.field("node_name", &node.name);
-        // Another one after each start, as monitors expect it.
+        // Changes with each start, as monitoring tools expect.
         lines.field("run_id", format_args!("{:.32}{:08x}", node.name, status.incarnation));
         let port = if facts.face == Face::Cluster { node.cluster_port } else { node.port };
         lines.field("tcp_port", port);
@@ -153,17 +153,18 @@ fn memory(facts: &Facts<'_>, lines: &mut Lines) {
 
 fn persistence(facts: &Facts<'_>, lines: &mut Lines) {
     let loaded = facts.status.loaded_percent;
-    // Clients wait until it is over, and a follower that catches up can serve them by the leaders.
+    // Clients wait while `loading` is 1, but a follower that catches up can serve them through the
+    // leaders.
     lines.field("loading", u8::from(loaded.is_some() && !facts.status.serves));
     if let Some(percent) = loaded {
         lines.field("loading_loaded_perc", percent);
     }
     lines.field("async_loading", 0);
-    // There is no process that copies what is in memory.
+    // The node never forks a background save.
     lines.field("rdb_bgsave_in_progress", 0);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
-    // What Redis says of its own log when that can't be written: clients and monitors know it.
+    // Redis's field for a log that cannot be written; clients and monitoring tools know it.
     lines.field("aof_last_write_status", if facts.status.disk_full { "err" } else { "ok" });
     lines.field("disk_full", if facts.status.disk_full { "yes" } else { "no" });
     lines.field("durable", facts.view.durability().name());
@@ -188,7 +189,7 @@ fn stats(facts: &Facts<'_>, lines: &mut Lines) {
     lines.field("keyspace_misses", lookups - found);
     let expired: u64 = facts.status.data_replicas().map(|replica| replica.expired).sum();
     lines.field("expired_keys", expired);
-    // What does not fit into memory is refused, and no process is forked.
+    // The node rejects writes instead of evicting keys, and never forks.
     lines.field("evicted_keys", 0);
     lines.field("latest_fork_usec", 0);
     lines.field("total_forks", 0);
@@ -200,7 +201,7 @@ fn stats(facts: &Facts<'_>, lines: &mut Lines) {
     lines.field("longest_turn_lately_usec", facts.status.longest_turn_lately_micros);
 }
 
-/// The process's, in seconds; nodes that share one say the same.
+/// The CPU time of the process, in seconds. Nodes in one process report the same values.
 fn cpu(facts: &Facts<'_>, lines: &mut Lines) {
     let process = facts.view.process();
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
@@ -210,7 +211,7 @@ fn cpu(facts: &Facts<'_>, lines: &mut Lines) {
     lines.field("used_cpu_user_children", seconds(0));
 }
 
-/// A line for each command that came.
+/// One line for each command received.
 fn commandstats(facts: &Facts<'_>, lines: &mut Lines) {
     for count in facts.view.commands() {
         let CommandCount { spec, calls, micros, rejected, failed, .. } = count;
@@ -223,7 +224,7 @@ fn commandstats(facts: &Facts<'_>, lines: &mut Lines) {
     }
 }
 
-/// A line for each code with which an error began.
+/// One line for each error code.
 fn errorstats(facts: &Facts<'_>, lines: &mut Lines) {
     for (code, count) in facts.view.error_codes() {
         let code = String::from_utf8_lossy(&code).into_owned();
@@ -231,7 +232,7 @@ fn errorstats(facts: &Facts<'_>, lines: &mut Lines) {
     }
 }
 
-/// A line for each command that was answered: the times that so many percent did not exceed.
+/// One line of latency percentiles for each answered command.
 fn latencystats(facts: &Facts<'_>, lines: &mut Lines) {
     for (spec, times) in facts.view.timing().by_name() {
         let [half, most, nearly_all] = [500, 990, 999].map(|part| times.percentile(part));
@@ -265,7 +266,7 @@ fn keyspace(facts: &Facts<'_>, lines: &mut Lines) {
         |replica: &ReplicaStatus| facts.face == Face::Plain || replica.role == "leader";
     let databases = facts.status.databases(is_counted);
     for (database, (keys, expires)) in databases {
-        // Monitors want all three; an average of 0 is that of a Redis that does not know it yet.
+        // Monitoring tools expect all three fields. Redis also reports 0 for an unknown average.
         let line = format_args!("keys={keys},expires={expires},avg_ttl=0");
         lines.field(&format!("db{database}"), line);
     }

@@ -1,5 +1,4 @@
-//! `LATENCY` and its subcommands, but `HELP`. Sources: the replies of Redis 7.0, and its drawing of
-//! samples.
+//! `LATENCY` and its subcommands, except `HELP`. Sources: the replies and graphs of Redis 7.0.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
@@ -11,13 +10,13 @@ use super::local::{Change, error_about, text};
 use super::{Client, Order, View};
 use crate::clients::timing::{Histogram, Sample, Series, Timing};
 
-/// Samples side by side in a drawing.
+/// The number of samples per line of a graph.
 const COLUMNS: usize = 80;
-/// Lines of a drawing, and the heights that a line can tell apart.
+/// The rows of a graph, and the characters for the heights within a row.
 const ROWS: usize = 4;
 const HEIGHTS: [char; 3] = ['_', 'o', '#'];
 
-/// What is known of long waits, or the order to forget it.
+/// Answers a `LATENCY` subcommand. `RESET` returns an order to the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let timing = view.timing();
     let event = client.args().get(2).unwrap_or_default();
@@ -69,7 +68,7 @@ fn sample(sample: Sample, out: &mut Vec<u8>) {
     encode::integer(out, sample.millis as i64);
 }
 
-/// The samples as a drawing of letters, each with the time since under it.
+/// Draws the samples as an ASCII graph, with each sample's age below it.
 fn graph(event: &[u8], series: &Series, now: u64) -> String {
     let millis = |sample: &Sample| sample.millis;
     let highest = series.samples.iter().map(millis).max().unwrap_or(0);
@@ -111,7 +110,7 @@ fn graph(event: &[u8], series: &Series, now: u64) -> String {
     drawing
 }
 
-/// A time that has passed, in the largest unit of which it is one.
+/// Formats an age in the largest unit that fits.
 fn ago(seconds: u64) -> String {
     match seconds {
         ..60 => format!("{seconds}s"),
@@ -121,7 +120,7 @@ fn ago(seconds: u64) -> String {
     }
 }
 
-/// What the samples say, and where to look further.
+/// The report of `LATENCY DOCTOR`: a summary of the samples, with advice.
 fn diagnosis(view: &dyn View) -> String {
     let spikes = &view.timing().spikes;
     if spikes.least_millis() == 0 {
@@ -155,8 +154,8 @@ fn diagnosis(view: &dyn View) -> String {
     lines
 }
 
-/// `LATENCY HISTOGRAM [command …]`: all that were called, or these; a container stands for its
-/// subcommands.
+/// `LATENCY HISTOGRAM [command …]`: the named commands, or all that were called. A container
+/// command stands for its subcommands.
 fn histograms(client: &Client, timing: &Timing, out: &mut Vec<u8>) {
     let mut asked = BTreeSet::new();
     for name in client.args().iter().skip(2) {
@@ -191,7 +190,7 @@ fn distribution(histogram: &Histogram, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    /// The drawing of Redis 7.0 for the same samples.
+    /// The graph of Redis 7.0 for the same samples.
     #[test]
     fn samples_are_drawn() {
         let sample = |(unix_seconds, millis)| Sample { unix_seconds, millis };

@@ -1,8 +1,8 @@
-//! The commands that a node answers by itself, without any shard.
+//! Node-local commands: the commands that a node answers without any shard.
 //!
-//! Which these are says the command table; here each finds its answer. Replies are made in RESP3
-//! and written for the connection's protocol like all others. Sources: the Redis 7 manual and the
-//! replies of Redis 7 itself.
+//! The command table says which commands these are; this module dispatches them. Replies are built
+//! in RESP3 and converted to the connection's protocol like all others. Sources: the Redis 7 manual
+//! and the replies of Redis 7 itself.
 
 use flotilla_kv::command::{self, Spec, shown};
 use flotilla_resp::encode;
@@ -16,37 +16,37 @@ use super::{
     session_commands, slow_log, tracking, wait,
 };
 
-/// What a command of the node changes of its connection, besides having a reply.
+/// The side effects of a node-local command.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// What the client has said about itself from now on.
+    /// The client's new session, if changed.
     pub(super) session: Option<Session>,
-    /// Whether the reply is left out, and the next one.
+    /// Whether to suppress this reply and the next one.
     pub(super) skips_reply: bool,
     /// Whether the connection closes after the reply.
     pub(super) closes: bool,
-    /// Whether what the client sends next belongs to a transaction.
+    /// Whether the command begins a transaction.
     pub(super) begins_transaction: bool,
-    /// Whether what was queued is forgotten.
+    /// Whether to discard the queued commands.
     pub(super) ends_transaction: bool,
-    /// Whether it watches no keys any more.
+    /// Whether to cancel the client's watches.
     pub(crate) ends_watch: bool,
-    /// A client that waits no more, and whether it is told so by an error.
+    /// The id of a client to unblock, and whether that client gets an error.
     pub(crate) unblocks: Option<(u64, bool)>,
-    /// Whether an operator wants the next feature level.
+    /// Whether an operator has requested the next feature level.
     pub(crate) wishes_next_level: bool,
-    /// The user, and the command with which a wrong password was given for it.
+    /// The user name and the command of a failed authentication.
     pub(super) wrong_password: Option<(Vec<u8>, Vec<u8>)>,
-    /// What `CONFIG SET` has changed of the node.
+    /// The node settings that `CONFIG SET` changes.
     pub(crate) reconfigured: Reconfigured,
-    /// What else the node is to do.
+    /// A further action for the node.
     pub(crate) order: Option<Order>,
-    /// What is to be changed of the users: that has the answer.
+    /// A change of users. The reply comes when that change completes.
     pub(crate) users: Option<UserChange>,
 }
 
 impl Change {
-    /// Nothing of the transaction is done.
+    /// Discards the transaction.
     const END_OF_TRANSACTION: Self = Self {
         session: None,
         skips_reply: false,
@@ -62,7 +62,7 @@ impl Change {
         users: None,
     };
 
-    /// Nothing of the connection, but the node has to do something.
+    /// An order for the node, with no change to the connection.
     pub(super) fn of_node(order: Order) -> Self {
         Self { order: Some(order), ..Self::default() }
     }
@@ -76,9 +76,9 @@ impl From<Option<Session>> for Change {
 
 const PREVIOUS_ERRORS: &[u8] = b"EXECABORT Transaction discarded because of previous errors.";
 
-/// Answers the command that [`Client::next`] just gave, one whose reach is the node: appends
-/// exactly one reply in RESP3 to `out`. Nothing has changed until both are given to
-/// [`Client::conclude`], so the view may hold all clients, this one too.
+/// Answers the node-local command that [`Client::next`] just returned: appends exactly one RESP3
+/// reply to `out`. Nothing changes until the reply and the returned change go to
+/// [`Client::conclude`], so the view may borrow all clients, including this one.
 pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match spec.name {
         "ping" => session_commands::ping(client, out),
@@ -107,7 +107,7 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
         }
         "exec" => encode::error(out, b"ERR EXEC without MULTI"),
         "discard" => encode::error(out, b"ERR DISCARD without MULTI"),
-        // The node asks the shards of the keys.
+        // The node handles `WATCH` itself, with the keys' shards.
         "watch" => encode::error(out, b"ERR no node has the keys of all shards"),
         "unwatch" => {
             ok(out);
@@ -131,11 +131,11 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
             encode::bulk(out, view.level_waits_for());
             return Change { wishes_next_level: true, ..Change::default() };
         }
-        // The node has the channels of all its clients.
+        // The node handles pub/sub itself, since it holds all subscriptions.
         _ if spec.group == "pubsub" && !spec.name.ends_with("help") => {
             encode::error(out, b"ERR this connection has no channels");
         }
-        // The node runs scripts on keys of any shards, and knows their texts.
+        // The node handles scripts itself: it caches their texts and reaches all shards.
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro" => {
             encode::error(out, b"NOSCRIPT No matching script. Please use EVAL.");
         }
@@ -197,7 +197,7 @@ pub(super) fn syntax_error(out: &mut Vec<u8>) {
     encode::error(out, b"ERR syntax error");
 }
 
-/// A decimal integer as Redis reads it: no plus sign, no leading zero, nothing around it.
+/// Parses a decimal integer as Redis does: no plus sign, leading zero or surrounding text.
 pub(super) fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = match digits {
@@ -208,7 +208,7 @@ pub(super) fn integer(text: &[u8]) -> Option<i64> {
     if canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
-/// The text of an error that repeats a word of the client's between these two.
+/// Builds an error text that quotes a client's argument between `before` and `after`.
 pub(super) fn error_about(before: &str, word: &[u8], after: &str) -> Vec<u8> {
     [before.as_bytes(), shown(word), after.as_bytes()].concat()
 }

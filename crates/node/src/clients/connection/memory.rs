@@ -1,4 +1,4 @@
-//! `MEMORY` and its subcommands, but `HELP` and `USAGE`, which a shard answers.
+//! `MEMORY` and its subcommands, except `HELP` and `USAGE`; a shard answers `USAGE`.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use flotilla_shard::META;
 use super::local::{Change, ok, text};
 use super::{Client, Order, View};
 
-/// The answer, or the order to give memory back.
+/// Answers a `MEMORY` subcommand. `PURGE` returns an order to the node.
 pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match verb {
         "stats" => stats(view, out),
@@ -22,7 +22,7 @@ pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     Change::default()
 }
 
-/// Those of Redis's numbers that are known here.
+/// `MEMORY STATS`, with the Redis fields that are known here.
 fn stats(view: &dyn View, out: &mut Vec<u8>) {
     let status = view.status();
     let replicas = || status.replicas.iter().filter(|replica| replica.shard != META.0);
@@ -51,7 +51,7 @@ fn stats(view: &dyn View, out: &mut Vec<u8>) {
     encode::double(out, percent(used, peak));
 }
 
-/// How much memory there is, and what is wrong with it.
+/// The report of `MEMORY DOCTOR`: memory use and any shortages.
 fn diagnosis(view: &dyn View) -> String {
     let status = view.status();
     let (used, most) = (status.used_memory, status.max_memory);
@@ -76,7 +76,7 @@ fn diagnosis(view: &dyn View) -> String {
 }
 
 impl Client {
-    /// The memory of its buffers, bytes.
+    /// The memory of the connection's buffers, bytes.
     pub(super) fn memory(&self) -> usize {
         self.buffer.capacity() + self.reply_bytes()
     }

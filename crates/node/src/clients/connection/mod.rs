@@ -1,11 +1,11 @@
-//! The front end of one client: bytes in, commands out; replies in, bytes out.
+//! The protocol state of one client connection: decodes commands and encodes replies.
 //!
-//! A [`Client`] is one connection of either [`Face`]. The node feeds it what arrived and asks for
-//! the next command; what a connection can answer alone it has answered by then (protocol errors,
-//! unknown commands, wrong arity, limits), and [`answer_local`] has the answer of every command
-//! whose [`Reach`](flotilla_kv::command::Reach) is the node, for [`Client::conclude`]. All others
-//! are deferred: the node reserves the reply's place in the order, and fills it when the shards
-//! have answered.
+//! A [`Client`] is one connection of either [`Face`]. The node feeds it received bytes and asks for
+//! the next command. The connection itself rejects protocol errors, unknown commands, wrong arity
+//! and exceeded limits. [`answer_local`] answers every command whose
+//! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::conclude`] applies the result.
+//! All other commands are deferred: the node reserves a place in the reply queue and fills it when
+//! the shards have answered.
 //!
 //! ```
 //! use flotilla_access::Users;
@@ -35,8 +35,8 @@
 //! # Invariants
 //! - Replies leave in the order of their requests, each in the protocol that was in force when its
 //!   request was decoded (`HELLO` in mid-pipeline changes only what follows, and its own reply).
-//! - A connection is closed by its front end only after every earlier reply has left, so a client
-//!   is never left to guess about a write by `QUIT` or by a protocol error.
+//! - The connection closes only after every earlier reply has been sent, so neither `QUIT` nor a
+//!   protocol error hides the outcome of a write.
 //! - Buffers grow with bytes received, never with lengths declared (P15).
 
 mod acl;
@@ -91,41 +91,40 @@ use session_commands::Kind;
 pub(crate) use transaction::Queued;
 use transaction::Transaction;
 
-/// Bytes of replies that may be ready before a client's further requests wait until these have
-/// left: a short request may have a long reply.
+/// Back pressure: with this many reply bytes unsent, a client's further requests wait. A short
+/// request may have a long reply.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that the replies of a client's open commands are expected to add up to, at most: its
-/// further requests wait. What others ask of the same shard comes after them, and what a client
-/// that does not read has asked for fills memory.
+/// The limit on the expected total size of a client's outstanding replies; further requests wait.
+/// Long replies delay other clients of the shard, and fill memory if the client does not read.
 const EXPECTED_BYTES_MAX: usize = 1 << 20;
 
-/// What is expected of a reply before there was any, bytes.
+/// The expected size of a connection's first reply, bytes.
 const EXPECTED_AT_FIRST_BYTES: usize = 64 << 10;
 
-/// What is expected of a reply at least, bytes: after many short ones long ones may come, and all
-/// that are open by then are made.
+/// The least expected reply size, bytes. Long replies may follow many short ones, and all commands
+/// in flight by then are executed.
 const EXPECTED_MIN_BYTES: usize = 1 << 10;
 
-/// Replies up to this length are short, bytes: those of all that a node may have unsettled in a
-/// shard are what a shard keeps for it.
+/// Replies up to this many bytes are short: a shard's session can store one for every request that
+/// a node may have unsettled.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
-/// Shards drop what is watched for an hour. A node counts on less, since clocks differ.
+/// Shards drop a watch after an hour. The node assumes less, because clocks differ.
 const WATCH_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
 
-/// Arguments of one request.
+/// The most arguments in one request.
 pub const ARGUMENTS_MAX: usize = 1 << 20;
 
-/// Bytes of a request typed as one line.
+/// The most bytes in an inline request.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// So many commands of a transaction are shown in the log of slow commands.
+/// The slow log shows at most this many commands of a transaction.
 const QUEUED_SHOWN_MAX: usize = 30;
 
-/// Arguments that are kept have no more memory than they need, unless it is so little, bytes.
+/// A retained argument buffer with more capacity than this is shrunk to fit, bytes.
 const SPARE_ARGS_BYTES_MAX: usize = 1 << 10;
 
-/// A buffer that grew beyond this many bytes for one big request is given back after it.
+/// A buffer that grew beyond this many bytes for one big request is released afterwards.
 const IDLE_BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// Which version of the Redis protocol a connection speaks.
@@ -139,7 +138,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its number, 2 or 3.
+    /// The version number, 2 or 3.
     pub fn number(self) -> i64 {
         match self {
             Self::Resp2 => 2,
@@ -148,19 +147,19 @@ impl Protocol {
     }
 }
 
-/// What a client wants next.
+/// The result of asking a connection for its next command.
 #[derive(Clone, Copy, Debug)]
 pub enum Next {
-    /// Nothing: no whole request has arrived.
+    /// No complete request has arrived.
     Idle,
-    /// This, with [`Client::args`]. The node gives it exactly one reply or place before it asks for
-    /// the next.
+    /// A command, with its arguments in [`Client::args`]. The node must reply or defer exactly once
+    /// before it asks for the next command.
     Command(&'static Spec),
-    /// Nothing for now: too many replies are outstanding ([`Options::max_client_pipeline`],
-    /// [`REPLY_BYTES_MAX`]), or they are expected to be long. There may be more after the next
+    /// Back pressure: too many replies are outstanding ([`Options::max_client_pipeline`],
+    /// [`REPLY_BYTES_MAX`]), or they are expected to be long. Try again after the next
     /// [`Client::take_output`].
     Full,
-    /// Nothing any more: the connection closes once its replies have left.
+    /// No more commands: the connection closes once its replies are sent.
     Closing,
 }
 
@@ -174,40 +173,40 @@ pub struct Client {
     limits: Limits,
     decoder: RequestDecoder,
     buffer: Vec<u8>,
-    /// Where in the buffer the first request not yet decoded begins.
+    /// The offset in `buffer` of the first undecoded request.
     start: usize,
     args: ArgsBuf,
     last: Option<&'static Spec>,
     replies: Replies,
-    /// How the next reply is written.
+    /// The encoding of the next reply.
     form: Form,
-    /// So many replies are left out yet, for `CLIENT REPLY SKIP`.
+    /// The number of replies still to suppress for `CLIENT REPLY SKIP`.
     skipped: u8,
-    /// What a reply of the shards is expected to have, bytes: the most that one had, a quarter less
-    /// for each reply since.
+    /// The expected size of a reply from the shards, bytes: a maximum that decays by a quarter with
+    /// each reply.
     expected_bytes: usize,
-    /// Where a reply made here is written first; kept for its memory.
+    /// A reusable buffer for encoding local replies.
     scratch: Vec<u8>,
     transaction: Transaction,
     held: Option<Box<Held>>,
-    /// Where it watches keys for the next one, and how many.
+    /// The shards in which the client watches keys, and the number of those keys.
     watched_shards: Vec<ShardId>,
     watched_keys: usize,
-    /// Since when.
+    /// When the client watched the first key.
     watched_since: Time,
-    /// What was answered with an error since the node took note last.
+    /// The error replies since the node last collected them.
     errors: Errors,
-    /// What it was denied since then.
+    /// The ACL denials since the node last collected them.
     denials: Vec<Denial>,
-    /// Whether it listens to channels.
+    /// Whether the client has subscriptions.
     is_listening: bool,
-    /// To how many channels, patterns and shard channels.
+    /// The number of subscribed channels, patterns and shard channels.
     listens_to: [usize; 3],
     is_monitor: bool,
     closing: bool,
 }
 
-/// What a client has said about itself; `RESET` forgets all but the library.
+/// The settings that a client has made. `RESET` clears all but the library name and version.
 #[derive(Clone, Debug)]
 struct Session {
     identity: Identity,
@@ -219,12 +218,12 @@ struct Session {
     no_evict: bool,
     no_touch: bool,
     read_only: bool,
-    /// Whether it wants no replies.
+    /// Whether `CLIENT REPLY OFF` is in force.
     is_silent: bool,
 }
 
 impl Session {
-    /// Of a client that has said nothing yet.
+    /// The session of a new connection.
     fn new(users: &Users) -> Self {
         Self {
             identity: Identity::unnamed(users),
@@ -245,12 +244,12 @@ impl Session {
 #[derive(Debug)]
 pub(crate) struct Spoken(Session);
 
-/// A transaction that may be in vain, and changes the connection.
+/// A transaction that changes the session and may abort.
 #[derive(Debug)]
 enum Held {
-    /// So the connection is to be if it is done.
+    /// The reply's place, and the session to adopt if the transaction commits.
     Waits(u64, Session),
-    /// Its reply is there, and says whether it was done.
+    /// The reply has arrived; true if the transaction committed.
     Over(bool),
 }
 
@@ -295,22 +294,22 @@ impl Client {
         client
     }
 
-    /// Takes bytes that arrived. After a protocol error or `QUIT` they are dropped.
+    /// Buffers received bytes. After a protocol error or `QUIT` they are dropped.
     pub fn feed(&mut self, bytes: &[u8], now: Now) {
         self.heard = now.time;
         if self.closing {
             return;
         }
         if self.start > 0 && self.start >= self.buffer.len() - self.start {
-            // At most as many bytes move as were decoded since the last time.
+            // Compaction moves at most as many bytes as were decoded since the last compaction.
             self.buffer.drain(..self.start);
             self.start = 0;
         }
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next command, in a cluster of this feature level. Requests that are answered without the
-    /// node are answered on the way.
+    /// Decodes the next command for a cluster at feature level `level`. Answers the requests before
+    /// it that do not need the node.
     pub fn next(&mut self, options: &Options, level: u8) -> Next {
         loop {
             if self.closing {
@@ -338,7 +337,7 @@ impl Client {
         }
     }
 
-    /// Gives the command its reply, in RESP3.
+    /// Replies to the current command; the reply is given in RESP3.
     pub fn reply(&mut self, resp3: &[u8]) {
         if resp3.starts_with(b"-") {
             self.errors.add_code(resp3);
@@ -347,7 +346,7 @@ impl Client {
         self.replies.push(form, resp3);
     }
 
-    /// How the reply is written that is made or deferred now.
+    /// The encoding of the reply that is being written or deferred.
     #[inline]
     fn next_form(&mut self) -> Form {
         if self.form == Form::Silent {
@@ -365,7 +364,7 @@ impl Client {
         }
     }
 
-    /// How replies are written where none is left out by itself.
+    /// The encoding of replies outside `CLIENT REPLY SKIP`.
     fn usual_form(&self) -> Form {
         if self.session.is_silent { Form::Silent } else { self.session.protocol.into() }
     }
@@ -378,37 +377,37 @@ impl Client {
         }
     }
 
-    /// Tells the client something that it has not asked for, in RESP3.
+    /// Sends the client a push message, given in RESP3.
     pub(crate) fn push(&mut self, resp3: &[u8]) {
         self.replies.push_aside(self.session.protocol, resp3);
     }
 
-    /// The same for lines that read alike in both protocols.
+    /// Sends the client unsolicited lines that are identical in both protocols.
     pub(crate) fn push_lines(&mut self, lines: &[u8]) {
         self.replies.push_plain(lines);
     }
 
-    /// To how many channels, patterns and shard channels it listens from now on: by RESP2 it can do
-    /// little else then.
+    /// Sets the number of subscribed channels, patterns and shard channels. A RESP2 subscriber may
+    /// use only a few commands.
     pub(crate) fn set_listening(&mut self, listens_to: [usize; 3]) {
         self.listens_to = listens_to;
         self.is_listening = listens_to != [0; 3];
     }
 
-    /// Whether it is told what others do.
+    /// Sets whether the client is in `MONITOR` mode.
     pub(crate) fn set_monitor(&mut self, is_monitor: bool) {
         self.is_monitor = is_monitor;
     }
 
-    /// What `CLIENT LIST TYPE` calls it.
+    /// The client's type for `CLIENT LIST TYPE`.
     fn kind(&self) -> Kind {
         if self.is_listening { Kind::Listener } else { Kind::Normal }
     }
 
-    /// Gives a command of the node its answer: what it changes of the connection, then the reply.
+    /// Completes a node-local command: applies its change to the connection, then replies.
     pub fn conclude(&mut self, change: Change, resp3: &[u8]) {
         let closes = change.closes;
-        // It is the first to be left out.
+        // The command's own reply is the first to be suppressed.
         let skipped = u8::from(change.skips_reply && !self.session.is_silent);
         self.take_change(change, resp3);
         self.skipped += skipped;
@@ -418,7 +417,7 @@ impl Client {
         }
     }
 
-    /// What a command of the node changes of the connection; its reply comes later.
+    /// Applies a node-local command's change to the connection, without replying yet.
     pub(crate) fn take_change(&mut self, change: Change, resp3: &[u8]) {
         if let Some(session) = change.session {
             self.set_session(session);
@@ -443,25 +442,25 @@ impl Client {
         }
     }
 
-    /// Where its next command stands.
+    /// The ACL context of the next command: top level or inside `MULTI`.
     fn place(&self) -> Place {
         if self.transaction.is_open() { Place::Multi } else { Place::TopLevel }
     }
 
-    /// What it has said about itself, to be given back by [`Client::hold`].
+    /// Copies the session, for [`Client::hold`] to restore.
     pub(crate) fn spoken(&self) -> Spoken {
         Spoken(self.session.clone())
     }
 
-    /// A transaction is on its way that may be in vain: what it changes of the connection counts
-    /// once it has its reply, at `place`, and so the client has to wait for that.
+    /// Restores the session from `before` a transaction that may abort. The transaction's changes
+    /// take effect with its reply at `place`, so the client must wait for that reply.
     pub(crate) fn hold(&mut self, place: u64, before: Spoken) {
         let after = self.session.clone();
         self.set_session(before.0);
         self.held = Some(Box::new(Held::Waits(place, after)));
     }
 
-    /// The command at `place` has its reply.
+    /// Ends the hold if it waits for the reply at `place`; adopts the session on a commit.
     pub(crate) fn end_hold(&mut self, place: u64, resp3: &[u8]) {
         if let Some(held) = &mut self.held
             && matches!(**held, Held::Waits(waited, _) if waited == place)
@@ -473,12 +472,13 @@ impl Client {
         }
     }
 
-    /// Whether the transaction was done for whose reply it has waited; `None` if there is none.
+    /// Whether the held transaction committed; `None` if none is held or its reply is pending.
     pub(crate) fn has_executed(&self) -> Option<bool> {
         if let Held::Over(is_done) = **self.held.as_ref()? { Some(is_done) } else { None }
     }
 
-    /// Whether it waits for such a reply; `None` if it does not and did not.
+    /// Whether a held transaction still awaits its reply; `None` without one. Clears a finished
+    /// hold.
     pub(crate) fn is_held(&mut self) -> Option<bool> {
         let waits = matches!(**self.held.as_ref()?, Held::Waits(..));
         if !waits {
@@ -487,12 +487,12 @@ impl Client {
         Some(waits)
     }
 
-    /// Whether it is in a transaction of which no command was refused.
+    /// Whether the client is in a transaction with no rejected command.
     pub(crate) fn may_execute(&self) -> bool {
         self.transaction.is_open() && !self.transaction.is_refused()
     }
 
-    /// It watches keys in a shard, one more than before.
+    /// Records that the client watches `keys` more keys in `shard`.
     pub(crate) fn note_watch(&mut self, shard: ShardId, keys: usize) {
         if self.watched_keys == 0 {
             self.watched_since = self.heard;
@@ -503,17 +503,17 @@ impl Client {
         }
     }
 
-    /// Whether its shards may have dropped its watch by now: what it watches counts as touched.
+    /// Whether the shards may have dropped the watch by now. The keys then count as modified.
     pub(crate) fn has_watched_too_long(&self, now: Time) -> bool {
         self.watched_keys > 0 && now.since(self.watched_since) > WATCH_MAX_MICROS
     }
 
-    /// The shards in which it watches keys.
+    /// The shards in which the client watches keys.
     pub(crate) fn watched_shards(&self) -> &[ShardId] {
         &self.watched_shards
     }
 
-    /// The same, and it watches none any more.
+    /// Clears the client's watches and returns their shards.
     pub(crate) fn take_watched(&mut self) -> Vec<ShardId> {
         self.watched_keys = 0;
         std::mem::take(&mut self.watched_shards)
@@ -524,17 +524,17 @@ impl Client {
         self.transaction.commands()
     }
 
-    /// The same, and the transaction is over.
+    /// Ends the transaction and returns its commands.
     pub(crate) fn take_queued(&mut self) -> Vec<Queued> {
         self.transaction.take()
     }
 
-    /// Puts a command in the place of the one that [`Client::next`] gave.
+    /// Replaces the command that [`Client::next`] returned.
     pub(crate) fn put_command(&mut self, queued: Queued) {
         (self.last, self.args) = (Some(queued.spec), queued.args);
     }
 
-    /// Gives the command an error as its reply; the text begins with the code, such as `ERR`.
+    /// Replies to the current command with an error. `text` begins with the code, such as `ERR`.
     pub fn reply_error(&mut self, text: &str) {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
@@ -543,7 +543,7 @@ impl Client {
         self.scratch = out;
     }
 
-    /// Ends the connection behind the replies that are due, the last of which is this error.
+    /// Sends this error after the outstanding replies, then closes the connection.
     pub(crate) fn end(&mut self, text: &str) {
         if !self.closing {
             self.reply_error(text);
@@ -551,14 +551,14 @@ impl Client {
         }
     }
 
-    /// Reserves the place of the command's reply, to be given to [`Client::fill`].
+    /// Reserves a place in the reply queue for the current command; pass it to [`Client::fill`].
     pub fn defer(&mut self) -> u64 {
         let form = self.next_form();
         self.replies.defer(form, self.asked())
     }
 
-    /// The same for a command of which others get the parts: [`Client::take_command`] gives it
-    /// back.
+    /// Like `defer`, for a command that is executed in parts. Stores a shortened copy of the
+    /// command for [`Client::take_command`].
     pub(crate) fn defer_whole(&mut self) -> u64 {
         let place = self.defer();
         let queued = self.transaction.commands().unwrap_or_default();
@@ -572,24 +572,24 @@ impl Client {
         place
     }
 
-    /// What was remembered of the command at a place.
+    /// Takes the command that `defer_whole` stored for `place`.
     pub(crate) fn take_command(&mut self, place: u64) -> Option<ArgsBuf> {
         self.replies.take_command(place)
     }
 
-    /// The command that [`Client::next`] gave, and when it came.
+    /// The command that [`Client::next`] returned, and its arrival time.
     #[inline]
     pub(crate) fn asked(&self) -> Asked {
         Asked { spec: self.last, since: self.heard }
     }
 
-    /// Gives a deferred command its reply, in RESP3. Does nothing if the place is unknown or has
-    /// its reply.
+    /// Sets the reply of a deferred command, given in RESP3. Does nothing if the place is unknown
+    /// or already filled.
     pub fn fill(&mut self, place: u64, resp3: &[u8]) {
         self.answer(place, resp3);
     }
 
-    /// The same, and tells which command that was.
+    /// Like `fill`, and returns the command that the reply belongs to.
     pub(crate) fn answer(&mut self, place: u64, resp3: &[u8]) -> Asked {
         let forgotten = self.expected_bytes - self.expected_bytes / 4;
         self.expected_bytes = resp3.len().max(forgotten).max(EXPECTED_MIN_BYTES);
@@ -601,18 +601,18 @@ impl Client {
         asked
     }
 
-    /// The command that was deferred last goes alone: the next one waits for its reply. Gives how
-    /// long replies were before, for [`Client::go_on`].
+    /// Makes the next command wait for the reply of the command deferred last. Returns the previous
+    /// expected reply size, for [`Client::go_on`].
     pub(crate) fn wait_alone(&mut self) -> usize {
         std::mem::replace(&mut self.expected_bytes, EXPECTED_BYTES_MAX)
     }
 
-    /// Whether it waits for such a reply.
+    /// Whether the client waits for a reply after `wait_alone`.
     pub(crate) fn waits_alone(&self) -> bool {
         self.expected_bytes >= EXPECTED_BYTES_MAX && self.replies.pending() > 0
     }
 
-    /// Such a command has its reply.
+    /// Ends `wait_alone` and restores the expected reply size.
     pub(crate) fn go_on(&mut self, usual_bytes: usize) {
         self.expected_bytes = usual_bytes;
     }
@@ -627,24 +627,24 @@ impl Client {
         std::mem::take(&mut self.errors)
     }
 
-    /// Whether bytes may leave.
+    /// Whether reply bytes are ready to send.
     pub fn has_output(&self) -> bool {
         self.replies.has_ready()
     }
 
-    /// Moves the bytes that may leave to the end of `out`, and says whether the connection is to be
-    /// closed after them.
+    /// Appends the ready reply bytes to `out`. Returns whether to close the connection after
+    /// sending them.
     pub fn take_output(&mut self, out: &mut Vec<u8>) -> bool {
         self.replies.take(out);
         self.closing && self.replies.pending() == 0
     }
 
-    /// The arguments of the command that [`Client::next`] gave, its name first.
+    /// The arguments of the command that [`Client::next`] returned, its name first.
     pub fn args(&self) -> Args<'_> {
         self.args.as_args()
     }
 
-    /// The same to keep, for memory in which the next request is decoded.
+    /// Takes the current arguments, and keeps `memory` as the buffer for the next request.
     pub(crate) fn take_args(&mut self, memory: ArgsBuf) -> ArgsBuf {
         let mut args = std::mem::replace(&mut self.args, memory);
         if args.capacity() > SPARE_ARGS_BYTES_MAX {
@@ -658,7 +658,7 @@ impl Client {
         self.buffer.len() - self.start
     }
 
-    /// Replies that are waited for, or stand behind one that is.
+    /// The number of replies that are outstanding or queued behind an outstanding one.
     pub fn pending(&self) -> usize {
         self.replies.pending()
     }
@@ -668,62 +668,62 @@ impl Client {
         self.replies.bytes()
     }
 
-    /// Whether its last replies were so short that every replica can keep the next ones.
+    /// Whether recent replies were short enough for every replica to store the next ones.
     pub(crate) fn expects_short_replies(&self) -> bool {
         self.expected_bytes <= SHORT_REPLY_BYTES
     }
 
-    /// What `CLIENT ID` says.
+    /// The client's id, as in `CLIENT ID`.
     pub fn id(&self) -> u64 {
         self.connected.id
     }
 
-    /// Where it comes from, `ip:port`.
+    /// The client's address, `ip:port`.
     pub(crate) fn remote(&self) -> &str {
         &self.connected.remote
     }
 
-    /// Where it reaches a node that says to have this IP.
+    /// The IP at which this client can reach a node that advertises `ip`.
     pub(crate) fn reachable_ip<'a>(&'a self, ip: &'a str) -> &'a str {
         cluster::reachable_ip(ip, &self.connected.local)
     }
 
-    /// Whether it has said that a replica may answer its reads.
+    /// Whether the client has sent `READONLY`.
     pub(crate) fn is_read_only(&self) -> bool {
         self.session.read_only
     }
 
-    /// The user that it is.
+    /// The client's ACL user.
     pub(crate) fn user(&self) -> &Arc<User> {
         self.session.identity.user()
     }
 
-    /// Its line of `CLIENT LIST`.
+    /// The client's line in `CLIENT LIST`.
     pub(crate) fn description(&self, now: Now) -> String {
         session_commands::line(self, false, now)
     }
 
-    /// By which port it came.
+    /// The port that the client connected to.
     pub fn face(&self) -> Face {
         self.connected.face
     }
 
-    /// The protocol in force for what is decoded next.
+    /// The protocol in force for the next request.
     pub fn protocol(&self) -> Protocol {
         self.session.protocol
     }
 
-    /// What `CLIENT SETNAME` said, empty if nothing.
+    /// The name from `CLIENT SETNAME`, or empty.
     pub fn name(&self) -> &[u8] {
         &self.session.name
     }
 
-    /// Whether the connection closes once its replies have left.
+    /// Whether the connection closes once its replies are sent.
     pub fn is_closing(&self) -> bool {
         self.closing
     }
 
-    /// Gives back the memory of buffers that are empty; nothing while something is under way.
+    /// Frees the buffers of an idle connection. Does nothing while requests or replies are pending.
     pub fn rest(&mut self) {
         if self.unread() > 0 || self.replies.pending() > 0 || self.replies.bytes() > 0 {
             return;
@@ -736,7 +736,7 @@ impl Client {
         self.replies.rest();
     }
 
-    /// When bytes came from it last.
+    /// When the client last sent bytes.
     pub fn heard(&self) -> Time {
         self.heard
     }
@@ -748,7 +748,7 @@ impl Client {
             || (pending > 0 && pending * self.expected_bytes >= EXPECTED_BYTES_MAX)
     }
 
-    /// Decodes one request into `args`; whether there was a whole one.
+    /// Decodes one request into `args`. Returns whether the request was complete.
     fn decode(&mut self) -> Result<bool, flotilla_resp::ProtocolError> {
         if self.args.as_args().bytes().len() > IDLE_BUFFER_BYTES_MAX {
             self.args = ArgsBuf::new();
@@ -773,10 +773,10 @@ impl Client {
         Ok(is_whole)
     }
 
-    /// The command of the request just decoded, or its refusal as a reply.
+    /// Looks up and checks the request just decoded. Returns `None` if it has replied instead.
     fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
-        // Where all arguments together are short enough, each is.
+        // If the total is within the limit, so is each argument.
         let is_long = args.bytes().len() > options.max_value_bytes
             && args.iter().any(|arg| arg.len() > options.max_value_bytes);
         match resolve(args) {
@@ -795,8 +795,8 @@ impl Client {
         }
     }
 
-    /// Has the arguments say what a shard has to know of the client: the database, and the protocol
-    /// where the reply depends on it.
+    /// Adds the client's context for the shard to the arguments: the database, and the protocol if
+    /// the reply depends on it.
     fn note_context(&mut self, spec: &Spec) {
         if self.session.database > 0 {
             self.args.set_database(self.session.database);
@@ -806,13 +806,13 @@ impl Client {
         }
     }
 
-    /// Whether its replies could not be told from messages: by RESP2, while it listens.
+    /// Whether the client is a RESP2 subscriber, which cannot tell replies from messages.
     #[inline]
     fn only_listens(&self) -> bool {
         self.is_listening && self.session.protocol == Protocol::Resp2
     }
 
-    /// Decodes no more, and closes once the replies have left.
+    /// Stops decoding. The connection closes once the replies are sent.
     pub(crate) fn close(&mut self) {
         self.closing = true;
         self.start = 0;
@@ -820,7 +820,7 @@ impl Client {
     }
 }
 
-/// The error of what there is only from feature level `needed` on, in a cluster of a lower one.
+/// The error for a feature that needs feature level `needed` in a cluster at a lower level.
 pub(crate) fn needs_level(what: &str, needed: u8, level: u8) -> String {
     format!(
         "ERR {what} needs feature level {needed} and this cluster is at {level}: run \"flotilla \

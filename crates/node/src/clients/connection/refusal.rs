@@ -1,4 +1,4 @@
-//! Requests that are not begun, and those that wait for `EXEC`.
+//! The slow path of admission: rejects requests, or queues them until `EXEC`.
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Rejected, Spec, resolve};
@@ -9,22 +9,23 @@ use super::identity::Refusal;
 use super::{Client, Options, needs_level};
 use crate::Face;
 
-/// What the error of a refused `EXEC` begins with.
+/// The prefix of the error for a rejected `EXEC`.
 const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
-/// What is answered is several replies, and a transaction has one for each command.
+/// A subscription has several replies, but a transaction allows only one per command.
 const LISTENS_IN_TRANSACTION: &[u8] =
     b"ERR a transaction can't begin or end listening: send this outside of MULTI and EXEC";
 
 impl Client {
-    /// Answers what is no command, or none of this feature level, has too long an argument or a
-    /// flaw, or waits for `EXEC`; gives back what ends a transaction and is to be executed.
+    /// Answers a request that is unknown, malformed, too long, not permitted or above the feature
+    /// level, or queues it until `EXEC`. Returns a command that must still be executed, such as
+    /// `EXEC` itself.
     #[cold]
     pub(super) fn refuse(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
         if is_http(args) {
-            // A browser was lured into sending requests to this port: what follows in its body must
-            // not be taken for commands.
+            // Cross-protocol attack: a browser was lured into sending a request to this port. The
+            // request's body must not be executed as commands.
             self.close();
             return None;
         }
@@ -97,7 +98,7 @@ impl Client {
         executed
     }
 
-    /// Answers what its user may not do.
+    /// Rejects a command that the client's user may not execute.
     fn deny(&mut self, spec: &'static Spec, refusal: Refusal, out: &mut Vec<u8>) {
         let Refusal { text, denied } = refusal;
         self.last = Some(spec);
@@ -109,7 +110,7 @@ impl Client {
     }
 }
 
-/// Whether a client that listens by RESP2 may send it.
+/// Whether a RESP2 subscriber may send this command.
 fn is_for_listeners(spec: &Spec) -> bool {
     spec.name.ends_with("subscribe") || matches!(spec.name, "ping" | "quit" | "reset")
 }

@@ -1,11 +1,11 @@
-//! The replies of one connection, in the order of its requests.
+//! The reply queue of one connection, in request order.
 //!
-//! A reply leaves when all before it have. While nothing is waiting, replies go straight to the
-//! bytes that may leave; behind a request that is still being worked on they are held, each as a
-//! range of one buffer, so that no reply costs an allocation of its own.
+//! A reply is sent after all earlier replies. While no request is outstanding, replies go straight
+//! to the output buffer. Behind an outstanding request they are held as ranges of one shared
+//! buffer, so no reply needs its own allocation.
 //!
-//! Invariants: a place is in the queue only if it, or one before it, waits, so the front place
-//! always waits; places are numbered without gaps; each held range belongs to one place.
+//! Invariants: the front place of the queue always waits for its reply; places are numbered without
+//! gaps; each held range belongs to one place.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,15 +16,15 @@ use flotilla_resp::{downgrade, encode};
 use super::Protocol;
 use crate::clients::timing::Asked;
 
-/// How a reply is written.
+/// The encoding of a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Form {
-    /// In the protocol of version 2.
+    /// Converted to RESP2.
     #[default]
     Resp2,
-    /// As it was made.
+    /// Unchanged RESP3.
     Resp3,
-    /// Not at all: `CLIENT REPLY` says so.
+    /// Suppressed by `CLIENT REPLY`.
     Silent,
 }
 
@@ -37,28 +37,28 @@ impl From<Protocol> for Form {
     }
 }
 
-/// Held bytes that no place needs any more are reclaimed beyond this many.
+/// The held buffer is compacted only when more than this many bytes are unused.
 const SLACK_BYTES_MAX: usize = 64 << 10;
 
 /// The queue of a connection's replies.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
-    /// What may leave, already in the protocol of its request.
+    /// The bytes ready to send, already in the protocol of their requests.
     ready: Vec<u8>,
-    /// Replies that stand behind a waiting place.
+    /// Replies that are queued behind a waiting place.
     held: Vec<u8>,
     /// Bytes of `held` that some place refers to.
     held_live: usize,
     places: VecDeque<Place>,
     /// The number of the front place.
     first: u64,
-    /// The commands of some places, ascending; those of places that have left may still be here.
+    /// The stored commands of some places, ascending. May include places already sent.
     commands: VecDeque<(u64, ArgsBuf)>,
 }
 
 #[derive(Debug)]
 enum Place {
-    /// The reply of this command will come; it is to be written in this form.
+    /// The command awaits its reply, which will be written in this form.
     Waiting(Form, Asked),
     /// The reply, as a range of the held bytes.
     Held(Range<usize>),
@@ -76,12 +76,12 @@ impl Replies {
         }
     }
 
-    /// Appends what is no reply: it waits for none.
+    /// Appends a push message, which does not wait for outstanding replies.
     pub(super) fn push_aside(&mut self, protocol: Protocol, resp3: &[u8]) {
         write_as(protocol.into(), resp3, &mut self.ready);
     }
 
-    /// The same for what reads alike in both protocols.
+    /// Like `push_aside`, for bytes that are identical in both protocols.
     pub(super) fn push_plain(&mut self, bytes: &[u8]) {
         self.ready.extend_from_slice(bytes);
     }
@@ -92,7 +92,7 @@ impl Replies {
         self.first + self.places.len() as u64 - 1
     }
 
-    /// Remembers the command of a place that was reserved just now.
+    /// Stores the command of the place that was just reserved.
     pub(super) fn remember(&mut self, place: u64, command: ArgsBuf) {
         while self.commands.front().is_some_and(|(known, _)| *known < self.first) {
             self.commands.pop_front();
@@ -100,14 +100,14 @@ impl Replies {
         self.commands.push_back((place, command));
     }
 
-    /// The command of a place, if it was remembered.
+    /// Takes the stored command of a place, if any.
     pub(super) fn take_command(&mut self, place: u64) -> Option<ArgsBuf> {
         let at = self.commands.binary_search_by_key(&place, |(known, _)| *known).ok()?;
         self.commands.remove(at).map(|(_, command)| command)
     }
 
-    /// Gives a reserved place its reply, and tells whose it is. A place that is unknown or has one
-    /// already stays as it is.
+    /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
+    /// unknown or already filled.
     pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> Asked {
         let index = place.wrapping_sub(self.first);
         let Some(&Place::Waiting(form, asked)) = self.places.get(index as usize) else {
@@ -125,7 +125,7 @@ impl Replies {
         asked
     }
 
-    /// Places that wait or stand behind one that waits.
+    /// The number of places that wait or are queued behind a waiting place.
     pub(super) fn pending(&self) -> usize {
         self.places.len()
     }
@@ -135,13 +135,12 @@ impl Replies {
         self.ready.len() + self.held_live
     }
 
-    /// Whether something may leave.
+    /// Whether bytes are ready to send.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Moves everything that may leave to the end of `out`. If that is empty its memory is for the
-    /// replies to come.
+    /// Appends the ready bytes to `out`. If `out` is empty, swaps the buffers instead.
     pub(super) fn take(&mut self, out: &mut Vec<u8>) {
         if out.is_empty() && !self.ready.is_empty() {
             std::mem::swap(out, &mut self.ready);
@@ -150,7 +149,7 @@ impl Replies {
         }
     }
 
-    /// Gives back the memory of what is empty.
+    /// Frees the buffers if the queue is empty.
     pub(super) fn rest(&mut self) {
         if self.pending() == 0 && self.bytes() == 0 {
             self.ready = Vec::new();
@@ -168,7 +167,7 @@ impl Replies {
         range
     }
 
-    /// Drops the answered front place, and moves all that now have nothing to wait for.
+    /// Removes the answered front place, and moves the replies behind it to the ready bytes.
     fn leave_front(&mut self) {
         self.places.pop_front();
         self.first += 1;
@@ -180,8 +179,8 @@ impl Replies {
         }
     }
 
-    /// Gives back held bytes that nobody needs, once they are more than those that are needed; so
-    /// the copying is a constant factor, and the buffer stays bounded under an endless pipeline.
+    /// Compacts the held buffer once unused bytes outnumber live ones. Copying is then amortized
+    /// constant, and the buffer stays bounded under an endless pipeline.
     fn release(&mut self) {
         if self.held.is_empty() {
             return;
@@ -208,14 +207,14 @@ impl Replies {
     }
 }
 
-/// A reply that is no RESP3 came from another node, whose command may have been applied.
+/// A malformed reply can only come from another node, which may have applied the command.
 const MALFORMED_REPLY: &[u8] = b"UNCERTAIN the reply of the shard's leader was malformed";
 
 #[inline]
 fn write_as(form: Form, resp3: &[u8], out: &mut Vec<u8>) {
     match form {
         Form::Resp3 => out.extend_from_slice(resp3),
-        // What most writes are answered is the same in both protocols.
+        // `+OK`, the reply of most writes, is the same in both protocols.
         Form::Resp2 if resp3 == encode::OK => encode::ok(out),
         Form::Silent => {}
         Form::Resp2 => {
@@ -226,7 +225,7 @@ fn write_as(form: Form, resp3: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// How a command says that there is nothing: of `EXEC`, RESP2 expects an array that is none.
+/// The null reply of a command. For `EXEC`, RESP2 expects a null array.
 #[cold]
 fn nothing_of(form: Form, asked: Asked) -> &'static [u8] {
     let is_exec = asked.spec.is_some_and(|spec| spec.name == "exec");
@@ -281,7 +280,7 @@ mod tests {
         assert_eq!(replies.bytes(), 0);
     }
 
-    /// The front moves on for ever while something always waits: the held buffer stays bounded.
+    /// The held buffer stays bounded although the queue never becomes empty.
     #[test]
     fn an_endless_pipeline_needs_bounded_memory() {
         let mut replies = Replies::default();

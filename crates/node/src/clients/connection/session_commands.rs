@@ -12,7 +12,7 @@ use super::local::{Change, error_about, integer, ok, syntax_error, text};
 use super::{Client, Protocol, Session, View, needs_level};
 use crate::{Face, Now};
 
-/// The version of Redis whose replies these are.
+/// The version of Redis whose replies the node imitates.
 pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 const NO_PASSWORD: &[u8] = b"ERR AUTH <password> called without any password configured for \
@@ -26,8 +26,7 @@ const BAD_NAME: &[u8] = b"ERR Client names cannot contain spaces, newlines or sp
 const INDEX_OUT_OF_RANGE: &[u8] =
     b"ERR value is out of range, value must between -2147483648 and 2147483647";
 
-/// A client's name, and that of its library, have no more bytes: they are kept as long as it is
-/// there.
+/// The most bytes in a client's name or library name; both are kept for the connection's life.
 const NAME_BYTES_MAX: usize = 256;
 const LONG_NAME: &[u8] = b"ERR Client names have at most 256 bytes";
 
@@ -69,13 +68,13 @@ pub(super) fn auth(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chang
     Some(Session { identity, ..client.session.clone() }).into()
 }
 
-/// What is noted of a password that is not the user's.
+/// Reports a failed authentication to the ACL log.
 fn wrong_password(client: &Client, name: &[u8]) -> Change {
     let command = client.args().name().unwrap_or_default().to_vec();
     Change { wrong_password: Some((name.to_vec(), command)), ..Change::default() }
 }
 
-/// `READONLY` and `READWRITE`: whether a replica may answer reads, which asks the leader for it.
+/// `READONLY` and `READWRITE`: whether a replica accepts reads, which it forwards to the leader.
 pub(super) fn set_read_only(client: &Client, read_only: bool, out: &mut Vec<u8>) -> Session {
     ok(out);
     Session { read_only, ..client.session.clone() }
@@ -117,7 +116,7 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
     Some(Session { database, ..client.session.clone() })
 }
 
-/// `RESET`: as if newly connected, but for the library's name.
+/// `RESET`: restores a new connection's session, but keeps the library name and version.
 pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Session {
     encode::simple(out, b"RESET");
     Session {
@@ -127,7 +126,7 @@ pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Sess
     }
 }
 
-/// `HELLO [version [AUTH user password] [SETNAME name]]`: all of it or, after an error, nothing.
+/// `HELLO [version [AUTH user password] [SETNAME name]]`: applies all options or, on error, none.
 pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match hello_options(client, view) {
         Ok(session) => {
@@ -145,11 +144,11 @@ pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
     }
 }
 
-/// Why a `HELLO` is not answered with who the server is.
+/// Why a `HELLO` fails.
 enum Unanswered {
-    /// The password of this user is another one.
+    /// The password for this user is wrong.
     WrongPassword(Vec<u8>),
-    /// Something else is wrong.
+    /// Any other error.
     Error(Vec<u8>),
 }
 
@@ -212,7 +211,7 @@ fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
     encode::array_header(out, 0);
 }
 
-/// `CLIENT` and its subcommands, but `HELP`.
+/// `CLIENT` and its subcommands, except `HELP`.
 pub(super) fn client_command(
     client: &Client,
     verb: &str,
@@ -240,7 +239,7 @@ pub(super) fn client_command(
     None
 }
 
-/// `CLIENT UNBLOCK`: the client that is to wait no more, and whether it is told so by an error.
+/// `CLIENT UNBLOCK`: returns the id of the client to unblock, and whether it gets an error.
 pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<(u64, bool)> {
     let args = client.args();
     let is = |word: &[u8]| args.get(3).is_some_and(|it| it.eq_ignore_ascii_case(word));
@@ -354,17 +353,17 @@ fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     text(out, &all);
 }
 
-/// What Redis calls the type of a client.
+/// A client's type, in Redis's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Normal,
-    /// It listens to channels.
+    /// A pub/sub subscriber.
     Listener,
-    /// Another server, which is no client here.
+    /// A master or replica. No client of Flotilla has this type.
     Server,
 }
 
-/// The type of this name, or an error.
+/// Parses the name of a client type.
 pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Kind::Normal),
@@ -374,7 +373,7 @@ pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
     }
 }
 
-/// Which clients `CLIENT LIST` is asked for.
+/// The filter of `CLIENT LIST`.
 enum Selection {
     All,
     Kind(Kind),
@@ -406,7 +405,7 @@ fn selection(client: &Client) -> Result<Selection, Vec<u8>> {
     }
 }
 
-/// A client's line, without its end, with those of Redis's fields that say something here.
+/// A client's line, without the newline, with the Redis fields that are meaningful here.
 pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
     let session = &client.session;
     let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

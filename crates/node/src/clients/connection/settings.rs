@@ -1,29 +1,29 @@
-//! Settings of the logs of slow commands, and those by which Redis lays out, tidies and dumps its
-//! memory.
+//! The settings of the slow log and latency monitor, and Redis's settings for memory layout,
+//! defragmentation and dumps.
 //!
-//! Programs and test suites set the latter before they begin and put them back at the end. A node
-//! takes and keeps them, each within Redis's limits, and needs none: it has one layout for all
-//! sizes, frees memory slice by slice, and syncs every write. Sources: `redis.conf` and the replies
+//! Applications and test suites set the latter at their start and restore them at the end. A node
+//! accepts and stores them, within Redis's limits, but ignores them: it has one layout for all
+//! sizes, frees memory incrementally and syncs every write. Sources: `redis.conf` and the replies
 //! of Redis 7.4.
 
 use std::collections::BTreeMap;
 
-/// What values a setting may have.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 enum Form {
     /// `yes` or `no`.
     Flag,
-    /// An integer between these two.
+    /// An integer in this inclusive range.
     Integer(i64, i64),
     /// Any text.
     Text,
-    /// Letters for kinds of events.
+    /// Letters for classes of keyspace events.
     Events,
 }
 
 const COUNT: Form = Form::Integer(0, i64::MAX);
 
-/// Name, value at the start, and form.
+/// Each setting's name, default and type.
 const KNOWN: [(&str, &str, Form); 38] = [
     ("active-defrag-cycle-max", "25", Form::Integer(1, 99)),
     ("active-defrag-cycle-min", "1", Form::Integer(1, 99)),
@@ -49,7 +49,7 @@ const KNOWN: [(&str, &str, Form); 38] = [
     ("lazyfree-lazy-user-flush", "no", Form::Flag),
     ("list-compress-depth", "0", Form::Integer(0, i32::MAX as i64)),
     ("list-max-listpack-size", "-2", Form::Integer(i32::MIN as i64, i32::MAX as i64)),
-    // Events of keys are told to all who listen to them, whatever this says.
+    // Keyspace notifications go to all subscribers, regardless of this setting.
     ("notify-keyspace-events", "", Form::Events),
     ("rdb-save-incremental-fsync", "yes", Form::Flag),
     ("rdbcompression", "yes", Form::Flag),
@@ -66,7 +66,7 @@ const KNOWN: [(&str, &str, Form); 38] = [
     ("zset-max-listpack-value", "64", COUNT),
 ];
 
-/// Names of before Redis 7, and today's.
+/// Names from before Redis 7, each with its current name.
 const OLD_NAMES: [(&str, &str); 5] = [
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
@@ -75,20 +75,20 @@ const OLD_NAMES: [(&str, &str); 5] = [
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// A schedule of dumps is a line of numbers.
+/// The most bytes in a text setting; `save` is only a line of numbers.
 const TEXT_MAX: usize = 1_024;
 
-/// The values that clients of a node have changed.
+/// The settings that clients have changed on this node.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     changed: BTreeMap<&'static str, String>,
 }
 
-/// A setting and the value that it is to have.
+/// A setting's name and new value.
 pub(super) type Changed = (&'static str, String);
 
 impl Settings {
-    /// All of them, some under two names.
+    /// All settings and their values, some under two names.
     pub(super) fn all(&self) -> impl Iterator<Item = Changed> {
         let value =
             |name, first: &str| self.changed.get(name).cloned().unwrap_or_else(|| first.to_owned());
@@ -99,14 +99,14 @@ impl Settings {
         })
     }
 
-    /// The value of one that is an integer.
+    /// The value of an integer setting.
     pub(crate) fn number(&self, name: &str) -> i64 {
         let first = || KNOWN.iter().find(|(known, ..)| *known == name).map(|(_, first, _)| *first);
         let value = self.changed.get(name).map(String::as_str).or_else(first);
         value.and_then(|value| value.parse().ok()).expect("the table has a number of this name")
     }
 
-    /// Reads a new value; an error says what is wrong with it. `None` if there is no such setting.
+    /// Parses and validates a new value. Returns `None` if there is no such setting.
     pub(super) fn read(name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
         let old = OLD_NAMES.iter().find(|(old, _)| *old == name);
         let name = old.map_or(name, |(_, today)| today);
@@ -114,13 +114,14 @@ impl Settings {
         Some(form.read(value).map(|value| (*name, value)))
     }
 
-    /// From now on they are as given.
+    /// Stores new values.
     pub(crate) fn change(&mut self, changed: Vec<Changed>) {
         self.changed.extend(changed);
     }
 }
 
-/// The letters of kinds of events in Redis's order, `A` for most of them; `None` if one is unknown.
+/// Normalizes event class letters to Redis's order, with `A` for the usual set. Returns `None` for
+/// an unknown letter.
 fn events(letters: &str) -> Option<String> {
     const MOST: &str = "g$lshzxedt";
     let has =

@@ -1,14 +1,14 @@
-//! `SLOWLOG` and its subcommands, but `HELP`.
+//! `SLOWLOG` and its subcommands, except `HELP`.
 
 use flotilla_resp::encode;
 
 use super::local::{Change, integer, ok};
 use super::{Client, Order, View};
 
-/// Entries that are given where nobody says how many.
+/// The default number of entries for `SLOWLOG GET`.
 const COUNT: usize = 10;
 
-/// What the log says, or the order to forget it.
+/// Answers a `SLOWLOG` subcommand. `RESET` returns an order to the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let log = &view.timing().slow_log;
     match verb {

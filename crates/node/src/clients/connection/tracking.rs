@@ -1,5 +1,5 @@
-//! Client-side caching, which there is not: a key may be changed by way of any node, and no node
-//! hears of all changes. So `CLIENT TRACKING` is refused, and the rest says that it is off.
+//! Client-side caching is not supported: a key can change through any node, and no node sees all
+//! changes. `CLIENT TRACKING ON` is rejected, and the related commands report that tracking is off.
 
 use flotilla_resp::encode;
 

@@ -1,4 +1,4 @@
-//! What a client sends between `MULTI` and `EXEC`: checked, answered `QUEUED` and kept.
+//! Queues the commands between `MULTI` and `EXEC`, after checking them.
 
 use flotilla_kv::command::Spec;
 use flotilla_kv::{Args, ArgsBuf};
@@ -6,16 +6,16 @@ use flotilla_resp::encode;
 
 use super::local::integer;
 
-/// What a queued command takes besides its arguments, bytes.
+/// The overhead of a queued command beyond its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
 
-/// The transaction that a client is in, if it is in one.
+/// A client's transaction state.
 #[derive(Debug, Default)]
 pub(super) enum Transaction {
-    /// None.
+    /// No transaction is open.
     #[default]
     Over,
-    /// One that `MULTI` has begun.
+    /// `MULTI` has opened a transaction.
     Open(Box<Queue>),
 }
 
@@ -24,41 +24,41 @@ pub(super) enum Transaction {
 pub(super) struct Queue {
     commands: Vec<Queued>,
     bytes: usize,
-    /// The database that a `SELECT` among them has chosen.
+    /// The database chosen by a queued `SELECT`.
     database: Option<u8>,
-    /// Whether a command was refused, and with it the whole.
+    /// Whether a command was rejected, which aborts the transaction.
     refused: bool,
 }
 
 /// A command that waits for `EXEC`.
 #[derive(Debug)]
 pub(crate) struct Queued {
-    /// Its entry in the command table.
+    /// The command's entry in the command table.
     pub(crate) spec: &'static Spec,
     /// Name and arguments.
     pub(crate) args: ArgsBuf,
-    /// The error in its place, if the user may not do it any more.
+    /// The error that replaces the command if the user has lost the permission.
     pub(crate) denied: Option<Vec<u8>>,
 }
 
 impl Transaction {
-    /// What `MULTI` begins.
+    /// Opens a transaction.
     pub(super) fn begin() -> Self {
         Self::Open(Box::default())
     }
 
-    /// Whether there is one.
+    /// Whether a transaction is open.
     #[inline]
     pub(super) fn is_open(&self) -> bool {
         matches!(self, Self::Open(_))
     }
 
-    /// Whether a command of it was refused.
+    /// Whether a command of the transaction was rejected.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self, Self::Open(queue) if queue.refused)
     }
 
-    /// The queued commands; none if there is no transaction.
+    /// The queued commands; `None` without a transaction.
     pub(super) fn commands(&self) -> Option<&[Queued]> {
         match self {
             Self::Over => None,
@@ -66,7 +66,7 @@ impl Transaction {
         }
     }
 
-    /// The same, to be changed.
+    /// The queued commands, mutably.
     pub(super) fn commands_mut(&mut self) -> &mut [Queued] {
         match self {
             Self::Over => &mut [],
@@ -74,7 +74,7 @@ impl Transaction {
         }
     }
 
-    /// Ends it, and gives its commands.
+    /// Ends the transaction and returns its commands.
     pub(super) fn take(&mut self) -> Vec<Queued> {
         match std::mem::take(self) {
             Self::Over => Vec::new(),
@@ -82,7 +82,7 @@ impl Transaction {
         }
     }
 
-    /// The database of the next command, if a queued one has chosen it.
+    /// The database of the next command, if a queued `SELECT` has chosen one.
     pub(super) fn database(&self) -> Option<u8> {
         match self {
             Self::Over => None,
@@ -90,8 +90,8 @@ impl Transaction {
         }
     }
 
-    /// A request was answered with an error before anybody looked at what it is to do; of this
-    /// command, if it is of one.
+    /// Records that a request was rejected before execution; `spec` is its command, if known. A
+    /// rejected `EXEC` ends the transaction, and any other request makes it abort.
     pub(super) fn on_refused(&mut self, spec: Option<&Spec>) {
         match (spec, self) {
             (Some(spec), it) if spec.name == "exec" => *it = Self::Over,
@@ -100,8 +100,8 @@ impl Transaction {
         }
     }
 
-    /// Answers a command that is about the transaction itself, if it needs nobody else. Gives
-    /// whether it has.
+    /// Rejects commands that are not allowed inside `MULTI`, and returns whether it has replied.
+    /// `RESET` and `QUIT` end the transaction.
     pub(super) fn answers(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
         if !self.is_open() {
             return false;
@@ -122,7 +122,7 @@ impl Transaction {
         true
     }
 
-    /// Refuses, and itself with that, a command that changes what the client listens to.
+    /// Whether the command would change subscriptions inside a transaction, which then aborts.
     pub(super) fn refuses_to_listen(&mut self, spec: &Spec) -> bool {
         let Self::Open(queue) = self else { return false };
         let refuses = spec.name.ends_with("subscribe");
@@ -130,13 +130,13 @@ impl Transaction {
         refuses
     }
 
-    /// Whether a command waits for `EXEC`.
+    /// Whether a command is to be queued until `EXEC`.
     pub(super) fn takes(&self, spec: &Spec) -> bool {
         self.is_open() && !matches!(spec.name, "exec" | "discard")
     }
 
-    /// Queues a command, if the arguments of all have not more than `bytes_max` bytes; of a client
-    /// that has the choice of so many databases.
+    /// Queues a command, or aborts the transaction if it would exceed `bytes_max`. `databases` is
+    /// the number of databases that the client may select.
     pub(super) fn queue(
         &mut self,
         spec: &'static Spec,

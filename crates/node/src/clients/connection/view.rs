@@ -1,4 +1,4 @@
-//! What a connection may ask of its node.
+//! The read-only interface from a connection to its node.
 
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_shard::Slot;
@@ -6,8 +6,8 @@ use flotilla_shard::Slot;
 use super::{Client, Settings, Timing};
 use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
 
-/// The node as its clients' local commands see it. Every answer is made when it is asked for, so a
-/// command that asks for nothing costs nothing.
+/// The node as node-local commands see it. Each value is computed on demand, so a command pays only
+/// for the values that it uses.
 pub trait View {
     /// The clocks of this turn.
     fn now(&self) -> Now;
@@ -15,54 +15,54 @@ pub trait View {
     /// The feature level of the cluster.
     fn level(&self) -> u8;
 
-    /// What a raise of the level waits for, in words; empty if there is nothing to wait for.
+    /// Describes what blocks a raise of the feature level; empty if nothing does.
     fn level_waits_for(&self) -> String;
 
     /// The limits and times in force.
     fn options(&self) -> &Options;
 
-    /// The settings that it keeps for its clients.
+    /// The settings that clients can change with `CONFIG SET`.
     fn settings(&self) -> &Settings;
 
-    /// The users, and what they may do.
+    /// The ACL users.
     fn users(&self) -> &Users;
 
-    /// What they were denied lately.
+    /// The log of recent ACL denials.
     fn access_log(&self) -> &AccessLog;
 
-    /// Where passwords come from that nobody can guess.
+    /// The source of random passwords.
     fn secrets(&self) -> &Secrets;
 
     /// The node's view of itself and the cluster.
     fn status(&self) -> Status;
 
-    /// Visits the connected clients, in any order; the one that asks may be left out.
+    /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));
 
-    /// The clients that wait for a key to have something, by what `CLIENT ID` says.
+    /// The ids of the blocked clients, as in `CLIENT ID`.
     fn waiting_clients(&self) -> Vec<u64>;
 
-    /// How many keys this node's replica has in a slot; `None` if it has no replica of its shard.
+    /// The number of keys in a slot; `None` if this node has no replica of the slot's shard.
     fn keys_in_slot(&self, slot: Slot) -> Option<u64>;
 
-    /// Whether the disk keeps what it was told to sync.
+    /// Whether synced data survives a power loss.
     fn durability(&self) -> Durability;
 
-    /// What is known of each command that came, by name.
+    /// The statistics of each command, sorted by name.
     fn commands(&self) -> Vec<CommandCount>;
 
-    /// With which codes errors began, and how many there were of each.
+    /// The number of error replies by code.
     fn error_codes(&self) -> Vec<(Vec<u8>, u64)>;
 
-    /// What has come and gone since the start, and in each second of late.
+    /// The traffic since the start, and the recent rates per second.
     fn traffic(&self) -> (Traffic, Traffic);
 
-    /// How many channels, patterns and shard channels clients of this node listen to.
+    /// The number of channels, patterns and shard channels with a local subscriber.
     fn channels(&self) -> [usize; 3];
 
-    /// How long commands took.
+    /// The latency statistics.
     fn timing(&self) -> &Timing;
 
-    /// What the driver has said of its process.
+    /// The process statistics last reported by the driver.
     fn process(&self) -> Process;
 }

@@ -1,9 +1,9 @@
-//! `WAIT` and `WAITAOF`: on how many disks a client's writes are.
+//! `WAIT` and `WAITAOF`: report how many disks hold a client's writes.
 //!
 //! A write is answered once a majority of its shard's voters have it on disk, and replies keep
-//! their order. So when the reply of such a command leaves, all earlier writes of its connection
-//! that were answered `OK` are there, and there is nothing to wait for. Of the copies one counts as
-//! the server's own and the others as its replicas'.
+//! their order. So by the time these commands reply, all earlier successful writes of the
+//! connection are durable, and there is nothing to wait for. One copy counts as the server's own
+//! and the others as replicas.
 
 use flotilla_resp::encode;
 use flotilla_shard::META;
@@ -36,7 +36,7 @@ pub(super) fn wait_for_disks(client: &Client, view: &dyn View, out: &mut Vec<u8>
     if let Err(error) = check_timeout(args.get(3)) {
         return encode::error(out, error);
     }
-    // Where syncs are left out nobody knows what the disks have.
+    // Without syncs, no write is known to be on disk.
     let (own, others) = match view.durability() {
         Durability::No => (0, 0),
         Durability::Yes | Durability::Unknown => (1, replicas_with_all(view)),
@@ -46,7 +46,7 @@ pub(super) fn wait_for_disks(client: &Client, view: &dyn View, out: &mut Vec<u8>
     encode::integer(out, others);
 }
 
-/// Nobody waits, but what is no timeout is an error.
+/// Validates the timeout, although the commands never wait.
 fn check_timeout(word: Option<&[u8]>) -> Result<(), &'static str> {
     match word.and_then(integer) {
         None => Err("ERR timeout is not an integer or out of range"),
@@ -55,7 +55,7 @@ fn check_timeout(word: Option<&[u8]>) -> Result<(), &'static str> {
     }
 }
 
-/// How many voters besides one surely have each write that was answered, whatever its shard.
+/// The number of voters, minus one, that certainly hold every acknowledged write in any shard.
 fn replicas_with_all(view: &dyn View) -> i64 {
     let status = view.status();
     let shards = status.shards.iter().filter(|shard| shard.id != META.0);

@@ -1,4 +1,4 @@
-//! Order of replies, change of protocol, errors of the protocol, limits.
+//! Reply order, protocol switches, protocol errors and limits.
 
 use flotilla_resp::encode_command;
 
@@ -19,7 +19,7 @@ fn ready_and_deferred_replies_keep_the_order_of_requests() {
     assert_eq!(client.pending(), 0);
 }
 
-/// Nothing of them is done, and what is sent with them is.
+/// The rejected commands have no effect, and the rest of their pipeline runs.
 #[test]
 fn commands_of_a_later_level_are_refused_before_anything_is_done() {
     let mut world = World { level: 0, ..world() };
@@ -254,13 +254,13 @@ fn an_idle_client_holds_no_buffers() {
     output(&mut client);
     client.rest();
     assert!(held(&client) < 100, "{}", held(&client));
-    // Half a request is not given back.
+    // A partial request keeps its buffer.
     assert!(run(&mut client, &world, b"GET ").is_empty());
     client.rest();
     assert_eq!(run(&mut client, &world, b"k\r\n").len(), 1);
 }
 
-/// What is between `MULTI` and `EXEC` is checked as by Redis.
+/// The commands between `MULTI` and `EXEC` are checked as in Redis.
 #[test]
 fn a_transaction_with_an_error_is_not_done() {
     let errors = "-EXECABORT Transaction discarded because of previous errors.";

@@ -1,4 +1,4 @@
-//! Every command of the node, with its exact replies in both protocols.
+//! Every node-local command, with its exact replies in both protocols.
 
 use flotilla_kv::command::{Spec, all, find};
 use flotilla_resp::{Value, encode_command, parse_value};
@@ -32,7 +32,7 @@ fn every_command_of_the_node_is_answered_once() {
         let own = spec.subcommands.is_empty() || spec.arity == -1;
         own.then_some(spec).into_iter().chain(spec.subcommands)
     });
-    // Shard 0 answers what changes users.
+    // Shard 0 answers the commands that change users.
     let is_asked = |spec: &&Spec| !matches!(spec.name, "acl|setuser" | "acl|deluser");
     for spec in specs.filter(|spec| spec.reach == Reach::Node).filter(is_asked) {
         for face in [Face::Plain, Face::Cluster] {
@@ -250,7 +250,7 @@ fn config_get_matches_patterns() {
     );
 }
 
-/// What programs and Redis's own suite set before they begin, and put back.
+/// Applications and Redis's own test suite change these settings and later restore them.
 #[test]
 fn config_set_keeps_what_only_redis_needs() {
     let mut world = world();
@@ -401,7 +401,7 @@ fn info_has_redis_sections() {
     );
 }
 
-/// Clients wait for the end of it before they send anything.
+/// Clients send nothing while a node reports that it is loading.
 #[test]
 fn a_follower_that_catches_up_is_not_loading() {
     let mut world = world();
@@ -452,7 +452,7 @@ fn flotilla_status_is_the_status_as_json() {
     assert_eq!(status, world.status);
 }
 
-/// Who asks from elsewhere can reach a node that listens on all addresses where it reached this.
+/// A node that listens on all addresses is reported at the IP that the client connected to.
 #[test]
 fn flotilla_status_names_addresses_that_can_be_dialled() {
     let mut world = world();

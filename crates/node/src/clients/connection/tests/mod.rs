@@ -1,4 +1,4 @@
-//! A client's front end in front of a made-up node.
+//! Tests of a client connection against a mock node.
 
 mod conversation;
 mod local;
@@ -19,7 +19,7 @@ use crate::{
     Traffic,
 };
 
-/// A made-up node.
+/// A mock node.
 struct World {
     now: Now,
     level: u8,
@@ -123,7 +123,7 @@ impl View for World {
     }
 }
 
-/// Four nodes: 1 leads shards 1 and 3, 2 leads shard 2, 3 and 4 follow, 4 is out of reach.
+/// Four nodes: 1 leads shards 1 and 3, 2 leads shard 2, 3 and 4 follow, 4 is unreachable.
 fn world() -> World {
     let status = Status {
         cluster: "00112233445566778899aabbccddeeff".to_owned(),
@@ -237,7 +237,7 @@ fn client_of(world: &World, id: u64, face: Face) -> Client {
     Client::new(connected, &world.options, &world.users, Now { time: Time(0), wall_ms: 0 })
 }
 
-/// Feeds and answers until nothing is left; what is not local gets a place, named by its command.
+/// Feeds the input and answers all local commands. Returns the name and place of each other one.
 fn run(client: &mut Client, world: &World, input: &[u8]) -> Vec<(&'static str, u64)> {
     client.feed(input, world.now);
     let (mut deferred, mut reply) = (Vec::new(), Vec::new());
@@ -259,14 +259,14 @@ fn output(client: &mut Client) -> String {
     String::from_utf8(out).expect("the tests write text")
 }
 
-/// What a client says that sends this and waits for all replies; none may be of a shard.
+/// Sends a request and returns all replies. No command may need a shard.
 fn ask(client: &mut Client, world: &World, request: &str) -> String {
     let deferred = run(client, world, format!("{request}\r\n").as_bytes());
     assert_eq!(deferred, [], "{request}");
     output(client)
 }
 
-/// A new connection of the face that speaks the protocol, greeting done.
+/// A new connection to this port that has chosen its protocol with `HELLO`.
 fn speaking(face: Face, protocol: i64) -> Client {
     let mut client = client(5, face);
     ask(&mut client, &world(), &format!("HELLO {protocol}"));

@@ -1,9 +1,8 @@
-//! What tools and operators ask of a node. Where nothing else is said the replies are those of
-//! Redis 7.0 to the same requests.
+//! Commands for tools and operators. Unless noted, the replies are those of Redis 7.0.
 
 use super::*;
 
-/// Asks each line on one connection, and compares the answers.
+/// Sends each line on one connection and checks the replies.
 fn dialogue(client: &mut Client, world: &World, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         let reply = ask(client, world, line).replace("\r\n", " ");
@@ -162,12 +161,12 @@ fn pauses_and_what_is_not_tracked() {
     ];
     let mut client = client(1, Face::Plain);
     dialogue(&mut client, &world, &lines);
-    // Redis can do this.
+    // Redis supports this.
     let refused = ask(&mut client, &world, "CLIENT TRACKING ON");
     assert!(refused.starts_with("-ERR client-side caching is not possible: "), "{refused}");
 }
 
-/// A majority of three has two: one besides the leader.
+/// A majority of three is two: the leader and one replica.
 #[test]
 fn writes_are_on_a_majority_of_disks() {
     let mut world = world();

@@ -27,7 +27,7 @@ fn member(ip: &str, port: u16, id: u32) -> String {
 #[test]
 fn slots_names_cluster_ports_leaders_first_and_no_leader_as_replica() {
     let (world, mut client) = (world(), speaking(Face::Plain, 2));
-    // The fourth is out of reach.
+    // The fourth node is unreachable.
     let [one, two, three] = [(9001, 1), (9002, 2), (9003, 3)]
         .map(|(port, id)| member(&format!("10.0.0.{id}"), port, id));
     let expected = format!(
@@ -147,7 +147,7 @@ fn nodes_are_a_line_each_with_all_slots_of_a_leader() {
     assert_eq!(text("CLUSTER NODES", &world), expected);
     let verbatim = ask(&mut speaking(Face::Cluster, 3), &world, "CLUSTER NODES");
     assert_eq!(verbatim, format!("={}\r\ntxt:{expected}\r\n", expected.len() + 4));
-    // Who is told of nodes there takes the plain port for a part of a cluster.
+    // A client that got a node list here would treat the plain port as part of a cluster.
     let refusal = "-ERR This instance has cluster support disabled\r\n";
     assert_eq!(ask(&mut speaking(Face::Plain, 2), &world, "CLUSTER NODES"), refusal);
 }
