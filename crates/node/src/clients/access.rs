@@ -1,8 +1,8 @@
-//! The users of the cluster, and what follows for connected clients when they change.
+//! The cluster's ACL users, and how a change affects connected clients.
 //!
-//! A change counts at once for all clients of this node: each has the rules that its user has now.
-//! Clients of a user who is deleted or `off` are closed, and so are those that listen to a channel
-//! that their user may not hear any more. What is under way is answered first.
+//! A change applies at once to all clients of this node. The node closes the clients of a user that
+//! is deleted or `off`, and clients subscribed to a channel that their user may no longer access.
+//! Commands in flight are answered first.
 
 pub(crate) mod following;
 
@@ -18,7 +18,7 @@ use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::transport::codec::Topic;
 
-/// Who may do what on a node, and what was denied.
+/// A node's ACL state: users, their permissions and the log of denials.
 #[derive(Debug)]
 pub(crate) struct Access {
     pub(crate) users: Arc<Users>,
@@ -28,7 +28,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// Nobody has set up users yet; this is the password of `default`, if it has one.
+    /// Creates the state with only the user `default`, which has this optional password.
     pub(crate) fn new(password: Option<PasswordHash>, secrets: Secrets) -> Self {
         let (users, log) = (Arc::new(Users::new(password)), AccessLog::default());
         Self { users, log, secrets, following: Following::default() }
@@ -36,7 +36,7 @@ impl Access {
 }
 
 impl Clients {
-    /// A user is new, or has other rules.
+    /// Adds or updates a user, and applies its rules to the connected clients.
     pub(crate) fn set_user(
         &mut self,
         cx: &mut Context,
@@ -61,7 +61,7 @@ impl Clients {
         }
     }
 
-    /// There are no users of these names any more.
+    /// Deletes these users and closes their clients.
     pub(crate) fn delete_users(
         &mut self,
         cx: &mut Context,
@@ -81,13 +81,13 @@ impl Clients {
         }
     }
 
-    /// The clients that are this user.
+    /// The clients of this user.
     fn clients_of(&self, name: &[u8]) -> Vec<ConnId> {
         let all = self.callers.iter_with_ids();
         all.filter(|(_, caller)| caller.client.is_user(name)).map(|(id, _)| id).collect()
     }
 
-    /// Begins nothing more for a client, and closes it once it has the answers that are due.
+    /// Starts no more commands of a client, and closes it after the outstanding replies.
     fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId, now: Time) {
         if self.close_asleep(cx, shards, conn, now) {
             return;
@@ -99,7 +99,7 @@ impl Clients {
         }
     }
 
-    /// Logs what a client was denied.
+    /// Moves a client's denials to the ACL log.
     pub(crate) fn log_denials(&mut self, conn: ConnId, now: Now) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let denials = caller.client.take_denials();
@@ -112,7 +112,7 @@ impl Clients {
         }
     }
 
-    /// Logs what a script was denied.
+    /// Adds a script's denials to the ACL log.
     pub(crate) fn log_denials_of_script(
         &mut self,
         conn: ConnId,
@@ -143,13 +143,13 @@ mod tests {
             Self(Host::start(None, BTreeMap::new()))
         }
 
-        /// What an administrator is answered.
+        /// Sends a command as the administrator and returns the reply.
         fn admin(&mut self, line: &str) -> String {
             self.0.ask(line);
             self.0.take_answer()
         }
 
-        /// What Ann is answered, who connects for that if she is not.
+        /// Sends a command as Ann, connecting first if necessary, and returns the reply.
         fn ann(&mut self, line: &str) -> String {
             self.0.ask_as(ANN, line);
             self.0.take_answer_of(ANN)
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(story.ann("PING"), "+PONG\r\n", "nobody needs a password any more");
     }
 
-    /// In answers to whoever gave them, in what others are told, and in what the node notes.
+    /// Passwords appear neither in replies, nor in output to other clients, nor in the node's logs.
     #[test]
     fn passwords_are_shown_to_nobody() {
         const MONITOR: ConnId = ConnId(3);

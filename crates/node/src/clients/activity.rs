@@ -1,40 +1,40 @@
-//! How busy a node's clients are, for `INFO stats`.
+//! Command and traffic counters and their rates, for `INFO stats`.
 
 use std::collections::VecDeque;
 
 use flotilla_raft::Time;
 
-/// The counts are remembered this often, microseconds.
+/// The sampling interval, microseconds.
 const SAMPLE_EVERY: u64 = 100_000;
-/// So many times: those of the last second or more.
+/// The number of samples kept; they cover at least a second.
 const SAMPLES: usize = 12;
-/// Rates are those of the last second, microseconds, where that is known.
+/// Rates are averaged over this many microseconds, if the samples reach back that far.
 const RATE_OVER: u64 = 1_000_000;
 
-/// What was counted up to a moment.
+/// A snapshot of the counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Commands that came.
+    /// Commands received.
     pub commands: u64,
-    /// Bytes that came from clients.
+    /// Bytes received from clients.
     pub input_bytes: u64,
-    /// Bytes that were sent to clients.
+    /// Bytes sent to clients.
     pub output_bytes: u64,
 }
 
-/// What has come and gone since the node's start.
+/// The client traffic since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// Bytes that came from clients.
+    /// Bytes received from clients.
     pub(super) input_bytes: u64,
-    /// Bytes that were sent to clients.
+    /// Bytes sent to clients.
     pub(super) output_bytes: u64,
     samples: VecDeque<(Time, Traffic)>,
     sampled_at: Time,
 }
 
 impl Activity {
-    /// A turn is over, and so many commands have come by now.
+    /// Takes a sample at the end of a turn, if one is due. `commands` is the total so far.
     #[inline]
     pub(crate) fn note_turn(&mut self, now: Time, commands: u64) {
         if now.since(self.sampled_at) >= SAMPLE_EVERY {
@@ -51,12 +51,12 @@ impl Activity {
         }
     }
 
-    /// All that was counted, where so many commands have come.
+    /// The current totals, given the total of commands.
     pub(crate) fn traffic(&self, commands: u64) -> Traffic {
         Traffic { commands, input_bytes: self.input_bytes, output_bytes: self.output_bytes }
     }
 
-    /// The same for each second of late.
+    /// The recent rates per second.
     pub(crate) fn per_second(&self, now: Time, commands: u64) -> Traffic {
         let is_old = |(at, _): &&(Time, Traffic)| now.since(*at) >= RATE_OVER;
         let since = self.samples.iter().rev().find(is_old).or_else(|| self.samples.front());

@@ -1,14 +1,14 @@
-//! Commands that wait until there is something for them, such as `BLPOP`.
+//! Blocking commands, such as `BLPOP`, on the client's node.
 //!
-//! The client sleeps here, and the leaders of its keys' shards each have a bell for it
-//! (`shards/leader/bells`). When one rings, the command is executed like any other: an *attempt*.
-//! If it finds nothing, since another client was faster, the bells are hung again, and the client
-//! keeps its turn. So an element is taken out only by a command that has somebody to give it to.
+//! The client blocks here, and the node registers a wake-up (a *bell*) with the leader of each
+//! shard that owns one of the keys (`shards/leader/bells`). On a wake-up the node executes the
+//! command like any other: an *attempt*. If another client was faster and the attempt finds
+//! nothing, the node registers again and the client keeps its place in the queue. So only a command
+//! with a waiting client removes an element.
 //!
-//! An attempt that takes something has no deadline: whatever becomes of the leader, its answer is
-//! known in the end, and no element is lost between a shard and a client that is still there. A
-//! client whose time is up is answered with nothing, unless an attempt is under way: then with what
-//! that finds.
+//! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
+//! leader, so no element is lost between a shard and a connected client. A client that times out
+//! gets a null reply or, if an attempt is in flight, that attempt's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,20 +34,20 @@ use crate::shards::Shards;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BellNews, Since};
 
-/// What `CLIENT UNBLOCK` answers in the place of the command, if it is to be an error.
+/// The reply to a command that `CLIENT UNBLOCK ERROR` interrupts.
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
-/// The clients that wait.
+/// The blocked clients.
 #[derive(Debug, Default)]
 pub(crate) struct Sleepers {
     all: BTreeMap<u64, Sleeper>,
-    /// Whose time is up when.
+    /// The clients' timeouts, earliest first.
     due: BTreeSet<(Time, u64)>,
-    /// What attempts have found that are over.
+    /// The replies of finished attempts.
     tried: Vec<(u64, Vec<u8>)>,
-    /// Who knows the ends of its streams now.
+    /// Clients whose `$` stream ids were just resolved.
     opened: Vec<u64>,
-    /// At which leader, of which term, the bells of each shard hang.
+    /// For each shard, the term and node of the leader that holds the registrations.
     leaders: SmallMap<ShardId, Option<(u64, NodeId)>>,
 }
 
@@ -58,42 +58,42 @@ struct Sleeper {
     args: ArgsBuf,
     since: Since,
     until: Option<Time>,
-    /// Those with its keys.
+    /// The shards that own the keys.
     shards: Vec<ShardId>,
-    /// Whether it has had no attempt yet.
+    /// Whether the client has had no attempt yet.
     is_first: bool,
-    /// Whether an attempt is under way.
+    /// Whether an attempt is in flight.
     is_trying: bool,
-    /// What it is answered if that finds nothing.
+    /// The timeout or unblock reply, sent if the attempt in flight finds nothing.
     end: Option<Vec<u8>>,
-    /// The ends of streams from which it reads on; until they are known it has no bells.
+    /// The command's `$` stream ids. The client registers only after they are resolved.
     ends: Ends,
 }
 
 impl Sleepers {
-    /// When somebody's time is up.
+    /// The earliest timeout.
     pub(crate) fn deadline(&self) -> Time {
         self.due.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// What `CLIENT ID` says to each.
+    /// The ids of the blocked clients, as in `CLIENT ID`.
     pub(crate) fn clients(&self) -> impl Iterator<Item = u64> {
         self.all.values().map(|it| it.client.number)
     }
 
-    /// Whether a client waits for its keys, and for nothing that is under way.
+    /// Whether a client is blocked with no attempt in flight.
     pub(crate) fn is_asleep(&self, number: u64) -> bool {
         self.all.get(&number).is_some_and(|it| !it.is_trying)
     }
 
-    /// Takes the reply of an attempt, if it is one.
+    /// Stores `reply` and returns true if `number` is a client with an attempt in flight.
     pub(crate) fn take_reply(&mut self, number: Option<u64>, reply: &[u8]) -> bool {
         let trying = number.filter(|number| self.all.get(number).is_some_and(|it| it.is_trying));
         self.tried.extend(trying.map(|number| (number, reply.to_vec())));
         trying.is_some()
     }
 
-    /// Takes the end of a stream, if a client waits for that.
+    /// Stores a stream's last id and returns true if client `number` waits for one.
     pub(crate) fn take_end(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
         let sleeper = self.all.get_mut(&number).filter(|it| !it.ends.are_known());
         let Some(Sleeper { ends, args, .. }) = sleeper else { return false };
@@ -104,22 +104,22 @@ impl Sleepers {
         true
     }
 
-    /// The link to a node is gone, and with it the bells there. A new one may follow at once.
+    /// Forgets the registrations at a node whose link has closed, even if it reconnects at once.
     pub(crate) fn forget_bells_at(&mut self, node: NodeId) {
         for leader in self.leaders.values_mut() {
             leader.take_if(|(_, at)| *at == node);
         }
     }
 
-    /// Whether attempts are over, or ends of streams known, and nothing was done about it.
+    /// Whether finished attempts or resolved ids await processing.
     pub(crate) fn has_replies(&self) -> bool {
         !self.tried.is_empty() || !self.opened.is_empty()
     }
 }
 
 impl Clients {
-    /// Starts such a command, for so many milliseconds at most, or for ever if that is 0. False if
-    /// the client has to wait for its earlier commands first.
+    /// Starts a blocking command; a timeout of 0 blocks forever. Returns false if the client must
+    /// first wait for its earlier commands.
     pub(crate) fn start_blocking(
         &mut self,
         cx: &mut Context,
@@ -179,7 +179,7 @@ impl Clients {
         true
     }
 
-    /// Hangs the bells of a client, at all leaders or at that of one shard.
+    /// Registers a client with the leaders of all its shards, or of shard `only`.
     fn hang_bells(
         &mut self,
         cx: &mut Context,
@@ -199,7 +199,7 @@ impl Clients {
         }
     }
 
-    /// A shard has another leader, or the link to it is a new one: all bells are hung there.
+    /// Registers the blocked clients again wherever a shard has a new leader or a new link.
     pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
         if self.sleepers.leaders.is_empty() {
             return;
@@ -220,8 +220,7 @@ impl Clients {
         }
     }
 
-    /// Goes on with those whose attempts are over, and begins attempts of those whose bells were
-    /// rung.
+    /// Processes resolved ids and finished attempts, and starts attempts for woken clients.
     pub(crate) fn wake_sleepers(&mut self, cx: &mut Context, shards: &mut Shards) {
         for number in std::mem::take(&mut self.sleepers.opened) {
             self.hang_bells(cx, shards, number, None, cx.last_now.time);
@@ -255,7 +254,7 @@ impl Clients {
         }
     }
 
-    /// An attempt is over.
+    /// Replies to the client after an attempt, or blocks it again.
     fn on_attempt_reply(
         &mut self,
         cx: &mut Context,
@@ -266,7 +265,7 @@ impl Clients {
         let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
         sleeper.is_trying = false;
         let now = cx.last_now.time;
-        // What no leader has served has found nothing either.
+        // An attempt that reached no leader counts as having found nothing.
         if !is_out_of_reach(reply) && !found_nothing(sleeper.spec, reply) {
             return self.end_sleep(cx, shards, number, reply, now);
         }
@@ -276,7 +275,7 @@ impl Clients {
         }
     }
 
-    /// Answers those whose time is up.
+    /// Wakes the clients that have timed out.
     pub(crate) fn wake_due(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
         while let Some(&(at, number)) = self.sleepers.due.first().filter(|(at, _)| *at <= now) {
             self.sleepers.due.remove(&(at, number));
@@ -284,7 +283,7 @@ impl Clients {
         }
     }
 
-    /// `CLIENT UNBLOCK`, by what `CLIENT ID` says.
+    /// Executes `CLIENT UNBLOCK` for a client id.
     pub(crate) fn unblock(
         &mut self,
         cx: &mut Context,
@@ -297,7 +296,7 @@ impl Clients {
         }
     }
 
-    /// Ends a client's sleep with nothing or an error, or with what its attempt finds.
+    /// Unblocks a client with a null reply, an error, or the result of its attempt in flight.
     fn wake(
         &mut self,
         cx: &mut Context,
@@ -333,7 +332,7 @@ impl Clients {
         }
     }
 
-    /// A client waits no more: its bells are taken down.
+    /// Removes a blocked client and cancels its registrations.
     pub(crate) fn forget_sleeper(
         &mut self,
         cx: &mut Context,
@@ -358,8 +357,8 @@ impl Clients {
         Some(sleeper.client)
     }
 
-    /// A client sends no more. One that sleeps is gone, as far as can be told: what would be taken
-    /// out for it would be lost.
+    /// Closes a blocked client whose input has ended, and returns whether it did. The client is
+    /// probably gone, so an element popped for it would be lost.
     pub(crate) fn close_asleep(
         &mut self,
         cx: &mut Context,
@@ -388,7 +387,7 @@ mod tests {
 
     const OTHERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];
 
-    /// A node with one shard of keys, or two.
+    /// A node with this many data shards.
     fn host(shards: usize) -> Host {
         Host::with_shards(shards, None, BTreeMap::new())
     }

@@ -1,4 +1,4 @@
-//! The clients of a node, and what each of them waits for.
+//! The table of connected clients, with each client's open requests and flow-control state.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -14,31 +14,31 @@ use crate::clients::requests::stream::Way;
 use crate::event::{ConnId, Now};
 use crate::small_map::SmallMap;
 
-/// A client and what it waits for.
+/// A client connection and its scheduling state.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    /// Its front end.
+    /// The connection's protocol state.
     pub(crate) client: Client,
     /// A command that must wait for earlier ones.
     pub(crate) parked: Option<&'static Spec>,
-    /// What it has open, by shard.
+    /// The client's open requests, by shard.
     pub(crate) open: OpenByShard,
-    /// Whether it waits for replies before it may go on.
+    /// Whether the client must wait for replies before its next command.
     pub(crate) stalled: bool,
-    /// Whether the driver was asked to stop reading from it.
+    /// Whether the driver was asked to stop reading from the socket.
     pub(crate) paused: bool,
-    /// Whether it sends no more.
+    /// Whether the client has closed its sending side.
     pub(crate) ended: bool,
-    /// Whether replies pile up that it does not read.
+    /// Whether unread replies are piling up.
     pub(crate) congested: bool,
-    /// Whether it has written since it was last idle: something was applied, or may have been.
+    /// Whether a write was applied, or may have been, since the client was last idle.
     pub(crate) has_written: bool,
-    /// What it has of a long request.
+    /// The state of the client's long request, if any.
     pub(crate) long_request: LongRequest,
-    /// Its number among those that wait for a key to have something, if it does.
+    /// The client's number among the blocked clients, while it blocks on a key.
     pub(crate) sleeps: Option<u64>,
     pub(crate) listened: Listened,
-    /// What a transaction of its publishes, once it is done.
+    /// Messages to publish when the client's transaction commits.
     pub(crate) unsaid: Vec<Said>,
 }
 
@@ -61,19 +61,19 @@ impl Caller {
         }
     }
 
-    /// Takes bytes that arrived.
+    /// Buffers received bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8], now: Now) {
         self.has_written &= self.client.pending() > 0 || self.client.unread() > 0;
         self.client.feed(bytes, now);
     }
 
-    /// Bytes of its requests that are in no stream yet.
+    /// Bytes of the client's requests that are not in a stream yet.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let parked = if self.parked.is_some() { self.client.args().bytes().len() } else { 0 };
         self.client.unread() + parked
     }
 
-    /// A request of a shard is over.
+    /// Records that a request to `shard` has ended.
     #[inline]
     pub(crate) fn settle(&mut self, shard: ShardId, way: Way) {
         if let Some(open) = self.open.get_mut(&shard) {
@@ -81,8 +81,8 @@ impl Caller {
         }
     }
 
-    /// Gives back the memory that an idle client does not need. One with a parked command is not
-    /// idle, however long it has been silent: the command's arguments are in those buffers.
+    /// Frees an idle client's buffers. A client with a parked command is never idle, because the
+    /// buffers hold that command's arguments.
     pub(crate) fn rest(&mut self) {
         if self.parked.is_none() && !self.stalled {
             self.client.rest();
@@ -92,7 +92,7 @@ impl Caller {
         }
     }
 
-    /// Whether its driver may have to be told something at the end of the turn.
+    /// Whether the client may need an output to the driver at the end of the turn.
     pub(crate) fn has_news(&self) -> bool {
         self.client.has_output()
             || self.client.is_closing()
@@ -101,38 +101,38 @@ impl Caller {
             || self.ended
     }
 
-    /// Whether a reply may let it go on: a command waits, or bytes that were not looked at.
+    /// Whether a reply may unblock the client: it has a waiting command or undecoded bytes.
     pub(crate) fn may_go_on(&self) -> bool {
         self.stalled || self.parked.is_some() || self.client.unread() > 0
     }
 
-    /// Whether it sends no more and waits for nothing: half a request is none.
+    /// Whether the client has stopped sending and awaits no reply. A partial request is ignored.
     pub(crate) fn is_over(&self) -> bool {
         self.ended && !self.stalled && self.parked.is_none() && self.client.pending() == 0
     }
 }
 
-/// What a client has open, by shard. Most clients speak of few, and of many clients most do
-/// nothing: then it takes no memory.
+/// A client's open requests, by shard. Most clients use few shards and many are idle; an empty map
+/// allocates nothing.
 pub(crate) type OpenByShard = SmallMap<ShardId, OpenRequests>;
 
-/// What a client has open in one shard.
+/// A client's open requests in one shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OpenRequests {
-    /// Reads at the leader's table that are not answered.
+    /// Unanswered reads that bypass the log.
     pub(crate) reads: u32,
-    /// Requests in the shard's log that are not settled: writes, and reads among them.
+    /// Unsettled requests for the log: writes and logged reads.
     pub(crate) logged: u32,
-    /// How many of those are reads.
+    /// How many of `logged` are reads.
     pub(crate) logged_reads: u32,
-    /// The last request in the log.
+    /// The seq of the last request for the log.
     pub(crate) last_logged: u64,
 }
 
 impl OpenRequests {
-    /// How the next request goes. Where `may_be_logged`, a read behind an open write takes its
-    /// place in the log: the next write need not wait for it. Not so behind a read that is no part
-    /// of the log, since that one may be served later.
+    /// Chooses how to execute the next request. If `may_be_logged`, a read behind an open write
+    /// goes through the log, so the next write need not wait for the read. An open unlogged read
+    /// rules this out, because it might be served after the logged one.
     #[inline]
     pub(crate) fn way_of(&self, is_write: bool, may_be_logged: bool) -> Way {
         if is_write {
@@ -144,14 +144,13 @@ impl OpenRequests {
         }
     }
 
-    /// Whether a request has to wait until the reads before it are served, or it would be done
-    /// before them.
+    /// Whether a request must wait for the client's earlier reads, which it could overtake.
     #[inline]
     pub(crate) fn holds(&self, way: Way) -> bool {
         way == Way::Write && self.reads > 0
     }
 
-    /// A request goes on its way.
+    /// Counts a new request.
     #[inline]
     pub(crate) fn begin(&mut self, way: Way) {
         match way {
@@ -164,7 +163,7 @@ impl OpenRequests {
         }
     }
 
-    /// A request has its answer, or will never have one.
+    /// Stops counting a request that was answered or given up.
     #[inline]
     pub(crate) fn settle(&mut self, way: Way) {
         match way {
@@ -178,15 +177,15 @@ impl OpenRequests {
     }
 }
 
-/// The clients. A request looks for its client several times, so that has to be quick; a walk over
-/// many of them follows the order of their numbers.
+/// All clients, by connection id. The hash map serves the several lookups of each request;
+/// iteration follows the order of the ids.
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
     map: HashMap<ConnId, Box<Caller>, BuildHasherDefault<NumberHasher>>,
     order: BTreeSet<ConnId>,
 }
 
-/// Numbers that are given one after the other need no more than to be spread.
+/// A multiplicative hash, which suffices for sequential ids.
 #[derive(Debug, Default)]
 struct NumberHasher(u64);
 
@@ -213,7 +212,7 @@ impl Callers {
         self.map.insert(id, caller);
     }
 
-    /// Forgets a client.
+    /// Removes a client.
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Caller>> {
         self.order.remove(&id);
         self.map.remove(&id)
@@ -225,15 +224,14 @@ impl Callers {
         self.map.get(&id).map(|caller| &**caller)
     }
 
-    /// The client of a connection, to be changed.
+    /// The client of a connection, mutably.
     #[inline]
     pub(crate) fn get_mut(&mut self, id: ConnId) -> Option<&mut Caller> {
         self.map.get_mut(&id).map(|caller| &mut **caller)
     }
 
-    /// Visits the clients before `last`, the newest first and so many at most; gives the last one
-    /// visited, `None` if there was none. Against the order of their numbers, since newcomers would
-    /// keep a walk along it from ever ending.
+    /// Visits up to `count` clients with ids below `last`, newest first, and returns the last id
+    /// visited. The sweep descends because new connections could keep an ascending one from ending.
     pub(crate) fn visit_earlier(
         &mut self,
         last: ConnId,
@@ -250,17 +248,17 @@ impl Callers {
         reached
     }
 
-    /// All of them, with the numbers of their connections.
+    /// All clients, with their connection ids.
     pub(crate) fn iter_with_ids(&self) -> impl Iterator<Item = (ConnId, &Caller)> {
         self.order.iter().filter_map(|id| Some((*id, self.get(*id)?)))
     }
 
-    /// All of them.
+    /// All clients.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Caller> {
         self.order.iter().filter_map(|id| self.get(*id))
     }
 
-    /// How many there are.
+    /// The number of clients.
     pub(crate) fn len(&self) -> u64 {
         self.map.len() as u64
     }

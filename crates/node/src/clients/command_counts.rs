@@ -1,7 +1,7 @@
-//! How often each command came, and how long the node was busy with it, for `INFO commandstats`.
+//! Calls and processing time per command, for `INFO commandstats`.
 //!
-//! A turn does many things for many commands at once, so its time is shared out among those that
-//! came in it. Counting has to cost next to nothing: it is done for every request.
+//! A turn processes many commands together, so its time is divided among the commands received in
+//! that turn. Counting runs for every request and must be nearly free.
 
 use std::collections::BTreeMap;
 
@@ -9,47 +9,47 @@ use flotilla_kv::command::Spec;
 
 use crate::clients::connection::{Counted, Errors};
 
-/// What is known of each command that came.
+/// The statistics of all commands received.
 #[derive(Debug, Default)]
 pub(crate) struct CommandCounts {
-    /// In the order in which they first came.
+    /// In the order of first use.
     counts: Vec<CommandCount>,
-    /// The command that came last.
+    /// The last command received.
     last: Option<&'static Spec>,
-    /// How often it has come in the present turn since another one did. It is not in `counts` yet.
+    /// The length of the current run of `last` in this turn; not yet included in `counts`.
     row: u64,
-    /// Commands before that row.
+    /// The number of commands before that run.
     before: u64,
-    /// Those of them that are of the present turn.
+    /// How many of `before` arrived in the current turn.
     present: u64,
-    /// How many errors began with each code.
+    /// The number of error replies by code.
     codes: BTreeMap<Vec<u8>, u64>,
-    /// How many there were.
+    /// The total number of error replies.
     errors: u64,
 }
 
-/// Scripts may make codes up: of more than these, errors are not counted by code.
+/// The most error codes counted separately, since scripts can invent codes.
 const CODES_MAX: usize = 128;
 
-/// What is known of one command.
+/// The statistics of one command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandCount {
-    /// Its entry in the command table.
+    /// The command's entry in the command table.
     pub spec: &'static Spec,
-    /// How often it came.
+    /// The number of calls.
     pub calls: u64,
-    /// How long the node's loop was busy with it, microseconds.
+    /// The event loop's time spent on the command, microseconds.
     pub micros: u64,
-    /// How often it was refused for a wrong number of arguments, which is no call.
+    /// Rejections for a wrong number of arguments; these do not count as calls.
     pub rejected: u64,
     /// How many calls were answered with an error.
     pub failed: u64,
-    /// How often it came in the present turn.
+    /// The number of calls in the current turn.
     present: u64,
 }
 
 impl CommandCounts {
-    /// A command has come.
+    /// Counts a received command.
     #[inline]
     pub(crate) fn count(&mut self, spec: &'static Spec) {
         if self.last.is_none_or(|last| !std::ptr::eq(last, spec)) {
@@ -59,7 +59,7 @@ impl CommandCounts {
         self.row += 1;
     }
 
-    /// Another command comes, or somebody wants to know.
+    /// Adds the current run to `counts`.
     #[inline(never)]
     fn end_row(&mut self) {
         let row = std::mem::take(&mut self.row);
@@ -70,7 +70,7 @@ impl CommandCounts {
         }
     }
 
-    /// What is known of a command.
+    /// The statistics of a command, created on first use.
     fn of(&mut self, spec: &'static Spec) -> &mut CommandCount {
         let known = self.counts.iter().position(|count| std::ptr::eq(count.spec, spec));
         let at = known.unwrap_or_else(|| {
@@ -80,7 +80,7 @@ impl CommandCounts {
         &mut self.counts[at]
     }
 
-    /// The present turn is over, and took so long.
+    /// Divides a turn's duration among its commands.
     #[inline]
     pub(crate) fn end_turn(&mut self, micros: u64) {
         if self.row > 0 {
@@ -98,7 +98,7 @@ impl CommandCounts {
         }
     }
 
-    /// Commands were answered with errors.
+    /// Adds a connection's error counts.
     pub(crate) fn add_errors(&mut self, errors: Errors) {
         for (counted, count) in errors {
             match counted {
@@ -114,22 +114,22 @@ impl CommandCounts {
         }
     }
 
-    /// How many errors clients were answered with.
+    /// The total number of error replies.
     pub(crate) fn errors(&self) -> u64 {
         self.errors
     }
 
-    /// How many of them began with each code.
+    /// The number of error replies by code.
     pub(crate) fn errors_by_code(&self) -> &BTreeMap<Vec<u8>, u64> {
         &self.codes
     }
 
-    /// How many commands came.
+    /// The total number of commands received.
     pub(crate) fn total(&self) -> u64 {
         self.before + self.row
     }
 
-    /// What is known of each, by name.
+    /// The statistics of each command, sorted by name.
     pub(crate) fn by_name(&self) -> Vec<CommandCount> {
         let mut counts = self.counts.clone();
         if let Some(spec) = self.last
@@ -147,7 +147,7 @@ impl CommandCounts {
 }
 
 impl CommandCount {
-    /// One that has not come yet.
+    /// The statistics of an unused command.
     fn new(spec: &'static Spec) -> Self {
         Self { spec, calls: 0, micros: 0, rejected: 0, failed: 0, present: 0 }
     }

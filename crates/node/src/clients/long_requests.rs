@@ -1,11 +1,11 @@
-//! Long requests wait in their sockets (P15).
+//! Back pressure for long requests: leaves them in their sockets when memory is short (P15).
 //!
-//! A value of megabytes costs memory from its first byte on, and whoever sends it waits for the
-//! shard's log anyway. So of all clients with long requests only a few are read from once these
-//! have filled their room; the others have their turn in the order in which they were stopped.
+//! A value of megabytes takes memory from its first byte on, and its sender must wait for the
+//! shard's log anyway. So once long requests fill their memory budget, the node reads from only a
+//! few of their clients. The others resume in the order in which they were paused.
 //!
-//! Invariant: while anybody is stopped, somebody with a long request is not. So one of them always
-//! gets to the end of its request.
+//! Invariant: while any client is paused, another client with a long request is not. So some
+//! request always completes.
 
 use std::collections::VecDeque;
 
@@ -13,74 +13,74 @@ use crate::clients::Clients;
 use crate::clients::callers::Caller;
 use crate::event::ConnId;
 
-/// A request is long from so many bytes on.
+/// A request of at least this many bytes is long.
 const LONG_BYTES: usize = 256 << 10;
-/// Long requests that are not in a stream yet fill their room with so many bytes.
+/// The memory budget for long requests that are not in a stream yet, bytes.
 const ROOM_BYTES: usize = 64 << 20;
-/// So many clients that were stopped may read on together.
+/// The most paused clients that may be resumed at the same time.
 const READ_ON_MAX: usize = 4;
 
 /// The clients with long requests.
 #[derive(Debug, Default)]
 pub(crate) struct LongRequests {
-    /// Bytes of them all.
+    /// The total bytes of their long requests.
     bytes: usize,
-    /// How many of them are read from.
+    /// How many of these clients are not paused.
     reading: usize,
-    /// How many of those were stopped before: they get to the end of their requests.
+    /// How many of `reading` were resumed; these read to the end of their requests.
     reading_on: usize,
-    /// Those that are stopped, the first one first. One that has gone may still be here.
+    /// The paused clients, oldest first. May include closed connections.
     stopped: VecDeque<ConnId>,
-    /// Whether a client that was not weighed since may have got to a long request.
+    /// Whether a client may have begun a long request since the last accounting.
     has_news: bool,
 }
 
-/// What a client has of a long request.
+/// One client's long request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LongRequest {
-    /// How many bytes; 0 if its request is short, or it has none.
+    /// Bytes received; 0 if the client has no long request.
     bytes: usize,
-    /// Where it stands.
+    /// Whether the node reads from the client.
     turn: Turn,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Turn {
-    /// It is read from.
+    /// The node reads from the client.
     #[default]
     Reads,
-    /// It is not.
+    /// The client is paused.
     Stopped,
-    /// It was stopped, and is read from until its request is whole.
+    /// The client was resumed, and the node reads until the request is complete.
     ReadsOn,
 }
 
 impl LongRequest {
-    /// Whether it is not read from for now.
+    /// Whether the client is paused.
     pub(crate) fn is_stopped(self) -> bool {
         self.turn == Turn::Stopped
     }
 }
 
 impl LongRequests {
-    /// A client has sent something, and has so many bytes now that were not looked at.
+    /// Records that a client has `unread` undecoded bytes after a receive.
     #[inline]
     pub(crate) fn note(&mut self, unread: usize) {
         self.has_news |= unread >= LONG_BYTES;
     }
 
-    /// Whether any client may have a long request. Mostly none has, and then nobody is weighed.
+    /// Whether any client may have a long request. Usually none has, and accounting is skipped.
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
         self.has_news || self.bytes > 0
     }
 
-    /// All clients that have sent something were weighed.
+    /// Records that all clients with new bytes are accounted for.
     pub(crate) fn forget_news(&mut self) {
         self.has_news = false;
     }
 
-    /// A client has `bytes` of a long request now, or 0.
+    /// Sets the size of a client's long request; 0 means none.
     fn count(&mut self, request: &mut LongRequest, bytes: usize) {
         self.bytes = self.bytes - request.bytes + bytes;
         match (request.bytes, bytes) {
@@ -94,13 +94,13 @@ impl LongRequests {
         request.bytes = bytes;
     }
 
-    /// One that stood at `turn` is read from no more.
+    /// Removes a client in state `turn` from the counts of reading clients.
     fn leave(&mut self, turn: Turn) {
         self.reading -= usize::from(turn != Turn::Stopped);
         self.reading_on -= usize::from(turn == Turn::ReadsOn);
     }
 
-    /// Stops a client if there is no room for more of its request; whether it did.
+    /// Pauses a client if the budget is exceeded. Returns whether it did.
     fn stop(&mut self, conn: ConnId, request: &mut LongRequest) -> bool {
         let stops = request.bytes > 0
             && request.turn == Turn::Reads
@@ -114,7 +114,7 @@ impl LongRequests {
         stops
     }
 
-    /// The next client that may read on.
+    /// The next client that may resume.
     fn next(&mut self) -> Option<ConnId> {
         let has_room = self.bytes <= ROOM_BYTES && self.reading_on < READ_ON_MAX;
         if has_room || self.reading == 0 { self.stopped.pop_front() } else { None }
@@ -128,7 +128,7 @@ impl LongRequests {
 }
 
 impl Clients {
-    /// A client's requests have grown or were begun: stops it, or lets others read on.
+    /// Accounts for a change in a client's buffered requests; may pause it or resume others.
     pub(crate) fn weigh_requests(&mut self, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let waiting = caller.waiting_bytes();
@@ -143,7 +143,7 @@ impl Clients {
         self.let_read_on();
     }
 
-    /// A client has gone.
+    /// Releases the budget of a client that has disconnected.
     pub(crate) fn forget_requests(&mut self, caller: &mut Caller) {
         self.long_requests.count(&mut caller.long_request, 0);
         self.let_read_on();
@@ -172,14 +172,14 @@ mod tests {
     const VALUE: usize = 8 << 20;
     const CLIENTS: u64 = 64;
 
-    /// What a client has still to send.
+    /// A client with bytes left to send.
     struct Sender {
         conn: ConnId,
         left: usize,
         paused: bool,
     }
 
-    /// All of them send a long value at once, piece by piece, as long as they are read from.
+    /// All clients send a long value concurrently, piece by piece, while they are not paused.
     #[test]
     fn many_long_values_are_read_a_few_at_a_time_and_all_to_the_end() {
         let mut host = Host::start(None, BTreeMap::new());

@@ -1,7 +1,7 @@
-//! `MONITOR`: clients that are told each command of this node's clients as it is begun.
+//! `MONITOR`: streams each command of this node's clients to the monitoring clients as it starts.
 //!
-//! The lines of a turn are written once, and leave at its end. Whoever does not read them is closed
-//! like any other client that does not read its replies.
+//! The node formats a turn's lines once and sends them at the end of the turn. A monitor that does
+//! not read is closed like any other client with too many unread replies.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -14,10 +14,10 @@ use crate::clients::connection::Client;
 use crate::clients::timing::secrets_left_out;
 use crate::event::{ConnId, Now};
 
-/// More of an argument is not shown, bytes.
+/// Longer arguments are truncated to this many bytes.
 const SHOWN_MAX: usize = 4 << 10;
 
-/// Who is told, and what is to be told yet.
+/// The monitoring clients and the lines not yet sent to them.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
     conns: BTreeSet<ConnId>,
@@ -25,13 +25,13 @@ pub(crate) struct Monitors {
 }
 
 impl Monitors {
-    /// Whether there are any.
+    /// Whether any client is monitoring.
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
         !self.conns.is_empty()
     }
 
-    /// A client has gone, or wants to be told no more.
+    /// Removes a client that has disconnected or stopped monitoring.
     pub(crate) fn remove(&mut self, conn: ConnId) {
         self.conns.remove(&conn);
         if !self.has_any() {
@@ -39,7 +39,7 @@ impl Monitors {
         }
     }
 
-    /// A command is begun. As in Redis, administrators' commands are not shown.
+    /// Records the start of a command. As in Redis, admin commands are not shown.
     #[cold]
     pub(crate) fn tell(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
         if spec.has_flag("admin") {
@@ -58,7 +58,7 @@ impl Monitors {
 
 const NEVER_FULL: &str = "a String takes everything";
 
-/// A word as Redis quotes it.
+/// Quotes an argument as Redis does.
 fn quote(word: &[u8], out: &mut String) {
     out.push('"');
     for byte in &word[..word.len().min(SHOWN_MAX)] {
@@ -80,7 +80,7 @@ fn quote(word: &[u8], out: &mut String) {
 }
 
 impl Clients {
-    /// Whether a client wants to be told from now on.
+    /// Turns `MONITOR` mode on or off for a client.
     pub(crate) fn set_monitor(&mut self, conn: ConnId, is_monitor: bool) {
         if is_monitor {
             self.monitors.conns.insert(conn);
@@ -92,7 +92,7 @@ impl Clients {
         }
     }
 
-    /// Tells those who want to know what this turn has begun.
+    /// Sends this turn's lines to the monitors.
     pub(crate) fn tell_monitors(&mut self) {
         if self.monitors.lines.is_empty() {
             return;
@@ -118,11 +118,11 @@ mod tests {
 
     const MONITOR: ConnId = ConnId(2);
 
-    /// What the monitor is told of these lines, without time and address.
+    /// Sends these commands and returns the monitor's lines, without time and address.
     fn told(host: &mut Host, lines: &str) -> Vec<String> {
         host.take_answer_of(MONITOR);
         host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
-        // A command may have to wait for the shards to hear of the end of the one before.
+        // A command may wait until the shards have learned the previous one's outcome.
         host.wait(100_000);
         let told = host.take_answer_of(MONITOR);
         let words = |line: &str| {

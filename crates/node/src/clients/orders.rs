@@ -1,4 +1,4 @@
-//! What a client's command has its node do, beside answering it.
+//! Side effects of node-local commands beyond their own connection.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_raft::Time;
@@ -13,18 +13,18 @@ use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
 use crate::status::turn_times::TurnTimes;
 
-/// Something that concerns more than the client that asks for it.
+/// An action that a command asks the node to take.
 #[derive(Debug)]
 pub(crate) enum Order {
     /// `SLOWLOG RESET`.
     ForgetSlowLog,
     /// `LATENCY RESET`, of these events.
     ForgetSpikes(Vec<&'static str>),
-    /// `CLIENT KILL` of these.
+    /// `CLIENT KILL` of these connections.
     Close(Vec<ConnId>),
-    /// `CLIENT PAUSE` until then, of writes only or of everything.
+    /// `CLIENT PAUSE`.
     Pause {
-        /// When it is over.
+        /// When the pause ends.
         until: Time,
         /// Whether only writes wait.
         writes_only: bool,
@@ -42,7 +42,7 @@ pub(crate) enum Order {
 }
 
 impl Clients {
-    /// Does what a command asks for.
+    /// Carries out an order.
     pub(crate) fn carry_out(
         &mut self,
         cx: &mut Context,
@@ -79,14 +79,14 @@ impl Clients {
         }
     }
 
-    /// What was stopped by `CLIENT PAUSE` goes on.
+    /// Ends a `CLIENT PAUSE` and resumes the paused clients.
     pub(crate) fn end_pause(&mut self) {
         for conn in self.pause.end() {
             self.ready.insert(conn);
         }
     }
 
-    /// A command of the node has its answer.
+    /// Records the latency of a node-local command that was just answered.
     pub(crate) fn note_local(&mut self, conn: ConnId) {
         if let Some(caller) = self.callers.get(conn)
             && self.timing.note(caller.client.asked())

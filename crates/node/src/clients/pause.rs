@@ -1,4 +1,4 @@
-//! `CLIENT PAUSE`: for a while, commands of this node's clients wait before they are begun.
+//! `CLIENT PAUSE`: delays the start of commands from this node's clients.
 
 use std::collections::BTreeSet;
 
@@ -8,41 +8,41 @@ use flotilla_raft::Time;
 use crate::clients::connection::Client;
 use crate::event::ConnId;
 
-/// What waits, and until when.
+/// The state of `CLIENT PAUSE`.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
-    /// When it is over, if there is one.
+    /// When the pause ends; `None` without a pause.
     until: Option<Time>,
-    /// Whether only what may write waits.
+    /// Whether only commands that may write are paused.
     writes_only: bool,
-    /// Clients with a command that waits.
+    /// The clients with a paused command.
     waiting: BTreeSet<ConnId>,
 }
 
 impl Pause {
-    /// Begins one. Of two at the same time the later end counts, and the one that stops more.
+    /// Begins a pause. Overlapping pauses take the later end and the stricter mode.
     pub(crate) fn begin(&mut self, until: Time, writes_only: bool) {
         self.writes_only = writes_only && (self.until.is_none() || self.writes_only);
         self.until = self.until.max(Some(until));
     }
 
-    /// Ends it, and gives those who may go on.
+    /// Ends the pause and returns the clients to resume.
     pub(crate) fn end(&mut self) -> BTreeSet<ConnId> {
         std::mem::take(self).waiting
     }
 
-    /// Whether there is one.
+    /// Whether a pause is in force.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.until.is_some()
     }
 
-    /// When it is over.
+    /// When the pause ends.
     pub(crate) fn deadline(&self) -> Time {
         self.until.unwrap_or(Time::NEVER)
     }
 
-    /// Whether a client's command has to wait: then it is remembered.
+    /// Whether a client's command must wait. If so, records the client.
     pub(crate) fn stops(&mut self, conn: ConnId, client: &Client, spec: &Spec) -> bool {
         let stops = spec.name != "client|unpause" && (!self.writes_only || may_write(client, spec));
         if stops {
@@ -52,7 +52,7 @@ impl Pause {
     }
 }
 
-/// Whether a command changes something, or tells others of something.
+/// Whether a command may write or publish.
 fn may_write(client: &Client, spec: &Spec) -> bool {
     let queued = client.queued().unwrap_or_default();
     let is_script = spec.name.starts_with("eval") && !spec.has_flag("readonly");

@@ -1,13 +1,13 @@
-//! Channels: a message reaches all clients that listen, whichever nodes they are connected to.
+//! Pub/sub: delivers each message to the subscribers on all nodes.
 //!
-//! A node sends each message to all nodes that it is linked with, and each hands it to its own
-//! clients. So a client that has its answer to `SUBSCRIBE` misses nothing that is said from then on
-//! anywhere, as long as the links stand; messages of one client arrive in their order, and at most
-//! once. Nothing is kept for a client that is not there, as in Redis.
+//! A node broadcasts each message to all connected peers, and each peer delivers it to its own
+//! subscribers. While the links stay up, a client misses no message published on any node after the
+//! reply to its `SUBSCRIBE`. One client's messages arrive in order and at most once. As in Redis,
+//! nothing is stored for absent clients.
 //!
-//! Nodes also tell each other how many of their clients listen to what, for the answers to
-//! `PUBLISH` and `PUBSUB`. A node asks for that on each new link, until it is told: a peer that has
-//! just been founded may not take it for a member yet, and ignores it.
+//! Nodes also exchange their subscriber counts, for the replies to `PUBLISH` and `PUBSUB`. A node
+//! requests the counts on each new link and repeats the request until it is answered, because a
+//! newly founded peer ignores nodes that it does not yet know as members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,21 +26,21 @@ use crate::transport::codec::{
     ChannelItem, ChannelItems, ChannelNews, LinkError, PacketKind, Topic, put_channel,
 };
 
-/// A client listens to so many channels and patterns at most.
+/// The most subscriptions per client.
 const NAMES_MAX: usize = 1 << 20;
 const TOO_MANY: &[u8] = b"ERR a client listens to 1048576 channels and patterns at most";
 
 /// A channel or a pattern.
 type Name = (Topic, Vec<u8>);
 
-/// A message: its kind of channel, the channel, the text.
+/// A message: kind of channel, channel, payload.
 pub(crate) type Said = (Topic, Vec<u8>, Vec<u8>);
 
-/// What a client listens to.
+/// A client's subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Listened {
     names: BTreeSet<Name>,
-    /// How many of them are channels, patterns and shard channels.
+    /// The number of channels, patterns and shard channels.
     counts: [usize; 3],
 }
 
@@ -57,19 +57,19 @@ impl Listened {
         was_there
     }
 
-    /// All of them.
+    /// All subscribed names.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
         self.names.iter()
     }
 
-    /// How many there are that are counted with a topic.
+    /// The subscription count for a reply about `topic`: shard channels are counted separately.
     fn count(&self, topic: Topic) -> usize {
         let [channels, patterns, shard_channels] = self.counts;
         if topic == Topic::ShardChannel { shard_channels } else { channels + patterns }
     }
 }
 
-/// Where channels, patterns and shard channels are counted.
+/// A topic's index in the arrays of counts.
 fn place_of(topic: Topic) -> usize {
     match topic {
         Topic::Channel => 0,
@@ -78,47 +78,47 @@ fn place_of(topic: Topic) -> usize {
     }
 }
 
-/// What is known of another node's clients.
+/// The subscriptions of another node's clients.
 #[derive(Debug, Default)]
 struct Elsewhere {
-    /// How many of them listen to what.
+    /// The subscriber count of each channel and pattern.
     names: BTreeMap<Name, u64>,
-    /// Whether that node has told of all of them on its present link.
+    /// Whether that node has sent all its counts on the current link.
     is_told: bool,
-    /// When it was asked to.
+    /// When this node last requested the counts.
     asked_at: Option<Time>,
 }
 
-/// Who listens to what.
+/// All subscriptions, local and remote.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
     here: BTreeMap<Name, BTreeSet<ConnId>>,
-    /// The patterns among these, to be matched.
+    /// The local patterns, compiled.
     patterns: BTreeMap<Vec<u8>, Option<Glob>>,
     elsewhere: SmallMap<NodeId, Elsewhere>,
-    /// What peers have not been told yet.
+    /// The names whose changed counts have not been sent to peers yet.
     changed: BTreeSet<Name>,
-    /// Whether the channels are among them of what happens to keys.
+    /// Whether any subscription is for keyspace notifications.
     want_key_events: bool,
-    /// What has come from peers in this turn.
+    /// The messages received from peers in this turn.
     arrived: Vec<Said>,
 }
 
 impl Channels {
-    /// Clients that listen to something, on all nodes.
+    /// The number of subscribers to `name` on all nodes.
     fn count(&self, name: &Name) -> u64 {
         let here = self.here.get(name).map_or(0, |conns| conns.len() as u64);
         here + self.elsewhere.values().filter_map(|node| node.names.get(name)).sum::<u64>()
     }
 
-    /// All that somebody listens to, on any node.
+    /// The names of one kind that have a subscriber on any node.
     fn names(&self, topic: Topic) -> BTreeSet<&[u8]> {
         let elsewhere = self.elsewhere.values().flat_map(|node| node.names.keys());
         let all = self.here.keys().chain(elsewhere);
         all.filter(|(of, _)| *of == topic).map(|(_, name)| name.as_slice()).collect()
     }
 
-    /// How many clients of all nodes hear a message.
+    /// The number of receivers of a message, on all nodes.
     pub(crate) fn listeners(&self, topic: Topic, name: &[u8]) -> u64 {
         let exact = self.count(&(topic, name.to_vec()));
         if topic != Topic::Channel {
@@ -129,19 +129,19 @@ impl Channels {
         exact + patterns.map(|it| self.count(&(Topic::Pattern, it.to_vec()))).sum::<u64>()
     }
 
-    /// Whether somebody listens to what happens to keys, on any node.
+    /// Whether a client on any node subscribes to keyspace notifications.
     pub(crate) fn want_key_events(&self) -> bool {
         self.want_key_events
     }
 
-    /// Looks again whether that is so.
+    /// Recomputes `want_key_events`.
     fn look_for_key_events(&mut self) {
         let of_others = self.elsewhere.values();
         self.want_key_events =
             has_key_events(&self.here) || of_others.into_iter().any(|it| has_key_events(&it.names));
     }
 
-    /// How many channels, patterns and shard channels clients of this node listen to.
+    /// The number of channels, patterns and shard channels with a local subscriber.
     pub(crate) fn counts_here(&self) -> [usize; 3] {
         let mut counts = [0; 3];
         self.here.keys().for_each(|(topic, _)| counts[place_of(*topic)] += 1);
@@ -169,10 +169,10 @@ impl Channels {
     }
 }
 
-/// What the channels begin with that tell what happens to keys.
+/// The prefix of the keyspace notification channels.
 const KEY_EVENTS: &[u8] = b"__key";
 
-/// Whether one of these names is such a channel, or a pattern for such channels alone.
+/// Whether any channel or pattern in `names` begins with that prefix.
 fn has_key_events<V>(names: &BTreeMap<Name, V>) -> bool {
     [Topic::Channel, Topic::Pattern].into_iter().any(|topic| {
         let mut from = names.range((topic, KEY_EVENTS.to_vec())..).map(|(name, _)| name);
@@ -180,7 +180,7 @@ fn has_key_events<V>(names: &BTreeMap<Name, V>) -> bool {
     })
 }
 
-/// Says something to all nodes, as long as all of them can know channels.
+/// Sends an item to all connected peers, if the feature level supports pub/sub.
 fn tell_peers(cx: &mut Context, item: ChannelItem<'_>) {
     let nodes = if cx.level > 0 { cx.linked_nodes() } else { Vec::new() };
     for node in nodes {
@@ -194,7 +194,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     Glob::new(pattern, usize::MAX).is_some_and(|glob| glob.matches(name))
 }
 
-/// What the commands for a topic begin with, and its messages.
+/// A topic's command prefix and message type.
 fn word_of(topic: Topic) -> (&'static str, &'static [u8]) {
     match topic {
         Topic::Channel => ("", b"message"),
@@ -204,7 +204,7 @@ fn word_of(topic: Topic) -> (&'static str, &'static [u8]) {
 }
 
 impl Clients {
-    /// Answers a command of this group; `None` if it is none.
+    /// Answers a pub/sub command. Returns `None` for any other command.
     pub(crate) fn answer_pubsub(
         &mut self,
         cx: &mut Context,
@@ -234,13 +234,13 @@ impl Clients {
         self.say(cx, topic, name, message);
     }
 
-    /// Gives a message to all who listen, on any node.
+    /// Publishes a message to the subscribers on all nodes.
     pub(crate) fn say(&mut self, cx: &mut Context, topic: Topic, name: &[u8], message: &[u8]) {
         self.hear(topic, name, message);
         tell_peers(cx, (topic, name, ChannelNews::Message(message)));
     }
 
-    /// A transaction publishes something, if it is done. Gives the reply.
+    /// Queues a message to publish when the client's transaction commits. Returns the reply.
     pub(crate) fn publish_later(&mut self, conn: ConnId, args: Args<'_>) -> Vec<u8> {
         let is_sharded = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"spublish"));
         let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
@@ -253,7 +253,7 @@ impl Clients {
         reply
     }
 
-    /// The client's transaction is over: what it has published is said if it was done.
+    /// Publishes a finished transaction's messages if it committed, and drops them otherwise.
     pub(crate) fn say_after_transaction(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if caller.unsaid.is_empty() {
@@ -266,7 +266,7 @@ impl Clients {
         }
     }
 
-    /// Says what a transaction has published.
+    /// Publishes the messages that a transaction has queued.
     pub(crate) fn say_unsaid(&mut self, cx: &mut Context, conn: ConnId) {
         let unsaid = self.callers.get_mut(conn).map(|caller| std::mem::take(&mut caller.unsaid));
         self.say_all(cx, unsaid.unwrap_or_default());
@@ -278,7 +278,7 @@ impl Clients {
         }
     }
 
-    /// Publishes what a script has said.
+    /// Publishes the messages of a script.
     pub(crate) fn publish_all(&mut self, cx: &mut Context, said: Vec<Message>) {
         for Message { is_sharded, channel, message } in said {
             let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
@@ -286,7 +286,7 @@ impl Clients {
         }
     }
 
-    /// Gives a message to the clients here that listen.
+    /// Delivers a message to the local subscribers.
     fn hear(&mut self, topic: Topic, name: &[u8], message: &[u8]) {
         let exact = (topic, name.to_vec());
         let mut told: Vec<(Vec<ConnId>, Vec<u8>)> = Vec::new();
@@ -349,7 +349,7 @@ impl Clients {
         }
     }
 
-    /// Says what a client has begun or ceased to listen to, and to how much it listens now.
+    /// Encodes the confirmation of a subscribe or unsubscribe, with the new subscription count.
     fn confirm(
         &mut self,
         conn: ConnId,
@@ -370,12 +370,12 @@ impl Clients {
         encode::integer(out, count as i64);
     }
 
-    /// A client hears nothing more.
+    /// Removes a client's subscriptions from the node's tables.
     pub(crate) fn stop_listening(&mut self, conn: ConnId, listened: &Listened) {
         listened.names.iter().for_each(|name| self.channels.remove(name, conn));
     }
 
-    /// A client has put its connection back.
+    /// Cancels all subscriptions of a client after `RESET`.
     pub(crate) fn listen_no_more(&mut self, conn: ConnId) {
         if let Some(caller) = self.callers.get_mut(conn) {
             caller.client.set_listening([0; 3]);
@@ -384,7 +384,7 @@ impl Clients {
         }
     }
 
-    /// `PUBSUB`
+    /// Answers `PUBSUB`.
     fn tell_of_channels(&self, verb: &str, args: Args<'_>, out: &mut Vec<u8>) -> Option<()> {
         let topic = if verb.contains("shard") { Topic::ShardChannel } else { Topic::Channel };
         match verb.strip_prefix("pubsub|")? {
@@ -410,7 +410,7 @@ impl Clients {
         Some(())
     }
 
-    /// What a peer says of channels.
+    /// Handles a peer's packet of messages and subscriber counts.
     pub(crate) fn on_channels(
         &mut self,
         cx: &mut Context,
@@ -445,8 +445,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Tells who listens what has happened to keys: by the channel of the key what it was, and by
-    /// the channel of that the key.
+    /// Publishes keyspace notifications: the event on the key's channel, and the key on the event's
+    /// channel.
     pub(crate) fn tell_key_events(&mut self, cx: &mut Context) {
         for KeyEvent { database, key, event } in std::mem::take(&mut cx.news.key_events) {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), &key].concat();
@@ -456,21 +456,21 @@ impl Clients {
         }
     }
 
-    /// Gives clients what has come from peers in this turn. Their own requests go first: a client
-    /// that asks to listen, and then has another one publish, may not wait for the answer.
+    /// Delivers this turn's messages from peers. Local requests run first, because a client may
+    /// subscribe and have another client publish without waiting for the confirmation.
     pub(crate) fn hear_peers(&mut self) {
         for (topic, name, message) in std::mem::take(&mut self.channels.arrived) {
             self.hear(topic, &name, &message);
         }
     }
 
-    /// The link to a node is gone, and its clients with it.
+    /// Drops the subscriber counts of a node whose link has closed.
     pub(crate) fn forget_listeners(&mut self, node: NodeId) {
         self.channels.elsewhere.remove(&node);
         self.channels.look_for_key_events();
     }
 
-    /// Asks a node who listens there, if it has not said so, and some time after that again.
+    /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
     pub(crate) fn ask_for_listeners(&mut self, cx: &mut Context, node: NodeId, now: Time) {
         let elsewhere = self.channels.elsewhere.get_or_insert(node, Elsewhere::default);
         let pause = cx.options.election_timeout_ms * 1_000;
@@ -497,10 +497,10 @@ impl Clients {
         }
     }
 
-    /// Tells all peers who listens to what now, if that has changed in this turn.
+    /// Sends the changed subscriber counts to all peers.
     pub(crate) fn tell_listeners(&mut self, cx: &mut Context) {
         if self.channels.changed.is_empty() || cx.level == 0 {
-            // A peer may know the cluster's level before this node does, and have asked already.
+            // Keep the changes: a peer may learn the feature level first and have asked already.
             return;
         }
         let changed = std::mem::take(&mut self.channels.changed);

@@ -1,26 +1,26 @@
-//! Which connections have something to do, and whose turn it is.
+//! A round-robin queue of the connections that have work to do.
 //!
-//! They are told in any order and several times, and get one turn each per pass, in the order of
-//! their numbers: what is decided must not depend on who was told first. Nothing is allocated once
-//! a pass has been as long.
+//! Connections may be inserted in any order and repeatedly. Each gets one turn per pass, in the
+//! order of the ids, so results do not depend on the insertion order. The queue allocates only for
+//! a pass longer than earlier ones.
 
 use crate::event::ConnId;
 
-/// Connections that wait for a turn. One that was closed meanwhile may still get it.
+/// Connections that wait for a turn. May include connections that have since closed.
 #[derive(Debug, Default)]
 pub(crate) struct ReadyQueue {
-    /// For the next pass, as they came.
+    /// The connections for the next pass, in insertion order.
     waiting: Vec<ConnId>,
-    /// Whether one of those came out of order.
+    /// Whether `waiting` is unsorted.
     mixed: bool,
-    /// The present pass.
+    /// The current pass.
     pass: Vec<ConnId>,
-    /// How many of it had their turn.
+    /// How many connections of the current pass have had their turn.
     had: usize,
 }
 
 impl ReadyQueue {
-    /// A connection wants a turn.
+    /// Queues a connection for the next pass.
     pub(crate) fn insert(&mut self, conn: ConnId) {
         match self.waiting.last() {
             Some(last) if *last == conn => return,
@@ -30,12 +30,12 @@ impl ReadyQueue {
         self.waiting.push(conn);
     }
 
-    /// Whether nobody waits.
+    /// Whether no connection waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.had == self.pass.len()
     }
 
-    /// The next one. A pass begins with `first`, or who comes after it, and goes round.
+    /// The next connection. A new pass starts at `first` or the next higher id, and wraps around.
     #[inline]
     pub(crate) fn next(&mut self, first: ConnId) -> Option<ConnId> {
         if self.had == self.pass.len() {

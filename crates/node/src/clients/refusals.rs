@@ -1,33 +1,33 @@
-//! Errors that say that a command was not applied, and which of them may invite to try again.
+//! Errors that mean "not applied", and when a client may be invited to retry.
 //!
-//! In Redis, `LOADING` and `CLUSTERDOWN` speak of the whole server, which has done nothing. So
-//! client libraries send a *whole pipeline* again where one reply of it begins so. Here they speak
-//! of one shard, and other shards may have applied the rest. So a client is given them only if
-//! nothing else that it has sent since it was last idle changed anything, or still may. Otherwise
-//! the error begins with `UNAVAILABLE`, which no library answers by itself.
+//! In Redis, `LOADING` and `CLUSTERDOWN` mean that the whole server has done nothing, so client
+//! libraries resend the *whole pipeline* after one such reply. Here these errors concern one shard,
+//! and other shards may have applied the rest. A client therefore gets them only if no other
+//! command since it was last idle has changed data or still may. Otherwise the code becomes
+//! `UNAVAILABLE`, which no library retries automatically.
 
 use crate::clients::callers::Caller;
 use crate::clients::timing::Asked;
 
-/// Codes on which client libraries send again all that they have sent together.
+/// The error codes on which client libraries resend the whole pipeline.
 const REPEATED: [&[u8]; 2] = [b"-CLUSTERDOWN ", b"-LOADING "];
-/// Codes of other errors that say that the command was not applied.
+/// The other error codes that mean "not applied".
 const FINAL: [&[u8]; 2] = [b"-MISCONF ", UNAVAILABLE];
 const UNAVAILABLE: &[u8] = b"-UNAVAILABLE ";
 
-/// Whether a reply says that its command was not applied, and won't be.
+/// Whether a reply says that its command was not applied and will not be.
 pub(crate) fn is_refusal(reply: &[u8]) -> bool {
     reply.first() == Some(&b'-')
         && REPEATED.iter().chain(&FINAL).any(|code| reply.starts_with(code))
 }
 
-/// Whether that is so since a shard was out of reach: later it may be done.
+/// Whether a reply says that a shard was unreachable, so that a retry may succeed.
 pub(crate) fn is_out_of_reach(reply: &[u8]) -> bool {
     REPEATED.iter().any(|code| reply.starts_with(code))
 }
 
 impl Caller {
-    /// Gives a command its reply, and tells which one that is.
+    /// Sets the reply at `place` and returns the command that it belongs to.
     #[inline]
     pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> Asked {
         if reply.first() == Some(&b'-') {
@@ -47,10 +47,10 @@ impl Caller {
         }
     }
 
-    /// Whether all that it has sent since it was last idle may be done once more.
+    /// Whether the client can safely repeat everything it has sent since it was last idle.
     fn may_repeat(&self) -> bool {
         let writes_open = self.open.values().any(|open| open.logged > open.logged_reads);
-        // What is not decoded yet will be done.
+        // Undecoded requests will still be executed.
         !self.has_written && !writes_open && self.client.unread() == 0
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     use crate::options::Options;
     use crate::single_node::{CLIENT, Host};
 
-    /// One shard of two has no leader. Gives a key of it, and one of the other.
+    /// Starts two shards, one without a leader. Returns a key of that shard and one of the other.
     fn half_dead() -> (Host, &'static str, &'static str) {
         let mut host = Host::start(None, BTreeMap::new());
         let dead = ShardId(1);
@@ -79,7 +79,7 @@ mod tests {
         (host, lost, well)
     }
 
-    /// What the client is answered, code by code, once its requests are given up.
+    /// The code of each reply, after the requests have timed out.
     fn answers(host: &mut Host, lines: &str) -> Vec<String> {
         host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
         host.wait((Options::default().hold_ms + 100) * 1_000);

@@ -1,4 +1,4 @@
-//! What is done about clients that do not keep up, and those that do nothing (P15).
+//! Handles clients that read too slowly, stop sending or are idle (P15).
 
 use flotilla_raft::Time;
 
@@ -7,20 +7,19 @@ use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
 
-/// A client that has been silent for so long needs no buffers, microseconds.
+/// A client's buffers are freed after this long without input, microseconds.
 const IDLE_MICROS: u64 = 1_000_000;
-/// Connections are looked at no more often than this, microseconds.
+/// The least interval between sweeps for idle clients, microseconds.
 const LOOK_EVERY_MICROS: u64 = 50_000;
-/// Connections looked at at once.
+/// The number of connections per sweep.
 const LOOKED_AT: usize = 256;
 
-/// What a client is told that is closed for the replies that it does not read.
+/// The error for a client that is closed for too many unread replies.
 const OVERRUN: &str = "ERR this connection is closed, and what follows was not done: too many \
      replies are unread; read them while you send, or send fewer commands at once";
 
 impl Clients {
-    /// A client sends no more: what it began and did not finish is forgotten, what it asked is
-    /// answered.
+    /// Handles the end of a client's input: drops a partial request and answers the complete ones.
     pub(crate) fn on_ended(
         &mut self,
         cx: &mut Context,
@@ -39,7 +38,7 @@ impl Clients {
         }
     }
 
-    /// Replies pile up at the driver, or do no longer.
+    /// Records that the driver's send buffer for a client has become congested, or has drained.
     pub(crate) fn on_congested(&mut self, conn: ConnId, congested: bool) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         caller.congested = congested;
@@ -48,7 +47,7 @@ impl Clients {
         }
     }
 
-    /// A client reads nothing of what it has asked for, and asks on.
+    /// Closes a client that keeps sending requests without reading the replies.
     pub(crate) fn on_overrun(&mut self, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         caller.parked = None;
@@ -57,8 +56,8 @@ impl Clients {
         self.answered.insert(conn);
     }
 
-    /// Takes back what idle clients hold for the sake of speed, a few connections at a time: who
-    /// has once sent and got much would hold it for as long as it stays connected.
+    /// Frees the buffers of idle clients, a few connections at a time. Otherwise one burst would
+    /// hold memory for the life of the connection.
     pub(crate) fn rest_idle_clients(&mut self, now: Now) {
         if now.time.since(self.rested_at) < LOOK_EVERY_MICROS {
             return;
@@ -81,7 +80,7 @@ mod tests {
     use crate::options::Options;
     use crate::single_node::{CLIENT, Host};
 
-    /// Libraries send all of a pipeline before they read its first answer.
+    /// Client libraries send a whole pipeline before they read its first reply.
     #[test]
     fn a_pipeline_is_served_although_nobody_reads_yet() {
         let mut host = Host::start(None, BTreeMap::new());

@@ -1,7 +1,7 @@
-//! `XREAD` from the present end of a stream on, which clients write as `$`.
+//! Resolves the `$` id of a blocking `XREAD`: the current end of the stream.
 //!
-//! The client sleeps like others, but its command names the ids first: what came between two
-//! attempts would be before the end that the second one finds, and nobody would have read it.
+//! The node replaces `$` with a concrete id before the client blocks. Otherwise each attempt would
+//! find a new end, and the client would miss the entries added between two attempts.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_words};
@@ -14,7 +14,7 @@ use crate::clients::callers::OpenRequests;
 use crate::clients::requests::stream::{Ask, ReplyTo, Way};
 use crate::context::Context;
 
-/// The ids that a command still lacks.
+/// The `$` ids of a command, resolved or not.
 #[derive(Debug, Default)]
 pub(crate) struct Ends(Vec<End>);
 
@@ -22,13 +22,13 @@ pub(crate) struct Ends(Vec<End>);
 struct End {
     shard: ShardId,
     key: Vec<u8>,
-    /// The argument number of the id.
+    /// The argument index of the id.
     id_at: usize,
     id: Option<Vec<u8>>,
 }
 
 impl Ends {
-    /// Those of a command.
+    /// Finds the `$` ids of a command.
     pub(crate) fn of(cx: &Context, args: &ArgsBuf) -> Self {
         let ends = stream_ends(args.as_args()).into_iter().filter_map(|end| {
             let shard = cx.map.as_ref()?.owner(slot_of(end.key))?;
@@ -37,12 +37,12 @@ impl Ends {
         Self(ends.collect())
     }
 
-    /// Whether all are known.
+    /// Whether all ids are resolved.
     pub(crate) fn are_known(&self) -> bool {
         self.0.iter().all(|end| end.id.is_some())
     }
 
-    /// Takes an answer, and gives the command with all ids once they are known.
+    /// Records a shard's reply. Returns the rewritten command once all ids are resolved.
     pub(crate) fn learn(&mut self, part: u32, reply: &[u8], args: &ArgsBuf) -> Option<ArgsBuf> {
         if let (Some(end), Ok(Some((Value::Bulk(id), _)))) =
             (self.0.get_mut(part as usize), parse_value(reply))
@@ -56,7 +56,7 @@ impl Ends {
 }
 
 impl Clients {
-    /// Asks for the ids. Nothing is lost by waiting for a leader.
+    /// Requests the ids without a deadline: waiting for a leader loses nothing.
     pub(crate) fn ask_for_ends(&mut self, number: u64, ends: &Ends, database: u8) {
         for (end, part) in ends.0.iter().zip(0..) {
             let Some(stream) = self.streams.get_mut(end.shard) else { continue };

@@ -1,12 +1,12 @@
-//! The users of the whole cluster, which shard 0 replicates as documents, and changes of them.
+//! Replication of ACL users, which shard 0 stores as documents.
 //!
-//! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass` write documents. Every node follows
-//! them in its own replica of shard 0. The client has its answer when the change is committed and
-//! counts on its node.
+//! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass` write these documents. Every node
+//! reads them from its own replica of shard 0. The client gets its reply when the change is
+//! committed and in force on the client's node.
 //!
-//! A node that starts may have an old state, in which a user may still do what was forbidden since.
-//! So it serves clients only when it knows the users that it knew before, by a version that its
-//! disk remembers. If the disk is a new one, the node asks shard 0 for the version first.
+//! A starting node may have stale state that still grants revoked permissions. So the node records
+//! the users' version on disk and serves clients only after it has caught up to that version. With
+//! a new disk, the node first asks shard 0 for the version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,20 +36,20 @@ pub(crate) const LOADING: &[u8] =
     b"-LOADING this node does not know the cluster's users yet: it can't reach \
     shard 0, or has not got its state\r\n";
 
-/// What an administrator wants to change. It may have passwords.
+/// A requested change of users. May contain passwords.
 pub(crate) enum UserChange {
-    /// These rules for this user, which may be new.
+    /// Creates or updates a user.
     Set {
-        /// Its name.
+        /// The user's name.
         name: Vec<u8>,
-        /// In the words of `ACL SETUSER`.
+        /// The rules, in the syntax of `ACL SETUSER`.
         rules: Vec<Vec<u8>>,
     },
-    /// No users of these names.
+    /// Deletes these users.
     Delete(Vec<Vec<u8>>),
 }
 
-/// A user's name, and the rules that are to be written; none for a user who goes.
+/// A user's name and the rules to write; `None` deletes the user.
 type Document = (Vec<u8>, Option<Vec<u8>>);
 
 impl fmt::Debug for UserChange {
@@ -59,8 +59,7 @@ impl fmt::Debug for UserChange {
 }
 
 impl UserChange {
-    /// Names and rules that are to be written, without rules for a user who goes; and the answer
-    /// once that is done.
+    /// Returns the documents to write, and the reply to send once they are applied.
     fn plan(&self, users: &Users) -> (Vec<Document>, Vec<u8>) {
         let mut answer = Vec::new();
         let documents = match self {
@@ -88,20 +87,20 @@ impl UserChange {
     }
 }
 
-/// How far this node follows the users of the cluster.
+/// This node's progress in applying the cluster's users.
 #[derive(Debug, Default)]
 pub(crate) struct Following {
-    /// The version that counts here.
+    /// The version in force on this node.
     version: u64,
-    /// Whether it is as new as any that this node has known.
+    /// Whether `version` is at least as new as any version that this node has seen.
     is_known: bool,
-    /// On a new disk: the question to shard 0 for the version, and the answer.
+    /// On a new disk: the number of the version request to shard 0, and the version in its reply.
     asked: Option<u64>,
     told: Option<u64>,
-    /// Clients that have sent something too early, and how long they wait.
+    /// The clients that wait until the users are known, and their deadline.
     early: Vec<ConnId>,
     until: Option<Time>,
-    /// Changes that are on their way, by the number of the request.
+    /// The changes in flight, by request number.
     changes: BTreeMap<u64, Changing>,
 }
 
@@ -110,21 +109,21 @@ struct Changing {
     client: Waiting,
     change: UserChange,
     answer: Vec<u8>,
-    /// It is over for the client, or can be tried again, when this node has this version.
+    /// The version at which this node completes or retries the change.
     at: Option<(u64, Outcome)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Done,
-    /// Another change came before it.
+    /// A concurrent change committed first.
     Stale,
 }
 
-/// What becomes of a command that comes before the users are known.
+/// How to treat a command that arrives before the users are known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Early {
-    /// It is about no data.
+    /// The command touches no data and may run.
     Goes,
     Waits,
     Refused,
@@ -137,8 +136,8 @@ impl Following {
         self.is_known
     }
 
-    /// What becomes of a command until then. The first one that has to wait does so until `latest`,
-    /// and so do all others.
+    /// Decides on a command that arrives before the users are known. The first command that has to
+    /// wait sets `latest` as the deadline for all.
     #[cold]
     pub(crate) fn judge(
         &mut self,
@@ -147,7 +146,7 @@ impl Following {
         args: Args<'_>,
         (now, latest): (Time, Time),
     ) -> Early {
-        // An operator wants to know why the node does not serve.
+        // An operator must be able to ask why the node does not serve.
         let goes = matches!(spec.name, "flotilla|status" | "ping" | "quit" | "client|setinfo")
             || (spec.name == "hello" && args.len() <= 2);
         if goes {
@@ -157,18 +156,18 @@ impl Following {
             self.early.push(conn);
             return Early::Waits;
         }
-        // With the password that the node was started with, an operator may ask too.
+        // An operator may log in with the password that the node was started with.
         if matches!(spec.name, "auth" | "hello") { Early::Goes } else { Early::Refused }
     }
 
-    /// When clients that came too early are answered at the latest.
+    /// The deadline of the clients that wait until the users are known.
     pub(crate) fn deadline(&self) -> Time {
         self.until.filter(|_| !self.early.is_empty()).unwrap_or(Time::NEVER)
     }
 }
 
 impl Clients {
-    /// Has the users count here that shard 0 has, and ends what waited for that.
+    /// Applies the users from the replica of shard 0, and resumes the clients waiting for them.
     pub(crate) fn follow_users(
         &mut self,
         cx: &mut Context,
@@ -193,7 +192,7 @@ impl Clients {
         }
     }
 
-    /// Looks whether this node knows the users by now.
+    /// Checks whether this node has caught up with the users.
     #[cold]
     fn learn_users(&mut self, cx: &mut Context, cluster: &Cluster, now: Time) {
         let is_told = !cluster.founding.has_other_disk() || self.access.following.told.is_some();
@@ -211,7 +210,7 @@ impl Clients {
         let wanted = cluster.founding.users().max(following.told.unwrap_or(0));
         following.is_known = is_told && following.version >= wanted;
         if following.is_known {
-            // Who has logged in too early did so with an old password.
+            // An early login may have used a stale password.
             let users = Arc::clone(&self.access.users);
             let forget = |caller: &mut Caller| caller.client.forget_login(&users);
             self.callers.visit_earlier(ConnId(u64::MAX), usize::MAX, forget);
@@ -224,7 +223,7 @@ impl Clients {
         }
     }
 
-    /// These are the users from now on.
+    /// Replaces all users.
     fn set_users(
         &mut self,
         cx: &mut Context,
@@ -244,7 +243,7 @@ impl Clients {
         }
     }
 
-    /// Starts a change that a client has asked for. It has no other commands under way.
+    /// Starts a client's change of users. The client has no other commands in flight.
     pub(crate) fn change_users(&mut self, cx: &mut Context, conn: ConnId, change: UserChange) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if cx.map.is_none() {
@@ -285,7 +284,7 @@ impl Clients {
         stream.ask(way, ask, &mut OpenRequests::default(), &mut self.last_seq);
     }
 
-    /// Takes a reply of shard 0, if it is about users.
+    /// Handles a reply of shard 0 about users. Returns false for any other reply.
     pub(crate) fn take_answer_about_users(
         &mut self,
         cx: &mut Context,
@@ -312,7 +311,7 @@ impl Clients {
         true
     }
 
-    /// Answers those whose changes count here now, and tries those again before which others came.
+    /// Completes the changes that are now in force here, and retries the stale ones.
     fn end_changes(&mut self, cx: &mut Context, version: u64) {
         let is_here = |_: &u64, changing: &mut Changing| {
             changing.at.is_some_and(|(wanted, _)| version >= wanted)
@@ -328,7 +327,7 @@ impl Clients {
     }
 }
 
-/// The users that the cluster has set up. One whose rules this program can't read may do nothing.
+/// Parses the cluster's users. A user whose rules this version cannot parse gets no permissions.
 fn users_in(documents: &Documents) -> BTreeMap<Vec<u8>, User> {
     let all = documents.iter(KIND).map(|(name, rules)| {
         (name.to_vec(), User::from_rules(name, rules).unwrap_or_else(|_| User::new(name)))

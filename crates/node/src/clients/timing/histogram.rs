@@ -1,12 +1,11 @@
-//! How often a command took how long.
+//! A log-linear histogram of latencies.
 
-/// Times in a range from one power of two to the next are told apart by so many steps, so that a
-/// time is known to a sixteenth.
+/// Buckets per power of two, so a latency is accurate to a sixteenth.
 const STEPS: u64 = 16;
-/// Longer times count as this one, microseconds: a day.
+/// Longer latencies are clamped to this one, microseconds: a day.
 const MICROS_MAX: u64 = 86_400_000_000;
 
-/// Times in microseconds, and how often each came.
+/// Counts of latencies in microseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histogram {
     counts: Vec<u64>,
@@ -14,7 +13,7 @@ pub(crate) struct Histogram {
 }
 
 impl Histogram {
-    /// So many commands took so long.
+    /// Records `count` commands that took `micros`.
     pub(crate) fn add(&mut self, micros: u64, count: u64) {
         let place = place_of(micros.min(MICROS_MAX));
         if place >= self.counts.len() {
@@ -24,12 +23,12 @@ impl Histogram {
         self.total += count;
     }
 
-    /// How many there were.
+    /// The number of recorded commands.
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
-    /// The time that so many of a thousand commands did not exceed, microseconds.
+    /// The latency at a quantile given in thousandths, microseconds.
     pub(crate) fn percentile(&self, of_thousand: u64) -> u64 {
         let rank = (self.total * of_thousand).div_ceil(1_000).max(1);
         let mut counted = 0;
@@ -40,8 +39,8 @@ impl Histogram {
         place.map_or(0, longest_at)
     }
 
-    /// How many commands took less than each power of two of microseconds, where that is more than
-    /// for the one before.
+    /// Cumulative counts of commands below each power of two of microseconds. Omits powers that add
+    /// no commands.
     pub(crate) fn below_powers(&self) -> Vec<(u64, u64)> {
         let (mut below, mut counted, mut power) = (Vec::new(), 0, 1);
         for (place, count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
@@ -58,7 +57,7 @@ impl Histogram {
     }
 }
 
-/// Where a time is counted.
+/// The bucket of a latency.
 fn place_of(micros: u64) -> usize {
     if micros < STEPS {
         return micros as usize;
@@ -68,7 +67,7 @@ fn place_of(micros: u64) -> usize {
     ((power - u64::from(STEPS.ilog2())) * STEPS + step) as usize
 }
 
-/// The longest time that is counted there.
+/// The highest latency in a bucket.
 fn longest_at(place: usize) -> u64 {
     let place = place as u64;
     if place < STEPS {

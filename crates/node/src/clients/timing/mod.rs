@@ -1,9 +1,9 @@
-//! How long clients wait for their answers: for `SLOWLOG`, `LATENCY` and `INFO latencystats`.
+//! Measures command latency for `SLOWLOG`, `LATENCY` and `INFO latencystats`.
 //!
-//! A command's time goes from its arrival to the end of the turn in which its answer leaves. A
-//! node reads its clocks once a turn, so commands that arrived together and are answered together
-//! have the same time. Those of one name are counted as one group, which costs a few instructions
-//! a command; what is known of a group is worked out when the turn is over.
+//! A command's latency runs from its arrival to the end of the turn that sends its reply. A node
+//! reads its clocks once per turn, so commands that arrive together and are answered together have
+//! the same latency. Such commands with the same name form one group, which costs a few
+//! instructions per command. The groups' statistics are computed at the end of the turn.
 
 mod histogram;
 mod shown;
@@ -24,17 +24,17 @@ pub(crate) use shown::{line_of, secrets_left_out, shortened};
 pub(crate) use slow_log::SlowLog;
 pub(crate) use spikes::{Sample, Series, Spikes};
 
-/// The present group is looked for among so many of the last ones.
+/// The search for a matching group covers this many of the latest groups.
 const LOOKED_AT: usize = 8;
-/// Groups that are kept until the turn is over, which a driver has to tell.
+/// The most groups kept until the driver reports the end of the turn.
 const GROUPS_MAX: usize = 4_096;
 
-/// A command that waits for its answer.
+/// A command that waits for its reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Asked {
-    /// Its entry in the command table, if it has one.
+    /// The command's entry in the command table, if any.
     pub(crate) spec: Option<&'static Spec>,
-    /// When it arrived.
+    /// When the command arrived.
     pub(crate) since: Time,
 }
 
@@ -46,25 +46,25 @@ impl Asked {
     }
 }
 
-/// What is known of the times of all commands.
+/// The latency statistics of all commands.
 #[derive(Debug, Default)]
 pub struct Timing {
-    /// What all commands of the present group have in common.
+    /// The command and arrival time of the current group.
     present: Asked,
-    /// How many of them are not in `groups` yet.
+    /// The current group's commands that are not counted in `groups` yet.
     count: u64,
-    /// Where it is there.
+    /// The current group's index in `groups`.
     at: usize,
     /// The groups of this turn.
     groups: Vec<Group>,
     histograms: Vec<(&'static Spec, Histogram)>,
-    /// The times of all commands since the start, whatever clients have forgotten.
+    /// The latencies of all commands since the start; `CONFIG RESETSTAT` does not clear them.
     all: Durations,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: Spikes,
 }
 
-/// Commands of one name that have the same time.
+/// Commands with the same name and the same latency.
 #[derive(Debug)]
 struct Group {
     spec: &'static Spec,
@@ -73,36 +73,36 @@ struct Group {
     example: Option<Example>,
 }
 
-/// One of the commands of a group.
+/// A sample command of a group, for the slow log.
 #[derive(Debug)]
 struct Example {
     conn: ConnId,
     args: ArgsBuf,
-    /// Whether these are shortened already.
+    /// Whether `args` is already shortened.
     is_short: bool,
 }
 
 impl Timing {
-    /// With these settings of a node.
+    /// Creates empty statistics with a node's settings.
     pub(crate) fn new(settings: &Settings) -> Self {
         let mut timing = Self::default();
         timing.configure(settings);
         timing
     }
 
-    /// Clients have changed the settings.
+    /// Applies changed settings.
     pub(crate) fn configure(&mut self, settings: &Settings) {
         self.slow_log.configure(settings);
         self.spikes.configure(settings);
     }
 
-    /// The times of all commands are forgotten.
+    /// Clears the per-command histograms.
     pub(crate) fn forget_times(&mut self) {
         self.histograms.clear();
     }
 
-    /// A command has its answer. Whether it is the first of its group: then its arguments are to be
-    /// given to [`Timing::keep`].
+    /// Counts an answered command. Returns true for the first of a group; the caller then passes
+    /// the command's arguments to [`Timing::keep`].
     #[inline]
     #[must_use = "the first one of a group stands for it"]
     pub(crate) fn note(&mut self, asked: Asked) -> bool {
@@ -116,7 +116,7 @@ impl Timing {
     #[inline(never)]
     fn begin_group(&mut self, asked: Asked) -> bool {
         self.end_group();
-        // One that waits for what others do has no time of its own.
+        // Blocking commands are not timed, since they wait for other clients.
         let Some(spec) = asked.spec.filter(|spec| !spec.has_flag("blocking")) else {
             return false;
         };
@@ -141,12 +141,12 @@ impl Timing {
         (self.present, self.count) = (Asked::default(), 0);
     }
 
-    /// The arguments of the command that was noted last, and its client.
+    /// Stores the arguments and the client of the command counted last.
     pub(crate) fn keep(&mut self, conn: ConnId, args: ArgsBuf) {
         self.keep_example(Example { conn, args, is_short: false });
     }
 
-    /// The same where they have gone through [`shortened`].
+    /// Like `keep`, for arguments that have gone through [`shortened`].
     pub(crate) fn keep_short(&mut self, conn: ConnId, args: ArgsBuf) {
         self.keep_example(Example { conn, args, is_short: true });
     }
@@ -157,8 +157,8 @@ impl Timing {
         }
     }
 
-    /// The turn that began at `now` is over, and took so long. Gives back the arguments that were
-    /// kept.
+    /// Records the latencies of the turn that began at `now` and took `micros`. Passes the stored
+    /// arguments to `give_back`.
     pub(crate) fn end_turn(
         &mut self,
         now: Now,
@@ -195,12 +195,12 @@ impl Timing {
         &mut self.histograms[at].1
     }
 
-    /// The times of all commands that were answered since the start.
+    /// The latencies of all commands answered since the start.
     pub(crate) fn all(&self) -> &Durations {
         &self.all
     }
 
-    /// The times of each command that was answered, by name.
+    /// The histogram of each answered command, sorted by name.
     pub(crate) fn by_name(&self) -> Vec<(&'static Spec, &Histogram)> {
         let mut all: Vec<_> = self.histograms.iter().map(|(spec, it)| (*spec, it)).collect();
         all.sort_unstable_by_key(|(spec, _)| spec.name);

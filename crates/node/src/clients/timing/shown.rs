@@ -1,25 +1,25 @@
-//! A client's command as others may see it: without passwords, and not too long.
+//! Formats commands for display: redacts passwords and truncates long arguments.
 
 use std::borrow::Cow;
 
 use flotilla_kv::{Args, ArgsBuf};
 
-/// More arguments are not shown, in Redis too.
+/// The most arguments shown, as in Redis.
 const ARGUMENTS_MAX: usize = 32;
-/// More bytes of an argument are not shown, likewise.
+/// The most bytes shown of an argument, as in Redis.
 const BYTES_MAX: usize = 128;
-/// What stands for a password.
+/// The placeholder for a password.
 const REDACTED: &[u8] = b"(redacted)";
-/// Names of settings that are passwords have one of these in them.
+/// A setting is a password if its name contains one of these.
 const SECRET_SETTINGS: [&[u8]; 2] = [b"pass", b"masterauth"];
 
-/// The arguments, with something else in the place of each password.
+/// The arguments, with each password redacted.
 pub(crate) fn secrets_left_out(args: Args<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
     let is = |word: &[u8], name: &[u8]| word.eq_ignore_ascii_case(name);
     let name = args.name().unwrap_or_default();
     let (is_auth, is_hello, is_config) =
         (is(name, b"auth"), is(name, b"hello"), is(name, b"config"));
-    // Of `ACL SETUSER`, as in Redis, not even the user's name is shown.
+    // As in Redis, `ACL SETUSER` hides even the user's name.
     let is_rules = is(name, b"acl") && args.get(1).is_some_and(|verb| is(verb, b"setuser"));
     let mut secrets = if is_auth { usize::MAX } else { 0 };
     args.iter().enumerate().map(move |(at, word)| {
@@ -48,7 +48,7 @@ fn is_secret_setting(name: &[u8]) -> bool {
 pub(crate) fn shortened(args: Args<'_>) -> ArgsBuf {
     let mut shown = ArgsBuf::new();
     let more = args.len().saturating_sub(ARGUMENTS_MAX);
-    // The last one says how many there are besides.
+    // The last argument shown gives the number of omitted ones.
     let count = if more > 0 { ARGUMENTS_MAX - 1 } else { args.len() };
     for word in secrets_left_out(args).take(count) {
         shown.push(&shortened_word(word));
@@ -59,7 +59,7 @@ pub(crate) fn shortened(args: Args<'_>) -> ArgsBuf {
     shown
 }
 
-/// A command as one argument of the transaction that it is in.
+/// Formats a queued command as one argument of its transaction's slow log entry.
 pub(crate) fn line_of(args: Args<'_>) -> Vec<u8> {
     let words = shortened(args);
     let words: Vec<&[u8]> = words.as_args().iter().collect();

@@ -1,4 +1,4 @@
-//! The commands that took long, for `SLOWLOG`.
+//! The log of slow commands, for `SLOWLOG`.
 
 use std::collections::VecDeque;
 
@@ -7,21 +7,21 @@ use flotilla_kv::ArgsBuf;
 use crate::clients::connection::{Client, Settings};
 use crate::event::Now;
 
-/// Older entries are forgotten once all have more bytes than this, however many there may be.
+/// Beyond this total size the oldest entries are dropped, whatever `slowlog-max-len` allows.
 const BYTES_MAX: usize = 16 << 20;
 
-/// What is known of a command that took long.
+/// An entry of the slow log.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// Its number, from 0.
+    /// The entry's number, from 0.
     pub(crate) id: u64,
-    /// When it was answered, seconds since 1970.
+    /// When the command was answered, seconds since 1970.
     pub(crate) unix_seconds: u64,
-    /// How long that took, microseconds.
+    /// The command's latency, microseconds.
     pub(crate) micros: u64,
     /// Name and arguments, shortened.
     pub(crate) args: ArgsBuf,
-    /// The client's address, and the name that it has given itself; empty if it has gone.
+    /// The client's address and name; empty if the client has disconnected.
     pub(crate) client: (String, Vec<u8>),
 }
 
@@ -31,32 +31,32 @@ impl Entry {
     }
 }
 
-/// The last commands that took longer than is usual.
+/// The latest commands that reached the latency threshold.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
     /// The newest first.
     entries: VecDeque<Entry>,
     bytes: usize,
     next_id: u64,
-    /// From how long on a command is logged, microseconds; `None` for none.
+    /// The latency threshold, microseconds; `None` disables the log.
     least_micros: Option<u64>,
     max_len: usize,
 }
 
 impl SlowLog {
-    /// Clients have changed the settings.
+    /// Applies changed settings.
     pub(super) fn configure(&mut self, settings: &Settings) {
         self.least_micros = settings.number("slowlog-log-slower-than").try_into().ok();
         self.max_len = settings.number("slowlog-max-len").try_into().unwrap_or(0);
         self.drop_oldest();
     }
 
-    /// Whether a command that took so long is logged.
+    /// Whether a command with this latency is logged.
     pub(super) fn wants(&self, micros: u64) -> bool {
         self.least_micros.is_some_and(|least| micros >= least)
     }
 
-    /// Logs one.
+    /// Adds an entry.
     pub(super) fn add(&mut self, now: Now, micros: u64, args: ArgsBuf, client: Option<&Client>) {
         let client = client.map(|client| (client.remote().to_owned(), client.name().to_owned()));
         let entry = Entry {
@@ -79,7 +79,7 @@ impl SlowLog {
         }
     }
 
-    /// Forgets all entries.
+    /// Removes all entries.
     pub(crate) fn reset(&mut self) {
         (self.entries, self.bytes) = (VecDeque::new(), 0);
     }

@@ -1,4 +1,4 @@
-//! The longest waits of late, by what caused them, for `LATENCY`.
+//! Recent latency spikes by event, for `LATENCY`.
 //!
 //! As in Redis, nothing is kept until `latency-monitor-threshold` is set.
 
@@ -9,46 +9,46 @@ use flotilla_kv::command::Spec;
 use crate::clients::connection::Settings;
 use crate::event::Now;
 
-/// Seconds of each event that are remembered.
+/// The number of one-second samples kept per event.
 const SAMPLES_MAX: usize = 160;
 
-/// A turn of the node's loop: all its clients have waited for it.
+/// The event for a long turn of the event loop, which delays all clients.
 const TURN: &str = "turn";
 
-/// The longest wait in one second.
+/// The highest latency in one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// Which second, since 1970.
+    /// The second, since 1970.
     pub(crate) unix_seconds: u64,
-    /// How long, milliseconds.
+    /// The latency, milliseconds.
     pub(crate) millis: u64,
 }
 
-/// The waits of one cause.
+/// The samples of one event.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Series {
     /// The oldest first.
     pub(crate) samples: VecDeque<Sample>,
-    /// The longest ever, milliseconds.
+    /// The all-time maximum, milliseconds.
     pub(crate) max_millis: u64,
 }
 
-/// The long waits, by cause.
+/// The latency spikes, by event.
 #[derive(Debug, Default)]
 pub(crate) struct Spikes {
-    /// From how long on a wait is kept, milliseconds; 0 for none.
+    /// The latency threshold, milliseconds; 0 disables recording.
     least_millis: u64,
     series: BTreeMap<&'static str, Series>,
 }
 
 impl Spikes {
-    /// Clients have changed the settings.
+    /// Applies changed settings.
     pub(super) fn configure(&mut self, settings: &Settings) {
         let least = settings.number("latency-monitor-threshold");
         self.least_millis = least.try_into().unwrap_or(0);
     }
 
-    /// A command has waited so long for its answer.
+    /// Records a command's latency if it reaches the threshold.
     pub(super) fn note_command(&mut self, now: Now, spec: &Spec, micros: u64) {
         if self.wants(micros) {
             let is_fast = spec.has_flag("fast");
@@ -56,7 +56,7 @@ impl Spikes {
         }
     }
 
-    /// A turn took so long.
+    /// Records a turn's duration if it reaches the threshold.
     pub(super) fn note_turn(&mut self, now: Now, micros: u64) {
         if self.wants(micros) {
             self.add(TURN, now, micros);
@@ -82,22 +82,22 @@ impl Spikes {
         }
     }
 
-    /// From how long on a wait is kept, milliseconds; 0 if none is.
+    /// The latency threshold, milliseconds; 0 if recording is disabled.
     pub(crate) fn least_millis(&self) -> u64 {
         self.least_millis
     }
 
-    /// All causes that there were, by name.
+    /// All recorded events, sorted by name.
     pub(crate) fn all(&self) -> impl ExactSizeIterator<Item = (&'static str, &Series)> {
         self.series.iter().map(|(event, series)| (*event, series))
     }
 
-    /// The waits of a cause.
+    /// The samples of an event.
     pub(crate) fn of(&self, event: &[u8]) -> Option<&Series> {
         self.all().find(|(known, _)| known.as_bytes() == event).map(|(_, series)| series)
     }
 
-    /// Forgets the waits of this cause.
+    /// Removes the samples of an event.
     pub(crate) fn reset(&mut self, event: &str) {
         self.series.remove(event);
     }

@@ -6,7 +6,7 @@ use crate::event::Event;
 use crate::options::Options;
 use crate::single_node::{CLIENT, Host};
 
-/// The answer to these lines, sent at once.
+/// Sends these lines as one pipeline and returns the replies.
 fn answer(host: &mut Host, lines: &str) -> String {
     host.take_answer();
     host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
@@ -72,7 +72,7 @@ fn commands_that_share_their_time_are_one_entry() {
     assert_eq!((count("GET"), count("PING")), (1, 1), "{found:?}");
 }
 
-/// A command that no shard answers has waited too.
+/// A command that times out counts as slow too.
 #[test]
 fn what_is_given_up_has_taken_long() {
     let mut host = Host::start(None, BTreeMap::new());
@@ -94,7 +94,7 @@ fn what_is_given_up_has_taken_long() {
     assert_eq!(answer(&mut host, "LATENCY RESET x\nLATENCY RESET\nLATENCY LATEST"), ":0 :1 *0 ");
 }
 
-/// Whoever makes a turn long is in the log, although it was answered in that very turn.
+/// A command that makes its own turn long is logged, although it is answered in that turn.
 #[test]
 fn the_turn_in_which_a_command_is_answered_counts() {
     let mut host = Host::start(None, BTreeMap::new());
