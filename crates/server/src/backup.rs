@@ -1,13 +1,13 @@
-//! Copies of shards for backups: a snapshot file, sent over the HTTP port while the node serves.
+//! Streams a shard's snapshot over the HTTP port for a backup, while the node keeps serving.
 //!
-//! The admin thread asks, the lane has the node make a snapshot (or finds one that will do) and
-//! keeps its files from being removed, and the admin thread sends it, since it never changes: all
-//! of its chunks, in whichever files they lie, as one file that needs no other. The lane's part is
-//! a look at a channel each turn and what any snapshot costs; chunks are read and packed on a
-//! thread for blocking work, one at a time and at a bounded rate.
+//! The admin thread requests a copy. The lane has the node take a snapshot, or finds a recent
+//! enough one, and pins its files against removal. The admin thread then sends all chunks of the
+//! immutable snapshot, from whichever files hold them, as one self-contained file. The lane pays
+//! only for one channel poll per turn and for the snapshot itself. A blocking thread reads and
+//! packs the chunks, one at a time and at a bounded rate.
 //!
-//! Invariants: one copy at a time leaves a node; a file is held exactly as long as its [`Held`]
-//! exists, and that ends when the file is sent, its reader is gone, or it takes nothing for
+//! Invariants: a node sends one copy at a time; a file is pinned exactly as long as its [`Held`]
+//! exists, which ends when the file is sent or the receiver disconnects or reads nothing for
 //! [`STALLED_AFTER`].
 
 use std::pin::Pin;
@@ -29,17 +29,17 @@ use crate::disk::FileDisk;
 use crate::sync::mpsc::Receiver;
 use crate::worker::{ToLane, Wake, to_lane};
 
-/// Chunks that are read and not yet sent.
+/// The most chunks that are read ahead of the sender.
 const PIECES_AHEAD: usize = 2;
-/// A reader that takes nothing for so long has lost its copy.
+/// A copy is aborted if its receiver reads nothing for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// A replica that lacks entries is waited for so long: a follower under load is always a little
-/// behind, and is to be preferred to the leader all the same.
+/// How long to wait for a lagging replica. A follower under load is always a little behind, but is
+/// still a better source than the leader.
 const BEHIND_FOR: Duration = Duration::from_secs(2);
-/// The slowest and the fastest that a copy may be asked for, bytes per second.
+/// The lowest and highest rate that may be requested, bytes per second.
 const RATE_LIMITS: (u64, u64) = (64 << 10, 1 << 30);
 
-/// What the admin thread tells the lane.
+/// A message from the admin thread to the lane.
 #[derive(Debug)]
 enum Message {
     Ask(Ask),
@@ -54,18 +54,18 @@ struct Ask {
     answer: oneshot::Sender<Result<Held, Refusal>>,
 }
 
-/// Why there is no copy.
+/// Why a copy is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// The node has no replica of the shard.
     NotHere(ShardId),
-    /// Another copy is leaving the node.
+    /// The node is already sending a copy.
     Busy,
-    /// The replica can't make one now.
+    /// The replica cannot take a snapshot now.
     NotNow(String),
 }
 
-/// A snapshot file that is not removed for as long as this exists.
+/// A guard that pins a snapshot file against removal.
 #[derive(Debug)]
 struct Held {
     file: SnapshotFile,
@@ -74,12 +74,12 @@ struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // A lane that is gone has nothing left to release.
+        // If the lane has ended, there is nothing to release.
         let _ = self.to_lane.send(Message::Release { name: self.file.name.clone() });
     }
 }
 
-/// The two ends: for the lane, and for the admin thread.
+/// Creates the lane's end and the admin thread's end of the backup channel.
 pub(crate) fn ends(disk: FileDisk, waker: Arc<dyn Wake>) -> (LaneEnd, AdminEnd) {
     let (to_lane, messages) = to_lane(waker);
     let lane = LaneEnd { messages, to_lane: to_lane.clone(), asked: None };
@@ -95,7 +95,7 @@ pub(crate) struct LaneEnd {
 }
 
 impl LaneEnd {
-    /// Does what the admin thread asks, as far as it can be done this turn.
+    /// Advances the admin thread's request as far as possible in this turn.
     pub(crate) fn serve(&mut self, node: &mut Node, log: &mut Log) {
         self.take_messages(log);
         let Some(ask) = self.asked.take_if(|ask| !ask.answer.is_closed()) else { return };
@@ -116,7 +116,7 @@ impl LaneEnd {
             SnapshotAnswer::NotHere => Err(Refusal::NotHere(ask.shard)),
             SnapshotAnswer::NotNow(reason) => Err(Refusal::NotNow(reason)),
         };
-        // If nobody waits any more, the file is given back to be released.
+        // If the requester is gone, dropping the answer releases the file.
         drop(ask.answer.send(answer));
     }
 
@@ -148,8 +148,8 @@ pub(crate) struct AdminEnd {
 }
 
 impl AdminEnd {
-    /// A copy of the shard with the entry at `from` in it, once there is one. It is read at
-    /// `bytes_per_second`, within limits.
+    /// Waits for a snapshot of the shard that includes the entry at `from`, and streams it at
+    /// `bytes_per_second`, clamped to the limits.
     pub(crate) async fn copy(
         &self,
         shard: ShardId,
@@ -172,16 +172,16 @@ impl AdminEnd {
     }
 }
 
-/// A copy that is about to leave.
+/// A copy that is ready to send.
 #[derive(Debug)]
 pub(crate) struct Copy {
-    /// It has about so many bytes, or fewer.
+    /// An approximate upper bound on the size.
     pub(crate) bytes_at_most: u64,
-    /// Its bytes.
+    /// The stream of bytes.
     pub(crate) body: CopyBody,
 }
 
-/// A copy on its way.
+/// The task that sends a copy.
 struct Sending {
     held: Held,
     _permit: OwnedSemaphorePermit,
@@ -191,17 +191,17 @@ struct Sending {
     pieces: mpsc::Sender<std::io::Result<Bytes>>,
 }
 
-/// What a copy is made of, chunk by chunk.
+/// The reader and writer that produce a copy chunk by chunk.
 struct Making {
     disk: FileDisk,
     reader: SnapshotReader,
-    /// Gone once the end is written.
+    /// `None` once the footer is written.
     writer: Option<SnapshotWriter>,
     next: u32,
 }
 
 impl Sending {
-    /// Reads and sends the whole. Whoever receives it finds at its end whether it is whole.
+    /// Reads and sends the whole copy. The footer tells the receiver that the copy is complete.
     async fn run(self) {
         let Self { held, disk, rate, pieces, .. } = self;
         let name = held.file.name.clone();
@@ -238,12 +238,12 @@ impl Sending {
 impl Making {
     fn open(mut disk: FileDisk, name: &str) -> Result<Self, SnapshotError> {
         let (meta, reader) = SnapshotReader::open(&mut disk, name)?;
-        // The id tells files in one directory apart; the copy is alone in its own.
+        // An id only distinguishes files within a directory, and the copy is alone in its own.
         let (writer, _) = SnapshotWriter::new(reader.shard(), meta, reader.digest());
         Ok(Self { disk, reader, writer: Some(writer), next: 0 })
     }
 
-    /// The next bytes of the copy; `None` behind its end.
+    /// The next bytes of the copy; `None` after the end.
     fn piece(&mut self) -> Result<Option<Vec<u8>>, SnapshotError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         if let Some(content) = self.reader.read(&mut self.disk, self.next)? {
@@ -255,7 +255,7 @@ impl Making {
     }
 }
 
-/// Runs what may wait for the disk on a thread for that.
+/// Runs disk work on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, String> {
@@ -265,14 +265,14 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// The receiver is told, by a connection that breaks, that it has not got all.
+/// Logs the failure and breaks the connection, so the receiver knows that the copy is incomplete.
 async fn give_up(pieces: &mpsc::Sender<std::io::Result<Bytes>>, reason: String) {
     say(Level::Warning, format_args!("a copy for a backup can't be made: {reason}"));
-    // Who is gone need not be told.
+    // The receiver may already have disconnected.
     let _ = pieces.send(Err(std::io::Error::other(reason))).await;
 }
 
-/// A copy as the body of an answer.
+/// A copy as the body of an HTTP response.
 #[derive(Debug)]
 pub(crate) struct CopyBody {
     pieces: mpsc::Receiver<std::io::Result<Bytes>>,

@@ -1,7 +1,7 @@
-//! Files of the data directory, as `storage` wants them.
+//! Implements the `Disk` trait of `storage` on the files of the data directory.
 //!
-//! Reads go past the page cache where the file system allows: after a failed sync the cache may
-//! hold what the medium does not. Every error names the file and what the system said.
+//! Reads bypass the page cache where the file system allows: after a failed sync the cache may hold
+//! data that the medium does not. Every error names the file and the system's error.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,16 +21,16 @@ use crate::supply::{Make, Supply, allocate, fill};
 
 const BTRFS: u32 = 0x9123_683e;
 
-/// The room of a file that is removed is given back in steps of this size, bytes: a file system may
-/// tell the disk at once what it does not need any more, and frames of the log wait for that.
+/// A removed file is truncated in steps of this many bytes. A file system may discard freed blocks
+/// at once, and log writes would wait for one large discard.
 const FREE_BYTES: u64 = 256 << 10;
 /// A large file takes no more steps than this.
 const FREE_STEPS_MAX: u64 = 256;
-/// The log has the disk for itself for so long after each step.
+/// The pause after each step, which leaves the disk to the log.
 const FREE_PAUSE: Duration = Duration::from_micros(500);
 
-/// Creates the data directory if it is missing, and keeps other processes out of it for as long
-/// as the file that is returned stays open.
+/// Creates the data directory if it is missing, and locks it against other processes while the
+/// returned file stays open.
 pub(crate) fn lock_directory(path: &Path) -> Result<File, ServerError> {
     let failed = |error: io::Error| ServerError::Directory {
         path: path.to_owned(),
@@ -45,13 +45,13 @@ pub(crate) fn lock_directory(path: &Path) -> Result<File, ServerError> {
     }
 }
 
-/// Creates a directory with all that it lies in, so that none of them is gone after a power loss.
+/// Creates a directory and its missing ancestors, and syncs them to survive a power loss.
 pub fn create_durably(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
     std::fs::create_dir_all(&path)?;
     for parent in missing.iter().filter_map(|new| new.parent()) {
-        // What may be written to may not always be opened, and then it can't be synced.
+        // A writable directory may not be readable, and then it cannot be synced.
         if let Ok(parent) = File::open(parent) {
             parent.sync_all()?;
         }
@@ -59,9 +59,9 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Has btrfs write in place what is overwritten in a new data directory: else it copies it, which
-/// takes room that a full disk does not have. That is the log's frames, which have checksums of
-/// their own. Files that exist can't be changed so.
+/// Disables btrfs's copy on write in a new data directory, because overwrites would otherwise need
+/// space that a full disk lacks. Only log frames are overwritten, and they have their own
+/// checksums. The flag cannot be set on existing files.
 pub(crate) fn overwrite_in_place(directory: &Path) -> io::Result<()> {
     let handle = File::open(directory)?;
     let found = fstatfs(&handle)?.f_type as u32;
@@ -77,7 +77,7 @@ pub(crate) fn overwrite_in_place(directory: &Path) -> io::Result<()> {
 pub(crate) struct FileDisk {
     directory: PathBuf,
     mode: WriteMode,
-    /// The file written or read last, since both come in rows.
+    /// The last file used, kept open because reads and writes come in runs.
     open: Option<(String, Access, File)>,
     supply: Supply,
 }
@@ -135,7 +135,7 @@ impl FileDisk {
         Ok(file)
     }
 
-    /// The same as [`Disk::create`] for a file that a frame waits for.
+    /// Like [`Disk::create`], but skips zero-filling because a frame waits for the file.
     pub(crate) fn create_at_once(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
         self.make(name, bytes, allocate)
     }
@@ -145,8 +145,8 @@ impl FileDisk {
         let path = self.path(name);
         let begun = Instant::now();
         if let Err(error) = make(&path, bytes, self.mode) {
-            // What was filled so far may be all the room there is; if it can't be removed, the
-            // next recovery takes it for a blank file.
+            // The partial file may occupy all free space. If the removal fails, the next recovery
+            // treats the file as blank.
             let _ = std::fs::remove_file(&path);
             return Err(failed(&path, "create", &error));
         }
@@ -154,7 +154,7 @@ impl FileDisk {
         self.sync_directory()
     }
 
-    /// A name may stand for another file from now on.
+    /// Closes the cached handle of `name`, which may now refer to another file.
     fn forget(&mut self, name: &str) {
         self.open.take_if(|(open, _, _)| open == name);
     }
@@ -167,7 +167,7 @@ impl Disk for FileDisk {
         let mut names = Vec::new();
         for entry in entries {
             let entry = entry.map_err(|error| failed(&self.directory, "list", &error))?;
-            // Names of ours are plain; what is not belongs to somebody else.
+            // A name that is not UTF-8 belongs to another program.
             if let Ok(name) = entry.file_name().into_string() {
                 names.push(name);
             }
@@ -234,7 +234,7 @@ pub(crate) struct LogFile {
 }
 
 impl LogFile {
-    /// Writes a frame, which is durable on return. An error is final.
+    /// Writes a frame, which is durable on return. An error is fatal.
     pub(crate) fn write_durably(&self, offset: u64, frame: &[u8]) -> Result<(), DiskError> {
         self.file
             .write_all_at(frame, offset)
@@ -253,21 +253,21 @@ fn failed(path: &Path, what: &str, error: &io::Error) -> DiskError {
     if is_no_room(error) { DiskError::NoRoom(text) } else { DiskError::Failed(text) }
 }
 
-/// Whether the disk is full, or what this user may have of it.
+/// Whether the error means a full disk or an exhausted quota.
 pub(crate) fn is_no_room(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Opens a file of which the medium is to be read, and not what the system remembers: that may be
-/// what a write left whose sync had failed, and which counts as clean since [Rebello et al. 2020].
+/// Opens a file and drops its cached pages, so that reads come from the medium. After a failed sync
+/// the cache may hold unwritten pages that are marked clean [Rebello et al. 2020].
 fn open_past_cache(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    // A system that takes no advice has to be believed.
+    // If the system ignores the advice, the cache has to be trusted.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     Ok(file)
 }
 
-/// Reads `len` bytes at `offset` by whole blocks, as `O_DIRECT` wants it.
+/// Reads `len` bytes at `offset` in whole blocks, as `O_DIRECT` requires.
 fn read_blocks(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let block = BLOCK as u64;
     let first = offset / block * block;
@@ -285,8 +285,8 @@ fn read_blocks(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     Ok(buffer.into_part(skip, len))
 }
 
-/// Removes a file: its name at once, its room by and by. Where there is none it is done: a full
-/// disk may have had no room for the name.
+/// Unlinks a file, then frees its space in steps. A missing file is no error: a full disk may have
+/// prevented its creation.
 fn remove(path: &Path) -> io::Result<()> {
     let file = match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -297,7 +297,7 @@ fn remove(path: &Path) -> io::Result<()> {
     let step = FREE_BYTES.max(bytes.div_ceil(FREE_STEPS_MAX));
     while bytes > step {
         bytes -= step;
-        // What can't be given back in steps is given back when the file is closed.
+        // Closing the file frees any remaining space.
         if file.set_len(bytes).is_err() {
             break;
         }

@@ -1,18 +1,18 @@
-//! The lane's log on a real disk: frames are written on the lane while that is quick, else by one
-//! writer thread, always in their order. The thread begins at once; the lane itself writes when it
-//! has answered its clients.
+//! Writes the log's frames to a real disk, always in order: inline on the lane while the disk is
+//! fast, otherwise on one writer thread. The thread starts a write at once; the lane writes after
+//! it has answered its clients.
 //!
-//! A frame that begins a segment for which no file was ready waits while that is made elsewhere, as
-//! it would for a slow disk; and on, if there is no room for it: nothing was written, so nothing
-//! has failed.
+//! If no file is ready for a frame that begins a segment, the frame waits while another thread
+//! creates the file, as it would for a slow disk. On a full disk the frame keeps waiting: nothing
+//! was written, so nothing has failed.
 //!
-//! There is no `io_uring` driver: ext4 does not begin a write with `O_DSYNC` at once, so the kernel
-//! hands each one to a worker thread (`iou-wrk`), and both throughput and latency are worse than
-//! with the thread here. XFS may differ. Nor is there a second writer thread: two frames on their
-//! way at once gave 0.92 to 1.04 times as many SETs.
+//! There is no `io_uring` driver: ext4 does not start an `O_DSYNC` write at once, so the kernel
+//! hands each write to a worker thread (`iou-wrk`), and both throughput and latency are worse than
+//! with the thread here. XFS may differ. There is no second writer thread either: two frames in
+//! flight gave 0.92 to 1.04 times as many SETs.
 //!
-//! Invariants: frames become durable in the order of their sequences; a frame is only written on
-//! the lane while the writer thread has none; what follows a frame that waits waits behind it.
+//! Invariants: frames become durable in sequence order; the lane writes a frame only while the
+//! writer thread has none; no frame overtakes a waiting frame.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,26 +26,26 @@ use crate::console::{Level, say};
 use crate::disk::{FileDisk, LogFile};
 use crate::worker::{Wake, Worker};
 
-/// While a durable write takes less than this, smoothed, it is made on the lane, microseconds.
+/// The lane writes inline while the smoothed write latency is below this, microseconds.
 const INLINE_BELOW_MICROS: u64 = 150;
-/// The same for a frame of [`SMALL_BYTES`] at most: the lane has little else to do then, and what
-/// comes meanwhile is served together.
+/// The limit for a frame of at most [`SMALL_BYTES`]: the lane then has little else to do, and
+/// requests that arrive meanwhile form one batch.
 const SMALL_INLINE_BELOW_MICROS: u64 = 400;
 const SMALL_BYTES: usize = 8 << 10;
-/// One slow write counts no more than this, or a single hiccup would move all others to the
-/// thread, microseconds.
+/// Latency samples are capped at this, so that one hiccup does not move all writes to the thread,
+/// microseconds.
 const SAMPLE_MAX_MICROS: u64 = 4 * INLINE_BELOW_MICROS;
-/// A write that takes so long has stalled: other nodes may take the lane for dead. It counts so
-/// much that the next hundred go to the thread, however quick, and if one of them stalls too the
-/// hundred after it, microseconds.
+/// A write this slow is a stall: other nodes may take the lane for dead. A stall's sample is so
+/// large that the next hundred writes go to the thread, however fast they are; another stall
+/// restarts that count. Microseconds.
 const STALL_MICROS: u64 = 50_000;
 const STALL_SAMPLE_MICROS: u64 = 1_000_000;
-/// The weight of the newest sample is one in so many.
+/// The newest sample has a weight of one in this many.
 const SMOOTHING: u64 = 16;
-/// A file for which there was no room is tried again so much later.
+/// The delay before retrying a file that did not fit on the disk.
 const FILE_RETRY: Duration = Duration::from_secs(1);
-/// A log that was idle for so long attests its last frame (P3): longer than who is in reserve waits
-/// for the next entries.
+/// After this long without a write, the log records that its last frame is durable (a *seal*, P3).
+/// Longer than the interval between batches to deferred followers.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(12);
 
 /// Appends batches to the log.
@@ -53,20 +53,20 @@ pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(12);
 pub(crate) struct Frames {
     log: Log,
     disk: FileDisk,
-    /// The segment written last.
+    /// The segment written last, kept open.
     open: Option<(Arc<str>, Arc<LogFile>)>,
     smoothed_micros: u64,
     sync_times: Durations,
     writer: Writer,
-    /// The frame that the lane is to write itself.
+    /// The frame that the lane will write inline.
     here: Option<(InFlight, Arc<LogFile>, FrameWrite)>,
-    /// Frames that the writer thread has, oldest first.
+    /// The frames handed to the writer thread, oldest first.
     in_flight: VecDeque<InFlight>,
-    /// Frames behind all others: the file that the first of them begins is not there yet.
+    /// The newest frames, which wait for the segment file that the first of them begins.
     waiting: VecDeque<(FrameWrite, Option<u64>)>,
-    /// When that file is to be made, or tried again; `None` while it is being made.
+    /// When to create or retry that file; `None` while it is being created.
     file_due: Option<Instant>,
-    /// Whether there was no room for it.
+    /// Whether the last attempt to create that file found the disk full.
     lacks_file: bool,
     /// Batches that are durable and not yet reported.
     written: VecDeque<u64>,
@@ -77,12 +77,12 @@ pub(crate) struct Frames {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     frame: u64,
-    /// The node's batch in it; none in a frame that only attests.
+    /// The node's batch in the frame, if any; a seal has none.
     batch: Option<u64>,
 }
 
 impl Frames {
-    /// Takes over a log that was recovered; `sync_micros` is what a durable write took.
+    /// Takes over a recovered log. `sync_micros` is the measured latency of a durable write.
     pub(crate) fn new(
         log: Log,
         disk: FileDisk,
@@ -107,46 +107,45 @@ impl Frames {
         })
     }
 
-    /// The log itself, for what needs no writing.
+    /// The log, for operations that write no frame.
     pub(crate) fn log(&mut self) -> &mut Log {
         &mut self.log
     }
 
-    /// How long each frame took from its write to the end of its sync.
+    /// The latency of each frame, from its write to the end of its sync.
     pub(crate) fn sync_times(&self) -> &Durations {
         &self.sync_times
     }
 
-    /// Appends a batch; its sequence comes out of [`Frames::next_written`] once it is durable.
+    /// Appends a batch. [`Frames::next_written`] returns its sequence once it is durable.
     pub(crate) fn append(&mut self, batch: &WriteBatch) -> Result<(), ServerError> {
         self.log.begin_anew(&batch.removed, &batch.renewed);
         let frame = self.log.append(batch.node_state.as_deref(), &batch.writes);
         self.submit(frame, Some(batch.sequence))
     }
 
-    /// When the last frame is to be attested; `None` if that is done or on its way.
+    /// When to seal the last frame; `None` if it is sealed or a write is pending.
     pub(crate) fn seal_due(&self) -> Option<Instant> {
         (self.is_idle() && self.log.needs_seal()).then(|| self.last_write + SEAL_AFTER)
     }
 
-    /// Nothing is being written, and nothing waits to be.
+    /// Whether no frame is being written or waiting.
     fn is_idle(&self) -> bool {
         self.here.is_none() && self.in_flight.is_empty() && self.waiting.is_empty()
     }
 
-    /// Whether the log takes no more writes of clients since the disk is full: no more than its
-    /// reserve is left.
+    /// Whether the disk is too full for client writes: at most the log's reserve is left.
     pub(crate) fn is_full(&self) -> bool {
         self.lacks_file || self.log.is_exhausted()
     }
 
-    /// Whether a frame waits for a file that there was no room for.
+    /// Whether a frame waits for a file that did not fit on the disk.
     pub(crate) fn lacks_file(&self) -> bool {
         self.lacks_file
     }
 
-    /// The file that a frame waits for, to be made elsewhere, if there may be room for it by now.
-    /// The outcome goes to [`Frames::on_file`].
+    /// The name and size of the file that a frame waits for, if an attempt is due. The caller
+    /// creates the file and reports the result to [`Frames::on_file`].
     pub(crate) fn next_file(&mut self, now: Instant) -> Option<(Arc<str>, u64)> {
         let (first, _) = self.waiting.front()?;
         self.file_due.take_if(|due| *due <= now)?;
@@ -154,7 +153,7 @@ impl Frames {
         Some((Arc::clone(&first.file), bytes))
     }
 
-    /// The file is there, and all that waited is written; or there still is no room for it.
+    /// Submits the waiting frames once their file exists, or schedules a retry on a full disk.
     pub(crate) fn on_file(&mut self, made: Result<(), String>) -> Result<(), ServerError> {
         if let Err(reason) = made {
             if !self.lacks_file {
@@ -172,7 +171,7 @@ impl Frames {
         waiting.into_iter().try_for_each(|(frame, batch)| self.submit(frame, batch))
     }
 
-    /// Attests the last frame.
+    /// Writes a frame that records the last frame as durable.
     pub(crate) fn seal(&mut self) -> Result<(), ServerError> {
         match self.log.seal() {
             Some(frame) => self.submit(frame, None),
@@ -180,7 +179,7 @@ impl Frames {
         }
     }
 
-    /// Writes what waits for a frame although no turn asks for one: what is carried or repaired.
+    /// Writes a frame for relocated or repaired entries when no turn provides a batch.
     pub(crate) fn write_waiting(&mut self) -> Result<(), ServerError> {
         if self.is_idle() && self.log.needs_frame() {
             let frame = self.log.append(None, &[]);
@@ -194,8 +193,7 @@ impl Frames {
         self.written.pop_front()
     }
 
-    /// Writes the frame that is the lane's to write, if there is one: what else a turn has to do is
-    /// done before.
+    /// Writes the pending inline frame, if any. Call this after the turn's other work.
     pub(crate) fn write_here(&mut self) -> Result<(), ServerError> {
         match self.here.take() {
             Some((in_flight, file, frame)) => self.on_outcome(in_flight, write(&file, frame)),
@@ -203,7 +201,7 @@ impl Frames {
         }
     }
 
-    /// Takes what the writer thread has done meanwhile, and writes what the lane is to write.
+    /// Writes the pending inline frame and collects the writer thread's results.
     pub(crate) fn collect(&mut self) -> Result<(), ServerError> {
         self.write_here()?;
         while !self.in_flight.is_empty() {
@@ -215,8 +213,8 @@ impl Frames {
         Ok(())
     }
 
-    /// Waits until the writer thread has nothing left, and attests everything: the end. What waits
-    /// for room was never reported, and is forgotten.
+    /// Shuts down: waits for the writer thread and seals the log. Frames that wait for disk space
+    /// were never acknowledged and are dropped.
     pub(crate) fn finish(mut self) -> Result<(), ServerError> {
         self.write_rest()?;
         if !self.waiting.is_empty() {
@@ -226,7 +224,7 @@ impl Frames {
         self.write_rest()
     }
 
-    /// Writes what is left, with the files that it needs, as far as there is room.
+    /// Writes the remaining frames and creates their files, as far as space allows.
     fn write_rest(&mut self) -> Result<(), ServerError> {
         while let Some((name, bytes)) = self.next_file(Instant::now()) {
             match self.disk.create_at_once(&name, bytes) {
@@ -246,7 +244,7 @@ impl Frames {
         Ok(())
     }
 
-    /// Has a frame written by the thread, or by the lane at the next [`Frames::write_here`].
+    /// Hands a frame to the writer thread, or keeps it for the next [`Frames::write_here`].
     fn submit(&mut self, frame: FrameWrite, batch: Option<u64>) -> Result<(), ServerError> {
         self.write_here()?;
         if !self.waiting.is_empty() {
@@ -298,12 +296,12 @@ impl Frames {
     }
 }
 
-/// A frame is written on the lane while a durable write takes less than this, microseconds.
+/// The smoothed write latency below which the lane writes this frame inline, microseconds.
 fn inline_below(frame: &FrameWrite) -> u64 {
     if frame.data.len() <= SMALL_BYTES { SMALL_INLINE_BELOW_MICROS } else { INLINE_BELOW_MICROS }
 }
 
-/// What durable writes take, now that one more took `micros`.
+/// Updates the smoothed write latency with a write that took `micros`.
 fn smoothed(before: u64, micros: u64) -> u64 {
     let sample =
         if micros < STALL_MICROS { micros.min(SAMPLE_MAX_MICROS) } else { STALL_SAMPLE_MICROS };
@@ -314,13 +312,13 @@ fn fatal(error: DiskError) -> ServerError {
     ServerError::Disk(error.to_string())
 }
 
-/// What became of a frame.
+/// The result of writing a frame.
 #[derive(Debug)]
 struct Outcome {
     result: Result<(), DiskError>,
     /// How long the write took.
     micros: u64,
-    /// The memory of the frame, for the next one.
+    /// The frame's buffer, for reuse.
     data: AlignedBuffer,
 }
 
@@ -338,13 +336,13 @@ type Writer = Worker<(Arc<LogFile>, FrameWrite), Outcome>;
 mod tests {
     use super::*;
 
-    /// So many of the next writes go to the thread, after one that took `micros`.
+    /// How many writes go to the thread after one that took `micros`.
     fn writes_moved(micros: u64) -> usize {
         let quick = std::iter::successors(Some(smoothed(60, micros)), |it| Some(smoothed(*it, 60)));
         quick.take_while(|smoothed| *smoothed >= INLINE_BELOW_MICROS).count()
     }
 
-    /// One write in eight took a second, and each of them was made on the lane.
+    /// If one write in eight takes a second, the lane must not make those writes itself.
     #[test]
     fn a_hiccup_moves_no_others_to_the_thread_and_a_stall_moves_a_hundred() {
         assert_eq!(writes_moved(STALL_MICROS - 1), 0);

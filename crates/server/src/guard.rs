@@ -1,5 +1,4 @@
-//! What the process asks of the system at its start: an end with its parent, descriptors, and pages
-//! of memory that are quick to get.
+//! Process setup at startup: exit with the parent, process name, descriptor limit and page size.
 
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
@@ -8,13 +7,13 @@ use rustix::thread::{disable_transparent_huge_pages, set_name};
 
 use crate::config::ServerError;
 
-/// Descriptors kept by each node for the log, snapshots, links and the HTTP port.
+/// Descriptors that each node reserves for the log, snapshots, links and the HTTP port.
 const RESERVED_DESCRIPTORS: u64 = 128;
-/// Accepted connections where the system sets no limit.
+/// The client limit if the system sets no lower one.
 const MAX_CLIENTS: u64 = 1 << 20;
 
-/// Ends this process (by SIGTERM, so cleanly) when `parent` ends. The parent may have ended
-/// before the system was asked, so it is looked at afterwards.
+/// Makes this process exit cleanly, by SIGTERM, when `parent` exits. Checks the parent afterwards,
+/// since it may have exited before the signal was set up.
 pub(crate) fn end_with_parent(parent: u32) -> Result<(), ServerError> {
     set_parent_process_death_signal(Some(Signal::TERM))
         .map_err(|error| ServerError::system("can't watch the parent process")(error.into()))?;
@@ -26,21 +25,21 @@ pub(crate) fn end_with_parent(parent: u32) -> Result<(), ServerError> {
     }
 }
 
-/// Gives this process the program's name, for `pkill` and its kin: one that has started itself
-/// again would be called `exe`.
+/// Sets the process name for `pkill` and similar tools. A process that has re-executed itself would
+/// otherwise be called `exe`.
 pub(crate) fn take_name() {
     let _ = set_name(c"flotilla");
 }
 
-/// Asks for pages of the usual size. A huge one is cleared at its first touch, which holds up the
-/// lane for milliseconds, and one byte that is in use keeps all of it.
+/// Disables transparent huge pages. Zeroing one on first touch stalls the lane for milliseconds,
+/// and one live byte pins the whole page.
 pub(crate) fn take_small_pages() {
-    // Systems without huge pages can't be asked, and need not be.
+    // This fails harmlessly on systems without huge pages.
     let _ = disable_transparent_huge_pages(true);
 }
 
-/// Raises the limit of open files as far as allowed; says how many clients that is room for at each
-/// of so many nodes.
+/// Raises the limit of open files as far as allowed. Returns how many clients each of `nodes` nodes
+/// can then accept.
 pub(crate) fn raise_descriptors(nodes: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

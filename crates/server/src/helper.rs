@@ -1,9 +1,10 @@
-//! Threads for everything about files that may take long. Segments are prepared and removed,
-//! snapshots written, completed and read here, never on the lane. Jobs of a thread are done in
-//! their order; each answer wakes the lane.
+//! Helper threads for slow file operations, which never run on the lane: preparing and removing
+//! segments, and writing, completing and reading snapshots. Each thread runs its jobs in order, and
+//! each answer wakes the lane.
 //!
-//! There are three: the log may wait for a new file, and must not wait for a snapshot before that;
-//! and room is given back slowly, while snapshots that let the log shrink are to be written fast.
+//! There are three threads. A new segment must not wait behind a snapshot, because the log may be
+//! waiting for it. Removals free space slowly, and must not delay the snapshots that allow log
+//! compaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,56 +20,56 @@ use crate::config::ServerError;
 use crate::disk::FileDisk;
 use crate::worker::{Wake, Worker};
 
-/// What such a thread is to do.
+/// A job for a helper thread.
 pub(crate) type Job = flotilla_storage::Job<SnapshotChunk>;
 
-/// What has become of a job.
+/// The result of a job.
 #[derive(Debug)]
 pub(crate) enum Answer {
     /// The chore is done.
     ChoreDone(Chore),
-    /// The chore could not be done, but nothing is lost by that.
+    /// The chore failed without losing data.
     ChoreFailed(Chore, String),
-    /// The file of [`Job::Create`] is there, or there is no room for it: what the system said.
+    /// The result of [`Job::Create`]: the file exists, or the system's error for a full disk.
     Created(Result<(), String>),
-    /// Instead of [`Answer::Appended`] or [`Answer::Stored`]: there was no room, and nothing is
-    /// left of the file.
+    /// Replaces [`Answer::Appended`] or [`Answer::Stored`] on a full disk. The partial file has
+    /// been removed.
     NoRoom {
-        /// Of which shard.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// What the system said.
+        /// The system's error.
         reason: String,
     },
-    /// What is kept of the snapshot before.
+    /// An incremental snapshot has begun and reuses these slots of the previous snapshot.
     Begun {
-        /// Of which shard.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// What the new snapshot stands for.
+        /// The log index of the new snapshot.
         index: Index,
-        /// Slots, as ranges.
+        /// The reused slot ranges.
         kept: Vec<(Slot, Slot)>,
     },
     /// The chunk is in the file.
     Appended {
-        /// Of which shard.
+        /// The snapshot's shard.
         shard: ShardId,
     },
     /// The file is complete, durable and has its final name.
     Stored(StoredSnapshot),
-    /// A chunk, `None` after the last, or what is wrong.
+    /// The result of reading a chunk: the chunk, `None` after the last one, or an error.
     Chunk {
-        /// Of which shard.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// Of the snapshot at this index.
+        /// The snapshot's log index.
         index: Index,
-        /// Which chunk.
+        /// The chunk's number.
         number: u32,
         /// The file.
         name: String,
         /// The outcome.
         result: Result<ReadChunk, String>,
     },
-    /// The disk failed, which is final.
+    /// A fatal disk error.
     Failed(String),
 }
 
@@ -87,16 +88,16 @@ pub(crate) fn start(
     })
 }
 
-/// A snapshot file is synced each time it has grown by so much, bytes. The log's writes wait behind
-/// such a sync: a millisecond on a disk of 1 GB/s, four times that for 4 MiB.
+/// A snapshot file is synced each time it has grown by this many bytes. Log writes wait behind such
+/// a sync: a millisecond on a disk of 1 GB/s, four times that for 4 MiB.
 const SYNC_BYTES: u64 = 1 << 20;
 
-/// What the thread works with.
+/// The state of a helper thread.
 #[derive(Debug)]
 struct Work {
     disk: FileDisk,
     writers: BTreeMap<ShardId, Unfinished>,
-    /// The snapshot read last of each shard, whose index of chunks is worth keeping.
+    /// Each shard's last read snapshot, kept open for its chunk index.
     readers: BTreeMap<ShardId, SnapshotReader>,
 }
 
@@ -106,7 +107,7 @@ struct Unfinished {
     writer: Box<SnapshotWriter>,
     name: String,
     length: u64,
-    /// How much of it is synced.
+    /// The synced length, bytes.
     synced: u64,
 }
 
@@ -115,7 +116,8 @@ impl Work {
         match job {
             Job::Chore(mut chore) => match chore.run(&mut self.disk) {
                 Ok(()) => Ok(Some(Answer::ChoreDone(chore))),
-                // There may be room later; and a file that can't be removed holds nothing.
+                // Not fatal: space may become free later, and a file to remove holds no needed
+                // data.
                 Err(error) if error.is_no_room() || matches!(chore, Chore::Remove { .. }) => {
                     Ok(Some(Answer::ChoreFailed(chore, error.to_string())))
                 }
@@ -166,8 +168,8 @@ impl Work {
         }
     }
 
-    /// A snapshot for which there is no room is dropped: there are the log and the one before. Any
-    /// other error is final.
+    /// Drops a snapshot that does not fit; the log and the previous snapshot still hold the data.
+    /// Any other error is fatal.
     fn give_up(
         &mut self,
         shard: ShardId,
@@ -188,7 +190,7 @@ impl Work {
         }
     }
 
-    /// A file that can't be read is no reason to stop: it is the node's to decide.
+    /// Reads a chunk. A read error is not fatal here: the node decides how to handle it.
     fn read(&mut self, file: &SnapshotFile, number: u32) -> Result<ReadChunk, String> {
         let shard = file.shard;
         let known = self.readers.get(&shard).is_some_and(|known| known.stored().file == *file);
@@ -204,7 +206,7 @@ impl Work {
     }
 }
 
-/// The answer about a file that was given up before.
+/// The answer to a job for a snapshot that was already dropped.
 fn dropped(shard: ShardId) -> Answer {
     Answer::NoRoom { shard, reason: format!("the snapshot of shard {shard} was given up") }
 }

@@ -1,38 +1,39 @@
-//! Bytes that have not left yet on one connection.
+//! The send queue of one connection.
 //!
-//! Small pieces are joined, large ones are kept as they came; all leave by one vectored write.
+//! Small buffers are coalesced and large ones are queued without copying. A vectored write sends
+//! them together.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, IoSlice, Result, Write};
 
-/// Pieces are joined up to this size, bytes.
+/// Buffers are coalesced up to this size, bytes.
 const JOIN_BYTES: usize = 16 << 10;
-/// The room for pieces that a queue keeps once it is empty.
+/// An empty queue keeps capacity for at most this many buffers.
 const KEPT_PIECES: usize = 16;
-/// Pieces given to one write.
+/// The most buffers in one vectored write.
 const PIECES_PER_WRITE: usize = 64;
 
 /// The queue of unsent bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pieces: VecDeque<Vec<u8>>,
-    /// Bytes of the first piece that have left.
+    /// Bytes of the first buffer that are already sent.
     sent: usize,
     unsent: usize,
 }
 
 impl Outbox {
-    /// Bytes that have not left.
+    /// The number of unsent bytes.
     pub(crate) fn len(&self) -> usize {
         self.unsent
     }
 
-    /// Whether everything has left.
+    /// Whether all bytes are sent.
     pub(crate) fn is_empty(&self) -> bool {
         self.unsent == 0
     }
 
-    /// Queues bytes behind all others. Memory that is not needed for that goes to `spent`.
+    /// Appends bytes to the queue. A buffer that was coalesced goes to `spent` for reuse.
     pub(crate) fn push(&mut self, bytes: Vec<u8>, spent: &mut Vec<Vec<u8>>) {
         if bytes.is_empty() {
             return;
@@ -47,8 +48,8 @@ impl Outbox {
         }
     }
 
-    /// Writes until everything has left or the socket takes no more; other errors are final. The
-    /// memory of what has left goes to `spent`.
+    /// Writes until the queue is empty or the socket would block; an error is fatal for the
+    /// connection. Sent buffers go to `spent` for reuse.
     pub(crate) fn write_to(
         &mut self,
         socket: &mut impl Write,
@@ -96,7 +97,7 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Takes `room` bytes, at most `step` at a time, then no more.
+    /// A socket that accepts `room` bytes in all, at most `step` at a time.
     struct Narrow {
         got: Vec<u8>,
         room: usize,

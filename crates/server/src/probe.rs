@@ -1,5 +1,5 @@
-//! What kind of disk the data directory is on: how writes are made durable, how long that takes,
-//! and whether it is a disk at all.
+//! Probes the data directory's disk: how to make writes durable, how long that takes, and whether
+//! the data survives a power loss at all.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,9 +15,9 @@ use crate::disk::is_no_room;
 
 /// The file the probe writes.
 const PROBE_FILE: &str = "probe.tmp";
-/// What a durable write is taken to last on a disk without room for the probe, microseconds.
+/// The assumed latency of a durable write if the disk is too full to probe, microseconds.
 const UNKNOWN_SYNC_MICROS: u64 = 1_000;
-/// Durable writes that are timed.
+/// The number of durable writes that are timed.
 const PROBE_WRITES: usize = 9;
 
 const TMPFS: u32 = 0x0102_1994;
@@ -27,33 +27,33 @@ const OVERLAY: u32 = 0x794c_7630;
 /// How frames of the log become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteMode {
-    /// One write past the page cache that returns when it is durable: `O_DIRECT|O_DSYNC`.
+    /// One write that bypasses the page cache and is durable on return: `O_DIRECT|O_DSYNC`.
     Direct,
     /// A write, then `fdatasync`.
     WriteThenSync,
 }
 
-/// What the probe found.
+/// The results of the probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Probe {
     /// How frames become durable.
     pub(crate) mode: WriteMode,
     /// The median time of a durable write of one block, microseconds.
     pub(crate) sync_micros: u64,
-    /// Whether what was synced is there after the power was gone.
+    /// Whether synced data survives a power loss.
     pub(crate) durability: Durability,
-    /// Why it is not, or may not be.
+    /// The reason, if the data does not or may not survive.
     pub(crate) why: Option<&'static str>,
 }
 
 impl Probe {
-    /// Looks at a directory by writing to it.
+    /// Probes a directory by writing to it.
     pub(crate) fn look_at(directory: &Path) -> io::Result<Self> {
         let path = directory.join(PROBE_FILE);
         let outcome = measure(&path);
         let removed = std::fs::remove_file(&path);
         let (mode, sync_micros) = match outcome {
-            // There is no room to try: what works everywhere, and a disk that is not quick.
+            // The disk is too full to probe: use the portable mode and assume a slow disk.
             Err(error) if is_no_room(&error) => (WriteMode::WriteThenSync, UNKNOWN_SYNC_MICROS),
             outcome => {
                 let found = outcome?;
@@ -94,8 +94,8 @@ fn measure(path: &Path) -> io::Result<(WriteMode, u64)> {
     Ok((mode, micros[PROBE_WRITES / 2]))
 }
 
-/// Whether writes past the page cache may begin at multiples of a block, in memory and in the
-/// file. A kernel that does not say so (before 6.1) is asked by a write.
+/// Whether direct IO accepts block-aligned buffers and offsets. True if the kernel does not report
+/// alignments (before 6.1); a trial write then decides.
 fn takes_our_blocks(file: &File) -> bool {
     let asked = StatxFlags::DIOALIGN;
     let found = statx(file, "", AtFlags::EMPTY_PATH, asked).ok();
@@ -103,18 +103,18 @@ fn takes_our_blocks(file: &File) -> bool {
     said.is_none_or(|found| alignment_fits(found.stx_dio_mem_align, found.stx_dio_offset_align))
 }
 
-/// An alignment of 0 says that O_DIRECT is not to be had.
+/// An alignment of 0 means that O_DIRECT is unsupported.
 fn alignment_fits(memory: u32, offset: u32) -> bool {
     let fits = |alignment: u32| alignment > 0 && (BLOCK as u32).is_multiple_of(alignment);
     fits(memory) && fits(offset)
 }
 
-/// Opens a file for writes past the page cache that are durable when they return.
+/// Opens a file for writes that bypass the page cache and are durable on return.
 pub(crate) fn open_direct(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path)
 }
 
-/// Whether the file system keeps what was synced, and why not.
+/// Whether synced data survives a power loss on this file system, and if not, why.
 fn durability(directory: &Path) -> io::Result<(Durability, Option<&'static str>)> {
     let handle = File::open(directory)?;
     let found = kind(&fstatfs(&handle)?);
@@ -130,8 +130,8 @@ fn durability(directory: &Path) -> io::Result<(Durability, Option<&'static str>)
     }))
 }
 
-/// The same of an overlay that is mounted with these options; `kind_of` gives the file system of a
-/// path that can be seen from here.
+/// Like `durability`, for an overlay with these mount options. `kind_of` returns the file system
+/// type of a path, if the path is visible to this process.
 fn durability_of_overlay(
     options: &[&str],
     kind_of: impl Fn(&str) -> Option<u32>,
@@ -143,7 +143,7 @@ fn durability_of_overlay(
     match upper.and_then(kind_of) {
         Some(upper) if in_memory(upper).is_some() => (Durability::No, Some("an overlay on memory")),
         Some(_) => (Durability::Yes, None),
-        // In a container the path is the host's.
+        // In a container the path belongs to the host.
         None => (
             Durability::Unknown,
             Some("what is below this overlay can't be seen from here: use a volume"),
@@ -151,7 +151,7 @@ fn durability_of_overlay(
     }
 }
 
-/// Why the file system loses everything with the power, if it does.
+/// The reason why a file system loses everything on a power loss, if it does.
 fn in_memory(kind: u32) -> Option<&'static str> {
     match kind {
         TMPFS => Some("tmpfs keeps everything in memory"),
@@ -165,11 +165,11 @@ fn kind(found: &StatFs) -> u32 {
     found.f_type as u32
 }
 
-/// With what options the overlay file system of this device is mounted.
+/// The mount options of the overlay file system on this device.
 fn overlay_options(mountinfo: &str, major: u32, minor: u32) -> Option<Vec<&str>> {
     let device = format!("{major}:{minor}");
     let mount = mountinfo.lines().find(|line| line.split(' ').nth(2) == Some(&device))?;
-    // The file system's own options stand last.
+    // The file system's own options are the last field.
     Some(mount.rsplit(' ').next()?.split(',').collect())
 }
 

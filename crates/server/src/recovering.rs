@@ -1,4 +1,4 @@
-//! Saying how far the reading of the log is at a start, before there is a node that could.
+//! Reports the progress of log recovery at startup, before the node exists.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,25 +9,25 @@ use crate::console::{Level, say};
 use crate::disk::FileDisk;
 use crate::watch::Watched;
 
-/// The end of the names of segments.
+/// The file name suffix of segments.
 const SEGMENT_SUFFIX: &str = ".log";
-/// How often the operator is told.
+/// The interval between progress lines.
 const SAY_EVERY: Duration = Duration::from_secs(1);
 
-/// A disk of which it is seen how much of the log is read. Recovery reads a segment twice: to find
-/// the end of the log, and to replay it. What it need not read makes the last step a larger one.
+/// A disk wrapper that counts the log bytes read. Recovery reads each segment twice: to find the
+/// end of the log, and to replay it. Skipped bytes make the last step of progress larger.
 #[derive(Debug)]
 pub(crate) struct ObservedDisk<'a> {
     disk: &'a mut FileDisk,
     watched: Arc<Watched>,
     read: u64,
-    /// What there is to read.
+    /// The expected total of bytes to read.
     total: u64,
     said: Instant,
 }
 
 impl<'a> ObservedDisk<'a> {
-    /// Looks how much there is to read.
+    /// Wraps `disk` and computes the expected total.
     pub(crate) fn new(disk: &'a mut FileDisk, watched: &Arc<Watched>) -> Result<Self, DiskError> {
         let mut total = 0;
         for name in disk.list()?.iter().filter(|name| name.ends_with(SEGMENT_SUFFIX)) {

@@ -1,7 +1,7 @@
-//! How much room there is on the file system of the data directory.
+//! Measures the free space on the data directory's file system.
 //!
-//! What a node has taken for a while only counts as free: a snapshot that is being written, in the
-//! place of which another will go, and files that are being removed.
+//! Temporary usage counts as free: a snapshot being written, which will replace an older one, and
+//! files being removed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,7 +14,7 @@ use flotilla_shard::ShardId;
 use flotilla_storage::Log;
 use rustix::fs::statvfs;
 
-/// It is measured no more often than this: one call of the system.
+/// The least interval between measurements, which cost one system call.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
 
 /// The file system of a data directory.
@@ -23,16 +23,16 @@ pub(crate) struct Space {
     directory: PathBuf,
     place: u64,
     measured: Option<Instant>,
-    /// Snapshot files that are not complete, by their shards.
+    /// The incomplete snapshot files, by shard.
     unfinished: BTreeMap<ShardId, String>,
-    /// Files that are to be removed or being removed, and their sizes.
+    /// The files queued for removal or being removed, with their sizes.
     removals: BTreeMap<String, u64>,
-    /// The last snapshot had no room: nothing is kept for another.
+    /// Whether the last snapshot did not fit; no space is then reserved for another.
     lacked_room: bool,
 }
 
 impl Space {
-    /// Nothing is measured yet.
+    /// Creates the tracker without measuring yet.
     pub(crate) fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -44,7 +44,7 @@ impl Space {
         }
     }
 
-    /// Measures it if that is due. `None` where the system does not say.
+    /// Measures the space. Returns `None` if no measurement is due or the system call fails.
     pub(crate) fn measure(&mut self, log: &Log, now: Instant) -> Option<DiskSpace> {
         if self.measured.is_some_and(|last| now.duration_since(last) < MEASURE_EVERY) {
             return None;
@@ -68,31 +68,31 @@ impl Space {
         })
     }
 
-    /// How many bytes of files the log may make ready, if so many are free and so many are `kept`
-    /// for snapshots. Where there is no room for one, deletes may take what there is: they make the
-    /// next one smaller.
+    /// How many bytes of segment files the log may preallocate, given `free` bytes of which `kept`
+    /// are reserved for snapshots. If a snapshot does not fit anyway, the log may use all space for
+    /// deletes, which shrink the next snapshot.
     pub(crate) fn allowance(&self, free: u64, kept: u64) -> u64 {
         if self.lacked_room { u64::MAX } else { free.saturating_sub(kept) }
     }
 
-    /// A snapshot file is begun.
+    /// Records the start of a snapshot file.
     pub(crate) fn begin(&mut self, shard: ShardId, name: String) {
         self.unfinished.insert(shard, name);
     }
 
-    /// A snapshot file is complete, or had no room.
+    /// Records that a snapshot file is complete or did not fit.
     pub(crate) fn end(&mut self, shard: ShardId, lacked_room: bool) {
         self.unfinished.remove(&shard);
         self.lacked_room = lacked_room;
     }
 
-    /// A file is to be removed.
+    /// Records that a file is queued for removal.
     pub(crate) fn removes(&mut self, name: &str) {
         let bytes = self.size(name);
         self.removals.insert(name.to_owned(), bytes);
     }
 
-    /// It is gone, or could not be removed.
+    /// Records that a removal has finished or failed.
     pub(crate) fn removed(&mut self, name: &str) {
         self.removals.remove(name);
     }
@@ -102,13 +102,12 @@ impl Space {
     }
 }
 
-/// Size of the file system of a directory, bytes; more than any disk has where the system does not
-/// say.
+/// The size of a directory's file system, bytes; `u64::MAX` if unknown.
 pub(crate) fn total_bytes(directory: &Path) -> u64 {
     statvfs(directory).map_or(u64::MAX, |found| found.f_blocks * found.f_frsize)
 }
 
-/// A number of the file system that is the same for all processes of this boot of the machine.
+/// An id of the file system that all processes share until the machine reboots.
 fn place(directory: &Path) -> Option<u64> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let device = File::open(directory).and_then(|it| it.metadata()).ok()?.dev();

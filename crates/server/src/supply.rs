@@ -1,8 +1,7 @@
-//! New files of the log: filled with zeros, or only given their room where the log takes them fast.
+//! Creates log segment files: zero-filled, or only preallocated when the log consumes them fast.
 //!
-//! The first write of a block that was never filled changes metadata too, and takes half as long
-//! again. To fill it takes as long as the log's own write, and the log waits for it if it needs the
-//! file at once.
+//! The first write to an unfilled block also changes metadata and takes 50 % longer. But filling a
+//! file takes as long as the log's own writes to it, and stalls a log that needs the file at once.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -16,31 +15,31 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::disk::is_no_room;
 use crate::probe::WriteMode;
 
-/// A file is filled in pieces of this size, bytes, each durable before the next: frames of the log
-/// that come meanwhile wait for one piece, and not for the whole file.
+/// A file is filled in pieces of this many bytes, each durable before the next, so a concurrent log
+/// write waits for one piece and not for the whole file.
 const FILL_BYTES: usize = 128 << 10;
-/// A log that takes a file more often than this takes it fast.
+/// A log that uses up a file in less than this time is fast.
 const FILE_LASTS: Duration = Duration::from_secs(1);
-/// So many files are filled however soon one follows the other: a new log begins with a few.
+/// This many files are filled in a burst regardless of the rate: a new log begins with a few.
 const FILLED_AT_ONCE: u32 = 4;
 
-/// A way to make a file of so many bytes that reads as zeros, and is durable.
+/// A function that durably creates a file of the given size that reads as zeros.
 pub(crate) type Make = fn(&Path, u64, WriteMode) -> io::Result<()>;
 
-/// How fast the log takes files.
+/// Tracks the rate at which the log consumes files.
 #[derive(Debug, Default)]
 pub(crate) struct Supply {
-    /// The log would have files until then, if each lasted for [`FILE_LASTS`].
+    /// When the created files would run out if each lasted for [`FILE_LASTS`].
     until: Option<Instant>,
 }
 
 impl Supply {
-    /// Whether the log takes files too fast for another one to be filled.
+    /// Whether the log consumes files too fast to zero-fill another one.
     pub(crate) fn is_rushed(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| until > now + (FILLED_AT_ONCE - 1) * FILE_LASTS)
     }
 
-    /// A file was made, from `begun` to `now`: that time does not count.
+    /// Records a file created between `begun` and `now`. The creation time does not count.
     pub(crate) fn add(&mut self, begun: Instant, now: Instant) {
         let left =
             self.until.map_or(Duration::ZERO, |until| until.saturating_duration_since(begun));
@@ -48,7 +47,7 @@ impl Supply {
     }
 }
 
-/// Fills a file, so that later writes to it change no metadata.
+/// Creates a zero-filled file, so that later writes change no metadata.
 pub(crate) fn fill(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
@@ -66,7 +65,7 @@ pub(crate) fn fill(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Gives a file its room and writes nothing to it. Where the system can't it is filled.
+/// Preallocates a file without writing to it. Falls back to zero-filling if that is unsupported.
 pub(crate) fn allocate(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes).map_err(io::Error::from) {
@@ -82,8 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// After how many files, of which each takes `making` and comes `pause` after the last one was
-    /// there, the first one is not filled.
+    /// How many files are filled before the first unfilled one, if each takes `making` to create
+    /// and is requested `pause` after the previous one.
     fn filled(making: Duration, pause: Duration) -> usize {
         let (mut supply, mut now) = (Supply::default(), Instant::now());
         let takes = |_: &usize| {
@@ -113,7 +112,7 @@ mod tests {
         let made = std::fs::metadata(&path).expect("it is there");
         assert!(made.len() == bytes && made.blocks() * 512 >= bytes, "{made:?}");
         assert_eq!(std::fs::read(&path).expect("it can be read"), vec![0; 64 * BLOCK]);
-        // A frame amid it changes nothing else.
+        // A frame in the middle leaves the rest unchanged.
         let file = OpenOptions::new().write(true).custom_flags(libc::O_DSYNC).open(&path);
         let file = file.expect("it was made");
         file.write_all_at(&[7; BLOCK], 9 * BLOCK as u64).expect("it has that room");

@@ -1,16 +1,15 @@
-//! Where threads of a node meet, in many thousands of orders: the lane with its workers, with those
-//! who ask it for something, with the watchdog. Shuttle runs the product's code on one thread and
-//! decides at every step who goes on; a lane that sleeps while something is to be done is a
-//! deadlock, which it reports with the order that led there. `cargo xtask threads` runs this.
+//! Concurrency tests of the lane with its workers, its senders and the watchdog, over thousands of
+//! interleavings. Shuttle runs the product's code on one thread and picks the next thread at every
+//! step. A lane that sleeps with work pending is a deadlock, which Shuttle reports with the
+//! schedule that caused it. `cargo xtask threads` runs these tests.
 //!
-//! What Shuttle does not do is reorder memory. Nothing here depends on that: everything but a few
-//! counters and flags, of which any value is a true one, goes through channels and mutexes.
+//! Shuttle does not model weak memory ordering. The code does not depend on it: all data passes
+//! through channels and mutexes, except a few counters and flags for which any value is valid.
 //!
-//! | the product, broken by hand | what is said then |
-//! |---|---|
-//! | a lane is woken before the message is in its channel | a deadlock, in two scenes |
-//! | a lane is woken before the stop is written down | a deadlock |
-//! | the watchdog does not keep the turns that it saw | it never finds a lane stuck |
+//! | injected bug | result |
+//! | the lane is woken before the message is in its channel | a deadlock, in two scenarios |
+//! | the lane is woken before the stop flag is set | a deadlock |
+//! | the watchdog does not store the turn count that it saw | a stuck lane is never detected |
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,13 +28,13 @@ use crate::tests::batch;
 use crate::watch::{STUCK_LOOKS, Watchdog, Watched};
 use crate::worker::{Wake, Worker, to_lane};
 
-/// All orders are tried up to so many, in turn; then so many drawn in each of two ways.
+/// The number of schedules for each scheduler: depth-first, random and PCT.
 const ORDERS: usize = 4_000;
-/// So many where each one writes files.
+/// The number of schedules for scenarios that write files.
 const ORDERS_OF_FILES: usize = 150;
-/// The log keeps more on the stack than Shuttle gives.
+/// The log needs more stack than Shuttle's default.
 const STACK_BYTES: usize = 1 << 20;
-/// Changes of place that the second way of drawing looks for.
+/// The bug depth for the PCT scheduler.
 const DEPTH: usize = 3;
 
 fn run(scheduler: impl Scheduler + 'static, scene: fn()) {
@@ -45,7 +44,7 @@ fn run(scheduler: impl Scheduler + 'static, scene: fn()) {
     Runner::new(scheduler, config).run(scene);
 }
 
-/// Plays a scene in many orders.
+/// Runs a scenario under many schedules.
 fn in_many_orders(scene: fn()) {
     run(DfsScheduler::new(Some(ORDERS), false), scene);
     in_drawn_orders(ORDERS, scene);
@@ -56,8 +55,8 @@ fn in_drawn_orders(orders: usize, scene: fn()) {
     run(PctScheduler::new_from_seed(7, DEPTH, orders), scene);
 }
 
-/// What wakes a lane of these scenes, which sleeps on it as a real one does on its sockets: a wake
-/// counts for the present sleep or the next one, and several before that are one.
+/// The waker of a test lane, which sleeps on it as a real lane does on its sockets. A wake ends the
+/// current or the next sleep, and repeated wakes coalesce.
 #[derive(Debug, Default)]
 struct Bell {
     rung: Mutex<bool>,
@@ -80,7 +79,7 @@ impl Wake for Bell {
     }
 }
 
-/// Rings when it is dropped.
+/// Wakes the bell when dropped.
 struct RingsAtItsEnd(Arc<Bell>);
 
 impl Drop for RingsAtItsEnd {
@@ -174,7 +173,7 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
                 turned.send(()).expect("it is heard");
             }
         });
-        // Whatever else happens: with a turn since the look before, nobody is stuck.
+        // Under any schedule, a lane that has turned since the previous check is not stuck.
         for _ in 1..STUCK_LOOKS {
             assert!(!watchdog.finds_it_stuck());
         }
@@ -190,16 +189,16 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
     });
 }
 
-/// A directory for one order, gone with it.
+/// Runs one schedule in a temporary directory.
 fn with_directory(scene: impl FnOnce(&Path)) {
-    // In memory where there is such a place: nobody cuts the power of a scene.
+    // Use memory if available, since the tests need no durability.
     let memory = Path::new("/dev/shm");
     let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let directory = tempfile::tempdir_in(place).expect("a directory for the test");
     scene(directory.path());
 }
 
-/// Writes five frames, all of them asked for at once; `sync_micros` decides who writes the first.
+/// Appends five frames without waiting. `sync_micros` decides which thread writes the first.
 fn frames_come_in_order(sync_micros: u64) {
     with_directory(|path| {
         let mut disk = FileDisk::new(path, WriteMode::WriteThenSync);
@@ -210,7 +209,7 @@ fn frames_come_in_order(sync_micros: u64) {
         let mut written = Vec::new();
         for sequence in 1..=5 {
             frames.append(&batch(sequence)).expect("there is room");
-            // The lane looks now and then while the writer is at it.
+            // The lane polls while the writer thread works.
             frames.collect().expect("there is room");
             written.extend(std::iter::from_fn(|| frames.next_written()));
         }
@@ -229,14 +228,14 @@ fn frames_of_the_writer_thread_come_in_order() {
     in_drawn_orders(ORDERS_OF_FILES, || frames_come_in_order(1_000));
 }
 
-/// After the first frame the disk counts as quick, so that the lane would rather write itself: it
-/// must not while the writer has one.
+/// After the first frame the disk counts as fast, so the lane would write inline. It must not while
+/// the writer thread has a frame.
 #[test]
 fn frames_of_the_lane_wait_for_those_of_the_writer() {
     in_drawn_orders(ORDERS_OF_FILES, || frames_come_in_order(155));
 }
 
-/// The scenes can fail: a wake that comes before what it is about is found to be lost.
+/// Shows that these tests can fail: a wake that precedes its message is detected as lost.
 #[test]
 #[should_panic(expected = "deadlock")]
 fn a_wake_that_comes_too_early_is_noticed() {

@@ -1,8 +1,8 @@
-//! How other threads reach the lane, which sleeps until a socket is ready: by a channel, and by
-//! waking it.
+//! Worker threads and channels to the lane. The lane sleeps until a socket is ready, so a sender
+//! also wakes it.
 //!
-//! Invariants: what is sent is in the channel before the lane is woken, so that a lane which takes
-//! all there is after each sleep misses nothing; a worker does its jobs in their order.
+//! Invariants: a message is in the channel before the lane is woken, so a lane that drains the
+//! channel after each sleep misses nothing; a worker runs its jobs in order.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use crate::console::in_the_same_name;
 use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::sync::thread;
 
-/// Ends the present sleep of a lane, or if it does not sleep, its next one.
+/// Ends a lane's current sleep or, if the lane is awake, its next one.
 pub(crate) trait Wake: fmt::Debug + Send + Sync {
-    /// Does that.
+    /// Wakes the lane.
     fn wake(&self);
 }
 
 impl Wake for mio::Waker {
     fn wake(&self) {
-        // Were it to fail, the lane would come by a second later.
+        // If this fails, the lane still wakes up within a second.
         let _ = self.wake();
     }
 }
 
-/// Nobody is at the other end of a channel any more.
+/// The other end of a channel has been dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gone;
 
-/// The end of a channel to the lane that others have.
+/// The sending end of a channel to the lane.
 #[derive(Debug)]
 pub(crate) struct ToLane<M> {
     messages: Sender<M>,
@@ -42,7 +42,7 @@ impl<M> Clone for ToLane<M> {
     }
 }
 
-/// A channel to the lane that `waker` wakes.
+/// Creates a channel to the lane that `waker` wakes.
 pub(crate) fn to_lane<M>(waker: Arc<dyn Wake>) -> (ToLane<M>, Receiver<M>) {
     let (messages, received) = channel();
     (ToLane { messages, waker }, received)
@@ -57,7 +57,7 @@ impl<M> ToLane<M> {
     }
 }
 
-/// A thread that does jobs for the lane, as the lane has it.
+/// The lane's handle to a worker thread.
 #[derive(Debug)]
 pub(crate) struct Worker<J, A> {
     name: &'static str,
@@ -66,8 +66,8 @@ pub(crate) struct Worker<J, A> {
 }
 
 impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
-    /// Starts the thread, which ends when this is dropped. What `work` makes of a job, if anything,
-    /// is its answer.
+    /// Starts the thread, which ends when the handle is dropped. `work` runs each job and may
+    /// return an answer.
     pub(crate) fn start(
         name: &'static str,
         waker: Arc<dyn Wake>,
@@ -87,7 +87,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
         Ok(Self { name, jobs, answers })
     }
 
-    /// Gives it a job.
+    /// Queues a job.
     pub(crate) fn give(&self, job: J) -> Result<(), ServerError> {
         self.jobs.send(job).map_err(|_| self.gone())
     }
@@ -112,7 +112,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
     }
 }
 
-/// Starts a thread that nobody waits for.
+/// Starts a detached thread.
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ServerError> {
     thread::Builder::new()
         .name(name.to_owned())

@@ -1,16 +1,16 @@
-//! Which sockets are ready, and how often clients' sockets are looked at.
+//! Polls the sockets for readiness, and batches client requests by delaying their poll.
 //!
-//! A turn costs much the same for one request as for ten: a look at the sockets, a packet for each
-//! node, a frame. So while many clients wait for answers, the others' sockets are looked at again
-//! only after most of the time that an answer takes. Who asks meanwhile is served with them, and
-//! the time saved is everybody's. What those clients wait for, words of other nodes and threads,
-//! ends every sleep at once; the turn is to be paid then, and clients' sockets are looked at too.
+//! A turn costs about the same for one request as for ten: one poll, one packet per node, one
+//! frame. So while many clients wait for replies, the lane polls the client sockets again only
+//! after most of a typical reply latency. Requests that arrive meanwhile share one turn, and all
+//! clients gain the saved time. Messages from other nodes and threads, which the waiting clients
+//! depend on, end the sleep at once; that turn has to run anyway and polls the clients too.
 //!
-//! Sockets by `io_uring` gain nothing over `epoll`: a reply costs 9.5 to 13.2 µs of CPU instead of
+//! Sockets on `io_uring` gain nothing over `epoll`: a reply costs 9.5 to 13.2 µs of CPU instead of
 //! 9.8 to 12.1.
 //!
-//! Invariant: a client's request is passed over only while [`GATHERS_FROM`] others wait, and for a
-//! millisecond at most, beside the turn that the lane is in.
+//! Invariant: a client's request is delayed only while [`GATHERS_FROM`] others wait, and by at most
+//! a millisecond plus the lane's current turn.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use rustix::event::{PollFd, PollFlags};
 use rustix::time::Timespec;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
-/// Where so many clients wait, others can.
+/// Client polls are delayed once this many clients wait for replies.
 const GATHERS_FROM: usize = 8;
-/// They do for so much of what an answer takes, percent.
+/// The delay, in percent of the reply latency.
 const PERCENT_OF_ANSWER: u32 = 80;
-/// And never for longer.
+/// The longest delay.
 const PASSED_OVER_MAX: Duration = MILLISECOND;
-/// The weight of the newest sample is one in so many.
+/// The newest sample has a weight of one in this many.
 const SMOOTHING: u32 = 8;
 
 const BOTH_WAYS: Interest = Interest::READABLE.add(Interest::WRITABLE);
@@ -39,14 +39,14 @@ const URGENT: Token = Token(usize::MAX >> 1);
 /// Watches all sockets of a lane.
 #[derive(Debug)]
 pub(super) struct Readiness {
-    /// Clients' sockets, ports, and `urgent` as if it were one more.
+    /// Client sockets and listeners, with `urgent` nested as one more source.
     all: Poll,
-    /// Nodes' sockets and the waker.
+    /// The sockets to other nodes, and the waker.
     urgent: Poll,
     gathering: Gathering,
 }
 
-/// What was ready at the last look.
+/// The events of the last poll.
 #[derive(Debug)]
 pub(super) struct Seen {
     all: Events,
@@ -54,19 +54,19 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Room for so many events of each kind at once.
+    /// Creates buffers for this many events of each kind.
     pub(super) fn with_capacity(events: usize) -> Self {
         Self { all: Events::with_capacity(events), urgent: Events::with_capacity(events) }
     }
 
-    /// Nodes' first.
+    /// All events, the urgent ones first.
     pub(super) fn events(&self) -> impl Iterator<Item = &Event> {
         self.urgent.iter().chain(self.all.iter().filter(|event| event.token() != URGENT))
     }
 }
 
 impl Readiness {
-    /// Watches nothing yet; the waker has this token.
+    /// Creates an empty poller, and a waker with this token.
     pub(super) fn new(waker: Token) -> io::Result<(Self, Arc<Waker>)> {
         let (all, urgent) = (Poll::new()?, Poll::new()?);
         let waker = Arc::new(Waker::new(urgent.registry(), waker)?);
@@ -75,23 +75,23 @@ impl Readiness {
         Ok((Self { all, urgent, gathering: Gathering::default() }, waker))
     }
 
-    /// Watches a client's socket or a port.
+    /// Registers a client's socket or a listener.
     pub(super) fn add(&self, socket: &mut impl Source, token: Token) -> io::Result<()> {
         self.all.registry().register(socket, token, BOTH_WAYS)
     }
 
-    /// Watches a node's socket.
+    /// Registers a socket to another node.
     pub(super) fn add_urgent(&self, socket: &mut impl Source, token: Token) -> io::Result<()> {
         self.urgent.registry().register(socket, token, BOTH_WAYS)
     }
 
-    /// What was added as a client's socket turns out to be a node's.
+    /// Moves an accepted socket to the urgent set once it turns out to be a node's.
     pub(super) fn make_urgent(&self, socket: &mut impl Source, token: Token) -> io::Result<()> {
         self.all.registry().deregister(socket)?;
         self.add_urgent(socket, token)
     }
 
-    /// Looks which sockets are ready, and waits up to `timeout` until one is.
+    /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(super) fn look(&mut self, timeout: Duration, seen: &mut Seen) -> io::Result<()> {
         seen.all.clear();
         seen.urgent.clear();
@@ -115,19 +115,19 @@ impl Readiness {
         Ok(())
     }
 
-    /// A client that waited for nothing has asked something.
+    /// Records that an idle client has sent a request.
     pub(super) fn on_asked(&mut self, client: ConnId) {
         self.gathering.on_asked(client);
     }
 
-    /// A client that waited for an answer has one, or is gone.
+    /// Records that a waiting client has got a reply or disconnected.
     pub(super) fn on_answered(&mut self, client: ConnId) {
         self.gathering.on_answered(client);
     }
 }
 
-/// Waits for these sockets without taking their events, and in parts of a millisecond, which `Poll`
-/// can't.
+/// Waits for these sockets without consuming their events, and with the sub-millisecond precision
+/// that `Poll` lacks.
 fn is_ready_within(sockets: &Poll, timeout: Duration) -> io::Result<bool> {
     let mut all = [PollFd::new(sockets.registry(), PollFlags::IN)];
     let timeout = Timespec::try_from(timeout).expect("a part of a second");
@@ -144,16 +144,16 @@ fn poll(sockets: &mut Poll, events: &mut Events, timeout: Duration) -> io::Resul
     }
 }
 
-/// For how long clients' sockets are passed over.
+/// Computes the delay of client polls.
 #[derive(Debug, Default)]
 struct Gathering {
-    /// Clients that have asked something and heard nothing since.
+    /// The number of clients that wait for a reply.
     waiting: usize,
-    /// When clients' sockets were looked at last.
+    /// When the client sockets were last polled.
     looked_at: Option<Instant>,
-    /// The client whose answer is timed, and when its request was seen.
+    /// The client whose reply latency is being sampled, and when its request was seen.
     timed: Option<(ConnId, Instant)>,
-    /// What an answer takes, smoothed.
+    /// The smoothed reply latency.
     answer: Duration,
 }
 
@@ -171,12 +171,12 @@ impl Gathering {
     }
 
     fn note_answer(&mut self, took: Duration) {
-        // One long answer counts for no more than what it could change.
+        // Cap the sample at the latency that yields the longest delay.
         let took = took.min(PASSED_OVER_MAX * 100 / PERCENT_OF_ANSWER);
         self.answer = (self.answer * (SMOOTHING - 1) + took) / SMOOTHING;
     }
 
-    /// So long from now on.
+    /// The remaining delay.
     fn left(&self, now: Instant) -> Duration {
         match self.looked_at {
             Some(looked_at) if self.waiting >= GATHERS_FROM => {

@@ -1,8 +1,8 @@
-//! Links to hosts that are gone without a word.
+//! Detects links to hosts that have vanished without closing the connection.
 //!
-//! `TCP_USER_TIMEOUT` would have the kernel end them, but also the link to a node that acknowledges
-//! everything and has no room for more, because it is busy or stopped for a while. So the kernel is
-//! asked what the other host owes, and for how long it has said nothing.
+//! `TCP_USER_TIMEOUT` would end such links, but also a link to a busy or suspended node that
+//! acknowledges everything and has a full receive window. So this module asks the kernel whether
+//! data is unacknowledged, and when the last acknowledgement arrived.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use mio::net::TcpStream;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::GetStruct;
 
-/// A host that owes an acknowledgement and gives none for so long is taken to be gone.
+/// A host is considered dead if it leaves data unacknowledged and sends no ACK for this long.
 pub(crate) const HOST_SILENCE: Duration = Duration::from_secs(3);
 
-/// The first fields of the kernel's `struct tcp_info`, which every version has: eight of a byte
-/// each, of which the fourth counts probes without an answer, then words.
+/// The leading fields of the kernel's `struct tcp_info`, present in every version: eight bytes, of
+/// which the fourth counts unanswered probes, then 32-bit words.
 type TcpInfo = [u32; 15];
 const PROBES_BYTE: usize = 3;
 const UNACKNOWLEDGED: usize = 6;
@@ -26,17 +26,17 @@ struct Info;
 
 nix::getsockopt_impl!(Info, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruct<TcpInfo>);
 
-/// What the kernel knows of the other host.
+/// The kernel's view of the remote host.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Look {
-    /// Whether segments or probes wait to be acknowledged.
+    /// Whether segments or probes are unacknowledged.
     owes: bool,
-    /// How long ago it acknowledged anything.
+    /// The time since the host's last acknowledgement.
     since_acknowledged: Duration,
 }
 
 impl Look {
-    /// Looks; `None` where the kernel can't tell.
+    /// Queries the kernel; `None` on failure.
     pub(crate) fn at(socket: &TcpStream) -> Option<Self> {
         let info = getsockopt(socket, Info).ok()?;
         let probes = info[0].to_ne_bytes()[PROBES_BYTE];
@@ -47,12 +47,12 @@ impl Look {
     }
 }
 
-/// Since when the host at the other end owes an acknowledgement.
+/// Tracks since when the remote host has owed an acknowledgement.
 #[derive(Debug, Default)]
 pub(crate) struct Silence(Option<Instant>);
 
 impl Silence {
-    /// How long it has lasted, by a look at this time.
+    /// Updates the state with a new sample and returns how long the silence has lasted.
     pub(crate) fn lasts(&mut self, now: Instant, look: Look) -> Duration {
         let lasts = self.0.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         if look.owes && self.0.is_some() && look.since_acknowledged >= lasts {
