@@ -10,6 +10,7 @@ mod compare_rings;
 mod core_mutants;
 mod coverage;
 mod cpu;
+mod elastic;
 mod floor;
 mod gates;
 mod joined;
@@ -49,6 +50,10 @@ usage: cargo xtask <verb>
   ci                          formatting, lints and documentation, with warnings as errors
   core-mutants [FILE]...      change the consensus core in small ways, and see its tests notice
   coverage                    lines of the consensus core that its own tests run
+  elastic [EVENT]...          nodes are wiped, restarted, join, leave, die and move under load: how
+                              long that takes, and what clients see. Events: wiped-16, wiped-1,
+                              restart, join, move [default: all]
+           [--program FILE]     this binary, instead of one that is built
   explore                     every order of events of three replicas, up to bounds
            [--long]             far more of them
            [--scope NAME]       one scope only
@@ -119,6 +124,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         ("ci", []) => ci(),
         ("core-mutants", files) => core_mutants::hunt(files),
         ("coverage", []) => coverage::run(),
+        ("elastic", options) => elastic::run(options),
         ("explore", options) => explore(options),
         ("floor-node", arguments) => floor::run(arguments),
         ("instructions", options) => gates::instructions(options),

@@ -24,6 +24,11 @@ impl Secrets {
         Self { seed, given: Cell::new(0) }
     }
 
+    /// A second source for another purpose, whose results tell nothing of this one's.
+    pub fn fork(&self, purpose: &str) -> Self {
+        Self::new(Sha256::new_with_prefix(purpose).chain_update(self.seed).finalize().into())
+    }
+
     /// Another password of so many hexadecimal digits.
     pub fn password(&self, digits: usize) -> String {
         let number = self.given.replace(self.given.get() + 1);

@@ -1,6 +1,7 @@
 //! The verbs and flags of the binary.
 
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::error::{ContextKind, ContextValue};
@@ -27,12 +28,20 @@ pub(crate) struct Arguments {
 pub(crate) enum Verb {
     /// Start a local cluster, ready to use; Ctrl-C stops it
     Up(Up),
+    /// Start a node that founds or joins a cluster: the same line on every machine
+    Serve(Serve),
     /// Start one node of a list of partitions
     Run(Run),
     /// Send a command, or, without one, type commands
     Shell(Shell),
     /// Show nodes, shards, leaders and lag
     Status(Status),
+    /// Move the data of nodes to the others, and remove these nodes
+    Leave(Leave),
+    /// Take a leave back
+    Stay(Nodes),
+    /// Change a setting of the cluster, such as the number of replicas
+    Set(Set),
     /// Show the cluster's feature level, or end an upgrade with --finish
     Upgrade(Upgrade),
     /// Show who owns what, and what more or fewer shards would move
@@ -89,29 +98,67 @@ pub(crate) struct Up {
     pub(crate) sizes: Sizes,
 }
 
+/// `flotilla serve`
+#[derive(Debug, Args)]
+pub(crate) struct Serve {
+    /// The nodes that found the cluster, and by which later nodes find it: the same everywhere
+    #[arg(long, value_name = "HOST:PORT,…")]
+    pub(crate) seeds: String,
+    /// Where other nodes and clients reach this node [default: the seed that is on this machine, or
+    /// else the address by which it reaches the seeds]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
+    /// This node's port, where several nodes run on one machine [default: that of the seeds]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
+    /// How many shards a new cluster has; the number never changes
+    #[arg(long, default_value_t = 16, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) shards: u16,
+    /// On how many nodes each shard of a new cluster is: 1, 3 or 5
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = replicas)]
+    pub(crate) replicas: u8,
+    /// How long blank seeds wait for members of an earlier cluster, for tests
+    #[arg(long, hide = true)]
+    pub(crate) founding_delay_ms: Option<u64>,
+    #[command(flatten)]
+    pub(crate) node: NodeFlags,
+}
+
+fn replicas(text: &str) -> Result<u8, &'static str> {
+    text.parse().ok().filter(|count| [1, 3, 5].contains(count)).ok_or("a shard has 1, 3 or 5")
+}
+
 /// `flotilla run`
 #[derive(Debug, Args)]
 pub(crate) struct Run {
-    /// The IP address of this node
+    /// The IP address or host name of this node
     pub(crate) ip_address: String,
     /// The port of this node
     pub(crate) port: u16,
-    /// A list of lists of 'ip:port' in Python's or JSON's quoting: each inner list is one
+    /// A list of lists of 'host:port' in Python's or JSON's quoting: each inner list is one
     /// partition, which is a shard and its replicas
     pub(crate) partitions: String,
     /// Which of the lists this node is in, from 0; only checked
     pub(crate) partition_index: Option<usize>,
+    #[command(flatten)]
+    pub(crate) node: NodeFlags,
+}
+
+/// The flags that `serve` and `run` share
+#[derive(Debug, Args)]
+pub(crate) struct NodeFlags {
     /// A file in TOML with whatever is not given here: `data = "/srv/flotilla"` is --data. The
     /// environment's FLOTILLA_DATA is stronger than that, and a flag is stronger than both
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// How many nodes of the lists this process runs, each with a thread of its own: this one and
+    /// How many nodes this process runs, each with a thread of its own: this one and
     /// those on the next ports
     #[arg(long, default_value_t = 1, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: u16,
     /// Where this node keeps its data; the others of this process do so in DIR-PORT [default:
-    /// ./flotilla-data/IP-PORT]
+    /// ./flotilla-data/IP-PORT for run, ./flotilla-data/serve-PORT for serve]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// The port for cluster clients, 0 for none [default: the port + 1000 if that can be had]
@@ -120,6 +167,23 @@ pub(crate) struct Run {
     /// The port for health checks, 0 for none [default: the port + 20000 if that can be had]
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
+    /// The IP address to listen on [default: the node's own; all of them if it has a host name]
+    #[arg(long, value_name = "IP")]
+    pub(crate) bind: Option<IpAddr>,
+    /// A file with the secret by which nodes know each other, the same on all of them. A second
+    /// line is accepted too, so that the secret can be changed node by node
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Do without --secret-file and --tls-ca: whoever reaches the port can join and gets all data
+    #[arg(long)]
+    pub(crate) insecure: bool,
+    /// This node's rack or availability zone: the replicas of a shard are spread over zones
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: Option<String>,
+    /// After SIGTERM, wait at most so long while a shard would lose its majority without this node
+    /// [default: 20 for serve, 0 for run]
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) stop_wait: Option<u64>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]
@@ -187,7 +251,7 @@ const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 #[derive(Debug, Args)]
 pub(crate) struct Shell {
     /// The node to talk to
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "IP:PORT")]
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -200,23 +264,64 @@ pub(crate) struct Shell {
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     /// The node to ask first, which names the others; of several the first that answers
-    #[arg(long, default_value = NODES_OF_UP, value_name = "IP:PORT,…")]
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
     /// Wait until all is well, that is for exit code 0, at most so long [default: 60]
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
     pub(crate) wait: Option<u32>,
+    /// Show the cluster again whenever its nodes or moves change, until Ctrl-C
+    #[arg(long, conflicts_with = "wait")]
+    pub(crate) watch: bool,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// `flotilla stay`, and a part of `flotilla leave`
+#[derive(Debug, Args)]
+pub(crate) struct Nodes {
+    /// The nodes, each by its number or address
+    #[arg(required = true, value_name = "NODE")]
+    pub(crate) nodes: Vec<String>,
+    /// The node to ask first, which names the others; of several the first that answers
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
+    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) login: NodeLogin,
+}
+
+/// `flotilla leave`
+#[derive(Debug, Args)]
+pub(crate) struct Leave {
+    #[command(flatten)]
+    pub(crate) nodes: Nodes,
+    /// Only say what would move
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// `flotilla set`
+#[derive(Debug, Args)]
+pub(crate) struct Set {
+    /// replicas (1, 3 or 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or
+    /// off), or leaders (spread or as-founded)
+    pub(crate) name: String,
+    /// The new value
+    pub(crate) value: String,
+    /// The node to ask first, which names the others; of several the first that answers
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
+    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) login: NodeLogin,
 }
 
 /// `flotilla upgrade`
 #[derive(Debug, Args)]
 pub(crate) struct Upgrade {
     /// The node to ask first, which names the others; of several the first that answers
-    #[arg(long, default_value = NODES_OF_UP, value_name = "IP:PORT,…")]
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -229,7 +334,7 @@ pub(crate) struct Upgrade {
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
     /// The node to ask first, which names the others; of several the first that answers
-    #[arg(long, default_value = NODES_OF_UP, value_name = "IP:PORT,…")]
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -256,7 +361,7 @@ pub(crate) struct Where {
     #[arg(required = true, value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
     /// The node to ask first, which names the others; of several the first that answers
-    #[arg(long, default_value = NODES_OF_UP, value_name = "IP:PORT,…")]
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -269,7 +374,7 @@ pub(crate) struct Where {
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
     /// The node to ask first; it names the others
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "IP:PORT")]
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -295,7 +400,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
     /// A node of the new cluster; it names the others
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "IP:PORT")]
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,

@@ -30,14 +30,15 @@ pub(crate) fn text(
         directory.display()
     );
     for (at, address) in file.layout.nodes.iter().enumerate() {
-        let http = nodes.get(at).and_then(|status| {
-            status.nodes.iter().find(|node| node.id == status.me).map(|node| node.http_port)
-        });
+        let Some(status) = nodes.iter().find(|status| status.me as usize == at + 1) else {
+            continue;
+        };
+        let http = status.nodes.iter().find(|node| node.id == status.me).map(|node| node.http_port);
         let health = match http {
             Some(0) | None => String::new(),
             Some(port) => format!("   http://127.0.0.1:{port}/readyz"),
         };
-        let process = nodes.get(at).map_or(0, |status| status.process);
+        let process = status.process;
         writeln!(out, "  node {}   {address}{health}   process {process}", at + 1)
             .expect("a string takes everything");
     }

@@ -10,12 +10,14 @@ mod cluster_file;
 mod inspect;
 mod locate;
 mod login;
+mod members;
 mod node;
 mod plan;
 mod print;
 mod progress;
 mod read_only;
 mod restore;
+mod serve;
 mod settings;
 mod shell;
 mod signals;
@@ -46,6 +48,10 @@ fn main() -> ExitCode {
     let outcome = match arguments.verb {
         Verb::Up(up) => up::run(&up),
         Verb::Run(run) => node::run_listed(&run),
+        Verb::Serve(serve) => serve::run(&serve),
+        Verb::Leave(leave) => members::leave(&leave),
+        Verb::Stay(nodes) => members::stay(&nodes),
+        Verb::Set(set) => members::set(&set),
         Verb::NodeOfUp(node) => node::run_of_up(&node),
         Verb::Shell(shell) => shell::run(&shell),
         Verb::Status(status) => status::run(&status),

@@ -1,14 +1,14 @@
 //! `flotilla run`, and the nodes of `flotilla up`.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::Context as _;
-use flotilla_server::{Config, NodeOptions, PortWish, StorageOptions};
-use flotilla_shard::{Layout, NodeId, partitions};
+use anyhow::{Context as _, ensure};
+use flotilla_server::{Config, LinkSecrets, NodeOptions, PortWish, StorageOptions};
+use flotilla_shard::{Layout, NodeId, Site, partitions};
 
-use crate::arguments::{NodeOfUp, Run, Sizes};
+use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
 use crate::cluster_file::ClusterFile;
 use crate::tls::Trial;
 use crate::used_memory;
@@ -17,13 +17,23 @@ use crate::used_memory;
 pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
     let lists = partitions::parse(&run.partitions).context("<partitions>")?;
     let layout = Layout::from_lists(&lists)?;
-    let password = run.password.hash()?;
-    let nodes = (0..run.lanes).map(|lane| {
-        let mut node = listed(run, lane, &lists, &layout)?;
-        node.options.password = password;
-        Ok(node)
-    });
-    let nodes: Vec<Config> = nodes.collect::<anyhow::Result<_>>()?;
+    let node = |lane| {
+        let port = port_of_lane(run.port, lane)?;
+        // The index is the first node's.
+        partitions::place(
+            &lists,
+            &run.ip_address,
+            port,
+            run.partition_index.filter(|_| lane == 0),
+        )?;
+        let address = partitions::join(&run.ip_address, port)?;
+        let mut config = run.node.config(&layout, &address, lane, Path::new(""))?;
+        if run.node.data.is_none() {
+            config.data = default_directory(&address);
+        }
+        Ok(config)
+    };
+    let nodes: Vec<Config> = (0..run.node.lanes).map(node).collect::<anyhow::Result<_>>()?;
     for shard in layout.shard_ids() {
         let replicas = layout.replicas(shard);
         let here = nodes.iter().filter(|node| replicas.contains(&node.me)).count();
@@ -38,43 +48,92 @@ pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
     start(nodes)
 }
 
-/// The node that is so many ports after the first of this process.
-fn listed(run: &Run, lane: u16, lists: &[Vec<String>], layout: &Layout) -> anyhow::Result<Config> {
-    let port = run.port.checked_add(lane).context("--lanes: ports end at 65535")?;
-    // The index is the first node's.
-    let index = run.partition_index.filter(|_| lane == 0);
-    partitions::place(lists, &run.ip_address, port, index)?;
-    let ip: IpAddr = run.ip_address.parse().context("<ip_address>")?;
-    let address = SocketAddr::new(ip, port).to_string();
-    let me = layout.node_at(&address).with_context(|| format!("{address} is in no list"))?;
-    let data = match &run.data {
-        None => default_directory(ip, port),
-        Some(data) if lane == 0 => data.clone(),
-        Some(data) => beside(data, port),
-    };
-    Ok(Config {
-        layout: layout.clone(),
-        me,
-        cluster_port: wish(run.cluster_port, lane)?,
-        http_port: wish(run.http_port, lane)?,
-        tls: run.tls.config(lane)?,
-        data,
-        options: node_options(run.sizes),
-        storage: storage_options(run.sizes),
-        max_memory: run.limits.max_memory,
-        used_memory,
-        parent: None,
-    })
+impl NodeFlags {
+    /// Whether nodes prove to each other that they belong together.
+    pub(crate) fn authenticates_links(&self) -> bool {
+        self.secret_file.is_some() || self.tls.covers_links()
+    }
+
+    /// The node at `address`, which is `lane` ports after the first of this process. `data` stands
+    /// for `--data` if that is not given.
+    pub(crate) fn config(
+        &self,
+        layout: &Layout,
+        address: &str,
+        lane: u16,
+        data: &Path,
+    ) -> anyhow::Result<Config> {
+        let me = layout.node_at(address).with_context(|| format!("{address} is in no list"))?;
+        let ((host, port), data) = (host_and_port(address), self.data.as_deref().unwrap_or(data));
+        let zone = self.zone.clone().unwrap_or_default();
+        let secrets = self.secret_file.as_deref().map(read_secrets).transpose()?;
+        Ok(Config {
+            layout: layout.clone(),
+            me,
+            bind: self.bind,
+            stop_wait: Duration::from_secs(self.stop_wait.unwrap_or(0)),
+            cluster_port: wish(self.cluster_port, lane)?,
+            http_port: wish(self.http_port, lane)?,
+            tls: self.tls.config(lane)?,
+            data: if lane == 0 { data.to_owned() } else { beside(data, port) },
+            options: NodeOptions {
+                password: self.password.hash()?,
+                link_secrets: secrets.unwrap_or_default(),
+                takes_remote_joins: self.authenticates_links() || self.insecure,
+                site: Site { zone, ..site_of(&format!("{host}:{}", port - lane)) },
+                ..node_options(self.sizes)
+            },
+            storage: storage_options(self.sizes),
+            max_memory: self.limits.max_memory,
+            used_memory,
+            parent: None,
+        })
+    }
+}
+
+/// The secrets in a file, one a line.
+fn read_secrets(file: &Path) -> anyhow::Result<LinkSecrets> {
+    let name = file.display();
+    let bytes = std::fs::read(file).with_context(|| format!("can't read the secret in {name}"))?;
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let secrets = LinkSecrets::new(lines.filter(|line| !line.is_empty()));
+    ensure!(!secrets.is_empty(), "{name} is empty: `openssl rand -hex 32` makes a secret");
+    Ok(secrets)
+}
+
+/// The machine and the process of the nodes whose first is at this address.
+fn site_of(first: &str) -> Site {
+    Site {
+        zone: String::new(),
+        machine: host_and_port(first).0.to_owned(),
+        process: first.to_owned(),
+    }
+}
+
+/// The parts of an address that was checked.
+pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    parts.unwrap_or((address, 0))
+}
+
+/// The port that is `lane` ports after the first.
+pub(crate) fn port_of_lane(first: u16, lane: u16) -> anyhow::Result<u16> {
+    first.checked_add(lane).context("--lanes: ports end at 65535")
 }
 
 /// Runs nodes of `up` until the process is told to stop or `up` ends.
 pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
     let file = ClusterFile::read(&run.cluster)?
         .with_context(|| format!("there is no {}", run.cluster.display()))?;
-    let options = NodeOptions { password: run.password.hash()?, ..node_options(run.sizes) };
+    let first = run.node.first().and_then(|node| file.layout.address(NodeId(*node)));
+    let (password, site) = (run.password.hash()?, site_of(first.unwrap_or_default()));
+    let options = NodeOptions { password, site, ..node_options(run.sizes) };
     let nodes = run.node.iter().zip(&run.data).map(|(&node, data)| Config {
         layout: file.layout.clone(),
         me: NodeId(node),
+        bind: None,
+        stop_wait: Duration::ZERO,
         cluster_port: PortWish::Default,
         http_port: PortWish::Default,
         tls: run.trial_tls.as_deref().map(Trial::config),
@@ -88,7 +147,8 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
     start(nodes.collect())
 }
 
-fn start(nodes: Vec<Config>) -> anyhow::Result<ExitCode> {
+/// Runs nodes until the process is told to stop.
+pub(crate) fn start(nodes: Vec<Config>) -> anyhow::Result<ExitCode> {
     flotilla_server::run(nodes)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -98,9 +158,7 @@ fn wish(asked: Option<u16>, lane: u16) -> anyhow::Result<PortWish> {
     Ok(match asked {
         None => PortWish::Default,
         Some(0) => PortWish::Off,
-        Some(port) => {
-            PortWish::Asked(port.checked_add(lane).context("--lanes: ports end at 65535")?)
-        }
+        Some(port) => PortWish::Asked(port_of_lane(port, lane)?),
     })
 }
 
@@ -118,8 +176,10 @@ fn storage_options(sizes: Sizes) -> StorageOptions {
 }
 
 /// The same however the address was spelled. Colons of IPv6 stay out of names of directories.
-fn default_directory(ip: IpAddr, port: u16) -> PathBuf {
-    PathBuf::from("flotilla-data").join(format!("{}-{port}", ip.to_string().replace(':', "_")))
+fn default_directory(address: &str) -> PathBuf {
+    let (host, port) = host_and_port(address);
+    let host = host.trim_matches(['[', ']']).replace(':', "_");
+    PathBuf::from("flotilla-data").join(format!("{host}-{port}"))
 }
 
 /// The directory of another node of this process.
@@ -135,7 +195,8 @@ mod tests {
 
     #[test]
     fn an_address_has_one_directory() {
-        let directory = |ip: &str| default_directory(ip.parse().expect("an address"), 7001);
+        let directory =
+            |ip: &str| default_directory(&partitions::join(ip, 7001).expect("an address"));
         assert_eq!(directory("::1"), Path::new("flotilla-data/__1-7001"));
         assert_eq!(directory("0:0:0:0:0:0:0:1"), directory("::1"));
     }

@@ -1,7 +1,7 @@
-//! Where `flotilla run` has its settings from: flags, the environment, and a file in TOML. A flag
+//! The settings of `serve` and `run`: flags, the environment, and a file in TOML. A flag
 //! is stronger than the environment, and that is stronger than the file.
 //!
-//! Each argument of `run` has a key, `http-port` for `--http-port`, and a variable,
+//! Each of their arguments has a key, `http-port` for `--http-port`, and a variable,
 //! `FLOTILLA_HTTP_PORT`. No list of them is kept: what file and environment say becomes the default
 //! of the argument, so that new flags have theirs, and all values are checked alike.
 
@@ -17,8 +17,8 @@ use toml::de::{DeTable, DeValue};
 
 use crate::arguments::Arguments;
 
-/// The verb that has settings.
-const VERB: &str = "run";
+/// The verbs that have settings.
+const VERBS: [&str; 2] = ["run", "serve"];
 /// The flag that names the file, which is no setting itself.
 const CONFIG: &str = "config";
 /// A service named `flotilla` has Kubernetes set `FLOTILLA_PORT` to an address that begins so.
@@ -36,8 +36,8 @@ struct Setting {
 /// The settings, by the ids of their arguments.
 type Settings = BTreeMap<String, Setting>;
 
-/// Reads a command line, and for `run` the rest of its settings; `variable` looks into the
-/// environment.
+/// Reads a command line, and for `serve` and `run` the rest of its settings; `variable` looks into
+/// the environment.
 pub(crate) fn arguments(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -47,13 +47,14 @@ pub(crate) fn arguments(
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
     let mut command = Arguments::command();
     // Whatever is wrong with the words is said below, by the command as people know it.
-    let asked = command.clone().mut_subcommand(VERB, all_optional).try_get_matches_from(&words);
-    if let Ok(asked) = asked
-        && let Some((VERB, run)) = asked.subcommand()
+    let lenient =
+        VERBS.iter().fold(command.clone(), |it, verb| it.mut_subcommand(verb, all_optional));
+    if let Ok(asked) = lenient.try_get_matches_from(&words)
+        && let Some((verb, run)) = asked.subcommand().filter(|(verb, _)| VERBS.contains(verb))
     {
         let file = run.get_one::<PathBuf>(CONFIG).cloned();
         let file = file.or_else(|| variable(&variable_of(CONFIG)).map(PathBuf::from));
-        let described = command.find_subcommand(VERB).expect("it is a verb").clone();
+        let described = command.find_subcommand(verb).expect("it is a verb").clone();
         let mut settings = Settings::new();
         if let Some(file) = &file {
             settings = of_file(&described, file)?;
@@ -70,7 +71,7 @@ pub(crate) fn arguments(
             {
                 return Err(missing(arg, file.as_deref()));
             }
-            command = command.mut_subcommand(VERB, |run| with_defaults(run, &settings));
+            command = command.mut_subcommand(verb, |run| with_defaults(run, &settings));
         }
     }
     let mut matches = command.try_get_matches_from(words)?;
@@ -108,7 +109,7 @@ fn check(run: &Command, settings: &Settings) -> Result<(), Error> {
     for (id, Setting { value, place }) in settings {
         let alone = all_optional(run.clone());
         let alone = alone.mut_arg(id, |arg| arg.default_value(value.clone()));
-        if let Err(error) = alone.try_get_matches_from([VERB]) {
+        if let Err(error) = alone.try_get_matches_from([run.get_name()]) {
             let text = error.to_string();
             let reason = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
             return Err(wrong(format_args!("{place}: {reason}")));
@@ -229,17 +230,17 @@ max-memory = '2gb'
     #[test]
     fn a_file_alone_is_enough() {
         let run = run(FILE, &[], &[]).expect("all is there");
-        assert_eq!((run.ip_address.as_str(), run.port, run.lanes), ("10.0.0.1", 7001, 2));
+        assert_eq!((run.ip_address.as_str(), run.port, run.node.lanes), ("10.0.0.1", 7001, 2));
         let lists = flotilla_shard::partitions::parse(&run.partitions).expect("it is a list");
         assert_eq!(lists, [vec!["10.0.0.1:7001", "10.0.0.2:7001"], vec!["10.0.0.2:7002"]]);
-        assert_eq!((run.http_port, run.cluster_port), (Some(0), None));
-        assert_eq!(run.limits.max_memory, Some(2 << 30));
+        assert_eq!((run.node.http_port, run.node.cluster_port), (Some(0), None));
+        assert_eq!(run.node.limits.max_memory, Some(2 << 30));
     }
 
     #[test]
     fn flags_are_stronger_than_the_environment_and_that_than_the_file() {
         let data = |variables: &[_], flags: &[_]| {
-            run(FILE, variables, flags).expect("all is there").data.expect("it is given")
+            run(FILE, variables, flags).expect("all is there").node.data.expect("it is given")
         };
         let (variable, flag) = (("FLOTILLA_DATA", "/data/variable"), ["--data", "/data/flag"]);
         assert_eq!(data(&[], &[]), Path::new("/data/file"));
@@ -285,7 +286,7 @@ max-memory = '2gb'
     #[test]
     fn every_argument_has_a_key() {
         let command = Arguments::command();
-        let verb = command.find_subcommand(VERB).expect("it is a verb");
+        let verb = command.find_subcommand("run").expect("it is a verb");
         for (key, arg) in keyed(verb) {
             let is_known = |text: &str| !text.contains("there is no key");
             let told =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use flotilla_server::Status as NodeSays;
+use flotilla_server::{MoveStatus, Status as NodeSays};
+use flotilla_shard::MemberState;
 
 use crate::arguments::Status;
 use crate::client::{first_success, is_late};
@@ -19,7 +20,7 @@ use crate::upgrade::standing;
 use crate::view::{ClusterView, NodeView, ShardView, address};
 
 /// How long a node may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replicas are always a moment behind their leader: they have so long to get what it had when it
 /// was asked.
 const MOMENT: Duration = Duration::from_millis(500);
@@ -34,6 +35,9 @@ const WAIT_EVERY: Duration = Duration::from_millis(300);
 pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
     let until = Instant::now() + Duration::from_secs(status.wait.unwrap_or(0).into());
     let login = status.login.read()?;
+    if status.watch {
+        return watch(status, &login);
+    }
     let view = loop {
         let looked = look_for_a_moment(&status.at, &login);
         if looked.as_ref().is_ok_and(ClusterView::is_well) || Instant::now() >= until {
@@ -41,13 +45,75 @@ pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
         }
         thread::sleep(WAIT_EVERY);
     };
-    let mut out = std::io::stdout().lock();
-    if status.json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&view)?)?;
-    } else {
-        write!(out, "{}", tables(&view))?;
-    }
+    show(&view, status.json)?;
     Ok(if view.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
+    let text = if json { serde_json::to_string_pretty(view)? + "\n" } else { tables(view) };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+/// Shows the cluster again whenever its nodes or moves change. Once the cluster is known, any of
+/// its nodes will do, so that watching outlasts the node that was named.
+fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
+    let (mut view, mut shown) = (look_for_a_moment(&status.at, login)?, None);
+    loop {
+        let states = view.nodes.iter().map(|it| (it.id, it.state, it.up, it.ready, it.leads.len()));
+        let news = Some((states.collect::<Vec<_>>(), progress(&view)));
+        if news != shown {
+            if std::io::stdout().is_terminal() && !status.json {
+                // Clears the screen.
+                write!(std::io::stdout(), "\x1b[H\x1b[2J")?;
+            }
+            show(&view, status.json)?;
+            shown = news;
+        }
+        thread::sleep(WAIT_EVERY);
+        let members = view.nodes.iter().filter(|node| view.is_active(node.id));
+        let at: Vec<&str> = members.map(|it| it.address.as_str()).chain([&*status.at]).collect();
+        view = look_for_a_moment(&at.join(","), login).unwrap_or(view);
+    }
+}
+
+/// The moves that are under way and the planner's notes, a line each.
+pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
+    let line = |change: &MoveStatus| {
+        let shard = view.shards.iter().find(|shard| shard.id == change.shard);
+        let target =
+            shard.and_then(|it| it.replicas.iter().find(|it| change.to.contains(&it.node)));
+        let step = match (change.copied_percent, target) {
+            _ if shard.is_none_or(|shard| shard.leader.is_none()) => {
+                "waits for a leader".to_owned()
+            }
+            (Some(percent), _) => format!("copying, {percent} %"),
+            (None, Some(target)) if target.applied == 0 => "waits for its turn".to_owned(),
+            (None, Some(_)) => "catching up".to_owned(),
+            (None, None) => "changing the voters".to_owned(),
+        };
+        let nodes = |word, nodes: &[u32]| match nodes {
+            [] => String::new(),
+            nodes => format!(" {word} node {}", joined(nodes.iter())),
+        };
+        let (from, to) = (nodes("from", &change.from), nodes("to", &change.to));
+        let reason = format!("{:?}", change.reason).to_lowercase();
+        format!("shard {}{from}{to} ({reason}): {step}", change.shard)
+    };
+    view.moves.iter().map(line).chain(view.planner_notes.iter().cloned()).collect()
+}
+
+/// The shards that one more failed node would stop, grouped by the nodes that they depend on.
+fn risks(view: &ClusterView) -> String {
+    let mut groups = BTreeMap::<Vec<u32>, Vec<u32>>::new();
+    for (shard, nodes) in view.at_risk() {
+        groups.entry(nodes).or_default().push(shard);
+    }
+    let group = |(nodes, shards): (&Vec<u32>, &Vec<u32>)| {
+        let nodes: Vec<String> = nodes.iter().map(u32::to_string).collect();
+        format!("shards {} (node {})", joined(shards.iter()), nodes.join(" or "))
+    };
+    let groups: Vec<String> = groups.iter().map(group).collect();
+    if groups.is_empty() { "nothing".to_owned() } else { groups.join("; ") }
 }
 
 /// Looks until each replica has what was committed at the first look, or for a moment.
@@ -172,6 +238,12 @@ fn tables(view: &ClusterView) -> String {
         let _ = writeln!(out, "{}", standing(view));
     }
     let _ = write!(out, "\n{}\n\n{}\n", nodes(view), shards(view));
+    if !view.shards.is_empty() && view.shards.iter().all(|shard| shard.leader.is_some()) {
+        let _ = write!(out, "\none more loss stops: {}\n", risks(view));
+    }
+    for line in progress(view) {
+        let _ = writeln!(out, "{line}");
+    }
     for node in view.nodes.iter().filter(|node| !node.silence.is_empty()) {
         let _ = write!(out, "\nnode {}: {}\n", node.id, node.silence);
     }
@@ -202,6 +274,8 @@ fn nodes(view: &ClusterView) -> Table {
     for node in &view.nodes {
         let state = match (node.up, node.ready) {
             (false, _) => "no answer",
+            (true, _) if node.state == MemberState::Leaving => "leaving",
+            (true, _) if node.state == MemberState::Left => "left",
             (true, false) => "not ready",
             (true, true) if node.disk_full => "disk full",
             (true, true) if node.memory_full => "memory full",
@@ -209,7 +283,11 @@ fn nodes(view: &ClusterView) -> Table {
         };
         table.add_row([
             node.id.to_string(),
-            node.address.clone(),
+            if node.zone.is_empty() {
+                node.address.clone()
+            } else {
+                format!("{} ({})", node.address, node.zone)
+            },
             port(node.cluster_port),
             port(node.http_port),
             state.to_owned(),

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use flotilla_server::{Authority, TlsClient, TlsConfig};
 
@@ -20,7 +20,7 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// A PEM file with the authorities of the nodes' certificates: links between nodes use TLS, and
-    /// each node has to show its certificate, which names its IP address. The same for all nodes
+    /// each node has to show its certificate, which names its host. The same for all nodes
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
     /// A PEM file with authorities: clients that use TLS need a certificate of one of them
@@ -36,11 +36,29 @@ pub(crate) struct TlsFlags {
 }
 
 impl TlsFlags {
+    /// Whether links between nodes use TLS.
+    pub(crate) fn covers_links(&self) -> bool {
+        self.tls_ca.is_some()
+    }
+
     /// What the node gets that is so many ports after the first of its process.
     pub(crate) fn config(&self, lane: u16) -> anyhow::Result<Option<TlsConfig>> {
         let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) else {
+            // Settings from a file or the environment are not held to `requires`.
+            let is_wanted = self.tls_cert.is_some()
+                || self.tls_key.is_some()
+                || self.tls_ca.is_some()
+                || self.tls_clients_ca.is_some()
+                || self.tls_port.is_some()
+                || self.tls_only;
+            ensure!(!is_wanted, "TLS needs both a certificate and its key: --tls-cert, --tls-key");
             return Ok(None);
         };
+        if self.tls_clients_ca.is_some() && !self.tls_only && lane == 0 {
+            flotilla_server::warn(format_args!(
+                "clients without TLS need no certificate: --tls-only refuses them"
+            ));
+        }
         let port =
             self.tls_port.map(|port| port.checked_add(lane).context("--lanes: ports end at 65535"));
         Ok(Some(TlsConfig {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_server::Status;
+use flotilla_shard::NodeId;
 use rustix::fs::{FlockOperation, flock};
 use signal_hook::iterator::Signals;
 
@@ -161,31 +162,45 @@ fn is_asked_to_stop(stop: &Receiver<()>) -> bool {
     !matches!(stop.recv_timeout(LOOK_EVERY), Err(RecvTimeoutError::Timeout))
 }
 
-/// What the nodes say once all are ready; `None` if it is time to stop.
+/// What the nodes say once all that have not left are ready; `None` if it is time to stop.
 fn wait_until_ready(
     file: &ClusterFile,
     children: &mut Children,
     login: &Login,
     stop: &Receiver<()>,
 ) -> anyhow::Result<Option<Vec<Status>>> {
-    let mut ready = Vec::new();
-    while ready.len() < file.layout.nodes.len() {
+    let mut ready: Vec<Status> = Vec::new();
+    loop {
+        let is_done = |node: NodeId| {
+            let has_left = |status: &Status| status.nodes.iter().all(|it| it.id != node.0);
+            ready.iter().any(|status| status.me == node.0 || has_left(status))
+        };
+        let nodes = file.layout.node_ids().zip(&file.layout.nodes);
+        let missing: Vec<_> = nodes.filter(|(node, _)| !is_done(*node)).collect();
+        if missing.is_empty() {
+            return Ok(Some(ready));
+        }
         if is_asked_to_stop(stop) {
             return Ok(None);
         }
-        if let Some((name, status)) = children.take_ended().first() {
+        let failed = children.take_ended().into_iter().find(|(_, status)| !status.success());
+        if let Some((name, status)) = failed {
             bail!(
                 "the process of {name} has ended before the cluster was ready ({status}): see \
                  above why"
             );
         }
-        match ask(&file.layout.nodes[ready.len()], login) {
-            Ok(status) if status.ready => ready.push(status),
-            Err(error) if error.is::<Refused>() => return Err(error),
-            _ => {}
+        if children.is_empty() {
+            bail!("no node is left: see above why");
+        }
+        for (_, address) in missing {
+            match ask(address, login) {
+                Ok(status) if status.ready => ready.push(status),
+                Err(error) if error.is::<Refused>() => return Err(error),
+                _ => {}
+            }
         }
     }
-    Ok(Some(ready))
 }
 
 fn watch(mut children: Children, stop: &Receiver<()>) -> anyhow::Result<ExitCode> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_server::{NodeStatus, ReplicaStatus, ShardStatus, Status};
-use flotilla_shard::{ShardId, Slot, SlotMap, SlotMapError};
+use flotilla_server::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status};
+use flotilla_shard::{MemberState, Settings, ShardId, Slot, SlotMap, SlotMapError};
 use serde::Serialize;
 
 /// The whole cluster.
@@ -19,6 +19,12 @@ pub(crate) struct ClusterView {
     pub(crate) nodes: Vec<NodeView>,
     /// The shards, meta (0) first.
     pub(crate) shards: Vec<ShardView>,
+    /// The operator's settings.
+    pub(crate) settings: Settings,
+    /// The changes of voters that are under way.
+    pub(crate) moves: Vec<MoveStatus>,
+    /// Why the planner does less than an operator may expect.
+    pub(crate) planner_notes: Vec<String>,
 }
 
 /// One node.
@@ -34,6 +40,12 @@ pub(crate) struct NodeView {
     pub(crate) cluster_port: u16,
     /// 0 if off.
     pub(crate) http_port: u16,
+    /// Whether it stays.
+    pub(crate) state: MemberState,
+    /// Its zone; empty if it has none.
+    pub(crate) zone: String,
+    /// The snapshots that it has received since its start.
+    pub(crate) snapshots_received: u64,
     /// Whether it answered.
     pub(crate) up: bool,
     /// The cluster's feature level, as it knows it.
@@ -125,7 +137,13 @@ pub(crate) struct ReplicaView {
 impl ClusterView {
     /// Puts together what the nodes said; at least one did.
     pub(crate) fn merge(said: &BTreeMap<u32, Status>) -> Self {
-        let newest = said.values().max_by_key(|status| (status.epoch, status.nodes.len()));
+        let newest = newest(said);
+        let mut moves = newest.map(|status| status.moves.clone()).unwrap_or_default();
+        for change in &mut moves {
+            let all = said.values().flat_map(|status| &status.moves);
+            change.copied_percent =
+                all.filter(|it| it.shard == change.shard).find_map(|it| it.copied_percent);
+        }
         let (nodes, cluster) =
             newest.map(|status| (status.nodes.clone(), status.cluster.clone())).unwrap_or_default();
         let shards: Vec<_> = shard_ids(said).map(|shard| ShardView::merge(shard, said)).collect();
@@ -135,7 +153,26 @@ impl ClusterView {
             level: said.values().map(|status| status.level).max().unwrap_or(0),
             nodes: nodes.iter().map(|node| NodeView::merge(node, said, &shards)).collect(),
             shards,
+            settings: newest.map(|status| status.settings).unwrap_or_default(),
+            moves,
+            planner_notes: said.values().flat_map(|it| it.planner_notes.clone()).collect(),
         }
+    }
+
+    /// Whether a node is a member that does not leave.
+    pub(crate) fn is_active(&self, node: u32) -> bool {
+        self.nodes.iter().any(|known| known.id == node && known.state == MemberState::Active)
+    }
+
+    /// The shards that would stop if one more node failed, with these nodes.
+    pub(crate) fn at_risk(&self) -> Vec<(u32, Vec<u32>)> {
+        let risk = |shard: &ShardView| {
+            let voters = || shard.replicas.iter().filter(|replica| replica.voter);
+            let live = voters().filter(|it| matches!(it.role.as_str(), "leader" | "follower"));
+            let live: Vec<u32> = live.map(|replica| replica.node).collect();
+            (live.len() == voters().count() / 2 + 1).then_some((shard.id, live))
+        };
+        self.shards.iter().filter_map(risk).collect()
     }
 
     /// Notes which replicas have what was committed at these indexes, by shard.
@@ -162,9 +199,10 @@ impl ClusterView {
     }
 
     /// Whether all is well, so that any one node may be stopped: each answers, is ready and has
-    /// room for more data, each shard has a leader, and each replica has caught up.
+    /// room for more data, each shard has a leader, each replica has caught up, and none moves.
     pub(crate) fn is_well(&self) -> bool {
         !self.cluster.is_empty()
+            && self.moves.is_empty()
             && self.nodes.iter().all(|node| node.up && node.ready)
             && !self.nodes.iter().any(|node| node.disk_full || node.memory_full)
             && self.shards.iter().all(|shard| {
@@ -196,6 +234,11 @@ impl ClusterView {
 /// The part of an incarnation that counts the starts with one disk; above it is the disk's number.
 const STARTS: u64 = u32::MAX as u64;
 
+/// The node with the newest maps. A node that has left knows only itself.
+fn newest(said: &BTreeMap<u32, Status>) -> Option<&Status> {
+    said.values().max_by_key(|status| (status.epoch, status.map_version, status.nodes.len()))
+}
+
 fn shard_ids(said: &BTreeMap<u32, Status>) -> impl Iterator<Item = u32> {
     let ids = said.values().flat_map(|status| status.shards.iter().map(|shard| shard.id));
     ids.collect::<std::collections::BTreeSet<_>>().into_iter()
@@ -215,6 +258,9 @@ impl NodeView {
             address: address(node),
             cluster_port: known.cluster_port,
             http_port: known.http_port,
+            state: node.state,
+            zone: node.zone.clone(),
+            snapshots_received: own.map_or(0, |status| status.snapshots_received),
             up: own.is_some(),
             level: own.map_or(0, |status| status.level),
             known_level: own.map_or(0, |status| status.known_level),
@@ -269,8 +315,8 @@ impl ShardView {
             .collect();
         let (leader, term) = leader(&views, &replicas);
         let newest = replicas.iter().max_by_key(|(_, replica)| replica.applied);
-        let widest = views.iter().max_by_key(|view| view.voters.len() + view.learners.len());
-        let mut members: Vec<(u32, bool)> = widest
+        let placed = self::newest(said).and_then(|it| it.shards.iter().find(|it| it.id == shard));
+        let mut members: Vec<(u32, bool)> = placed
             .map(|view| {
                 let voters = view.voters.iter().map(|&node| (node, true));
                 voters.chain(view.learners.iter().map(|&node| (node, false))).collect()

@@ -75,10 +75,11 @@ const PURE: [&str; 8] = ["raft", "resp", "shard", "kv", "access", "storage", "no
 
 /// What pure crates may take from others: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 11] = [
+const PURE_DEPENDENCIES: [&str; 12] = [
     "crc-fast",
     "foldhash",
     "hashbrown",
+    "hmac",
     "lz4_flex",
     "rapidhash",
     "serde",

@@ -76,9 +76,12 @@ mod tests {
     #[test]
     fn of_two_changes_of_one_map_the_first_counts() {
         let mut machine = Machine::new(1, &[]);
-        let first = ClusterMap { version: 2, level: 1 };
+        let first = ClusterMap { version: 2, level: 1, membership: None };
         apply(&mut machine, &map_entry(&first));
-        for other in [ClusterMap { version: 2, level: 9 }, ClusterMap { version: 4, level: 9 }] {
+        for other in [
+            ClusterMap { version: 2, level: 9, membership: None },
+            ClusterMap { version: 4, level: 9, membership: None },
+        ] {
             apply(&mut machine, &map_entry(&other));
             assert_eq!(machine.cluster_map(), Some(&first));
         }
@@ -95,7 +98,7 @@ mod tests {
         apply(&mut machines[1], &tick);
         assert_eq!(machines[0].state_hash(), machines[1].state_hash());
         assert_eq!(restored(&mut machines[0]).cluster_map(), None);
-        let map = ClusterMap { version: 2, level: 1 };
+        let map = ClusterMap { version: 2, level: 1, membership: None };
         apply(&mut machines[1], &map_entry(&map));
         assert_ne!(machines[0].state_hash(), machines[1].state_hash());
         let copy = restored(&mut machines[1]);

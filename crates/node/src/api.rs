@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_access::Users;
 use flotilla_raft::Index;
-use flotilla_shard::ShardId;
+use flotilla_shard::{Request, ShardId};
 
 use crate::event::Now;
 use crate::node::Node;
@@ -37,12 +37,33 @@ impl Node {
 
     /// Whether a client has asked something that it has no answer to yet.
     pub fn owes_answers(&self) -> bool {
-        let sleeps = |number| self.clients.sleepers.is_asleep(number);
-        let waits = |caller: &crate::clients::callers::Caller| {
-            let is_asked = caller.client.pending() > 0 && !caller.sleeps.is_some_and(sleeps);
-            is_asked || caller.stalled || caller.parked.is_some()
-        };
-        self.clients.callers.iter().any(waits)
+        self.clients.owes_answers()
+    }
+
+    /// The node is to stop: it transfers its leaderships, takes no more, and asks its peers whether
+    /// it may go. It serves its clients and votes as before.
+    pub fn begin_stop(&mut self, now: Now) {
+        self.cluster.begin_stop(&mut self.cx, &mut self.shards, now);
+    }
+
+    /// Whether a node that stops still leads a shard that another node is about to take over.
+    pub fn is_transferring(&self) -> bool {
+        self.cluster.is_transferring(&self.shards)
+    }
+
+    /// The reason for which a node that stops should stay for now, if there is one.
+    pub fn stop_waits_for(&self) -> Option<String> {
+        self.cluster.stop_waits_for(&self.cx)
+    }
+
+    /// Whether every data shard has a leader within reach.
+    pub fn reaches_leaders(&self) -> bool {
+        self.cx.data_shards.iter().all(|shard| self.shards.target_of(&self.cx, *shard).is_some())
+    }
+
+    /// An operator's request, on meta's leader. Returns the moves that will follow, or the refusal.
+    pub fn request(&mut self, request: Request, now: Now) -> Result<Vec<String>, String> {
+        self.cluster.on_request(&self.cx, &self.shards, (request, false), now.time)
     }
 
     /// Takes back the memory of an [`Output::Send`](crate::Output::Send) whose bytes have left, for

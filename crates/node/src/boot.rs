@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_access::Secrets;
 use flotilla_kv::entry::Origin;
 use flotilla_raft::Recovered;
-use flotilla_shard::{Layout, NodeId, ShardId, StorageId};
+use flotilla_shard::{FoundingRecord, Layout, MemberState, NodeId, ShardId, StorageId};
 
 use crate::clients::Clients;
 use crate::clients::access::Access;
 use crate::cluster::Cluster;
-use crate::cluster::founding::{Founding, NodeState};
+use crate::cluster::founding::{Founding, NodeState, Start};
 use crate::context::Context;
 use crate::event::Now;
 use crate::log_writes::Writing;
@@ -43,9 +43,10 @@ impl Durability {
 /// What a node is started with.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// The nodes and shards asked for. After the founding only compared with the record.
+    /// The nodes and shards asked for. After the founding its addresses only help to find the other
+    /// nodes.
     pub layout: Layout,
-    /// Which of the layout's nodes this is.
+    /// The node of the layout whose address this node has.
     pub me: NodeId,
     /// What the log remembers of the node itself; `None` on a fresh disk.
     pub node_state: Option<Vec<u8>>,
@@ -84,10 +85,29 @@ impl Boot {
     }
 }
 
+/// Why a node does not start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BootError {
+    /// The disk or the layout can't be used.
+    #[error("{0}")]
+    Refused(String),
+    /// The node has left its cluster, so its data is worthless.
+    #[error(
+        "node {0} has left its cluster: empty its data directory, or start it by `flotilla serve`, \
+         which joins as a new node"
+    )]
+    Left(NodeId),
+}
+
 impl Node {
-    /// Starts a node. An error says in words why this disk or layout can't be started with.
-    pub fn new(boot: Boot, now: Now) -> Result<Self, String> {
-        let mut state = state_of(&boot)?;
+    /// Starts a node.
+    pub fn new(boot: Boot, now: Now) -> Result<Self, BootError> {
+        let missing = || BootError::Refused(format!("node {} is not in the layout", boot.me));
+        let address = boot.layout.address(boot.me).ok_or_else(missing)?.to_owned();
+        let mut state = state_of(&boot, &address).map_err(BootError::Refused)?;
+        if state.members().is_some_and(|it| it.state_of(state.me) == MemberState::Left) {
+            return Err(BootError::Left(state.me));
+        }
         let is_new = boot.node_state.is_none();
         let (unused, found) = (is_new || state.clears, boot.shards.keys().chain(boot.lost.keys()));
         state.clears = false;
@@ -101,16 +121,19 @@ impl Node {
         let origin =
             Origin { node: me.0, incarnation: state.incarnation, nonce: boot.nonce, lane: 0 };
         state.bury(&boot);
+        let has_moved = state.announce(&address);
         let writing = Writing::new(state.encode(), removed);
         let layout = state.layout_in_force(&boot.layout).clone();
-        if layout.address(me) != Some(&state.address) {
-            return Err(format!("node {me} of the list asked for is not {}", state.address));
+        if !state.founded && layout.address(me) != Some(&state.address) {
+            let reason = format!("node {me} of the list asked for is not {}", state.address);
+            return Err(BootError::Refused(reason));
         }
-        let founding = Founding::new(&boot.layout, me, state, boot.options.known_level);
+        let start = Start::of(&boot.options, &address);
+        let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Access::new(boot.options.password, boot.secrets.clone());
         let mut node = Self {
-            cx: Context::new(&boot, (layout, me), origin, writing, now),
-            cluster: Cluster::new(founding, StorageId(boot.storage_id), now.time),
+            cx: Context::new(&boot, (layout, me, address), origin, writing, now),
+            cluster: Cluster::new(founding, &boot, has_moved, now.time),
             shards: Shards::new(boot, !unused, now),
             clients: Clients::new(access, now.time),
         };
@@ -122,19 +145,21 @@ impl Node {
     }
 }
 
+/// Whether a node may take another address: its cluster is founded, and it finds that by seeds or
+/// has a list of the same shape. With any other list the directory is most likely the wrong one.
+fn may_move(state: &NodeState, boot: &Boot) -> bool {
+    let fits = |record: &FoundingRecord| record.layout.shards == boot.layout.shards;
+    state.record().is_some_and(|record| boot.options.serve.is_some() || fits(record))
+}
+
 /// What the disk remembers of the node, if it may be this one.
-fn state_of(boot: &Boot) -> Result<NodeState, String> {
-    let address = boot
-        .layout
-        .address(boot.me)
-        .ok_or_else(|| format!("node {} is not in the layout", boot.me))?
-        .to_string();
+fn state_of(boot: &Boot, address: &str) -> Result<NodeState, String> {
     let mut state = match &boot.node_state {
         Some(bytes) => {
             NodeState::decode(bytes, boot.options.known_level).map_err(|error| error.to_string())?
         }
         // A disk that has lost all is a blank one; the shards go with it.
-        None => NodeState::new(StorageId(boot.storage_id), boot.me, address.clone()),
+        None => NodeState::new(StorageId(boot.storage_id), boot.me, address.to_owned()),
     };
     let is_new = boot.node_state.is_none();
     state.forgot |= is_new && boot.has_past();
@@ -144,7 +169,9 @@ fn state_of(boot: &Boot) -> Result<NodeState, String> {
                     empty its data directory and start it again"
             .to_string());
     }
-    if state.address != address {
+    if state.proposed.is_none() {
+        address.clone_into(&mut state.address);
+    } else if state.address != address && !may_move(&state, boot) {
         return Err(format!(
             "the data directory belongs to node {} at {}, and this is {address}: start it with a \
              directory of its own",

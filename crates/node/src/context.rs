@@ -5,10 +5,11 @@
 //! is lent those below it for a call and knows none above it. What concerns a part above is left
 //! here as news, which the node passes on when the call is over.
 
+use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
 use flotilla_raft::Time;
-use flotilla_shard::{ClusterMap, FoundingRecord, Layout, NodeId, ShardId, SlotMap};
+use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, SlotMap};
 
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
@@ -26,6 +27,8 @@ pub(crate) struct Context {
     /// The layout in force: the record's, once there is one.
     pub(crate) layout: Layout,
     pub(crate) me: NodeId,
+    /// The address of this node in this boot, `host:port`.
+    pub(crate) address: String,
     pub(crate) origin: Origin,
     /// Seeds the jitter of elections.
     pub(crate) seed: u64,
@@ -37,6 +40,10 @@ pub(crate) struct Context {
     pub(crate) booted: bool,
     /// Set by a fatal notice: the node takes no part any more.
     pub(crate) stopped: bool,
+    /// The node was told to stop: it takes no leaderships.
+    pub(crate) is_stopping: bool,
+    /// The node leaves and has no replicas any more: it refuses its clients' commands.
+    pub(crate) is_draining: bool,
     /// The clocks of the last turn's end.
     pub(crate) last_now: Now,
 
@@ -48,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) data_shards: Vec<ShardId>,
     /// The newest committed cluster map that is known here.
     pub(crate) cluster_map: Option<ClusterMap>,
+    /// Its nodes and placements; empty before the founding.
+    pub(crate) members: Membership,
     /// Its feature level; 0 before the founding.
     pub(crate) level: u8,
 
@@ -56,6 +65,8 @@ pub(crate) struct Context {
     /// What peers are told of this node.
     pub(crate) claims: Claims,
     pub(crate) next_dial: u64,
+    /// The source of nonces.
+    pub(crate) secrets: Secrets,
     /// What is to be written to the log.
     pub(crate) writing: Writing,
     /// Every frame up to this one was found durable at this boot.
@@ -76,6 +87,8 @@ pub(crate) struct Context {
 pub(crate) struct News {
     /// Something has changed that may let the cluster map or its level change.
     pub(crate) map_may_change: bool,
+    /// The membership has changed, and was this before.
+    pub(crate) members_before: Option<Membership>,
     /// A shard takes nothing of this boot, since it knows a later one of this node.
     pub(crate) fenced: Option<(ShardId, u64)>,
     /// Clients that wait for keys of a shard have something there.
@@ -90,7 +103,7 @@ impl Context {
     /// That of a node that starts, at a place in this layout.
     pub(crate) fn new(
         boot: &Boot,
-        (layout, me): (Layout, NodeId),
+        (layout, me, address): (Layout, NodeId, String),
         origin: Origin,
         writing: Writing,
         now: Now,
@@ -100,6 +113,7 @@ impl Context {
             peers: Peers::of(&layout, me),
             layout,
             me,
+            address,
             origin,
             seed: boot.seed,
             started: now,
@@ -107,15 +121,19 @@ impl Context {
             durable_disk: boot.durable,
             booted: false,
             stopped: false,
+            is_stopping: false,
+            is_draining: false,
             last_now: now,
             record: None,
             map: None,
             data_shards: Vec::new(),
             cluster_map: None,
+            members: Membership::default(),
             level: 0,
             links: Links::default(),
             claims: Claims { generation: 1, ..Claims::default() },
             next_dial: ConnId::FIRST_DIALED.0,
+            secrets: boot.secrets.fork("links"),
             writing,
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
@@ -136,6 +154,31 @@ impl Context {
     /// needs another level, but that the cluster is not founded yet.
     pub(crate) fn level_for_clients(&self) -> u8 {
         if self.cluster_map.is_some() { self.level } else { self.options.known_level }
+    }
+
+    /// The version of the newest cluster map; 0 before the founding.
+    pub(crate) fn map_version(&self) -> u64 {
+        self.cluster_map.as_ref().map_or(0, |map| map.version)
+    }
+
+    /// This node and its peers, ascending.
+    pub(crate) fn node_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let mut nodes: Vec<NodeId> = self.peers.map.keys().copied().chain([self.me]).collect();
+        nodes.sort_unstable();
+        nodes.into_iter()
+    }
+
+    /// The present address of a node; empty if the node is not known.
+    pub(crate) fn address_of(&self, node: NodeId) -> &str {
+        match self.peers.map.get(&node) {
+            None if node == self.me => &self.address,
+            peer => peer.map_or("", |peer| &peer.address),
+        }
+    }
+
+    /// The log that a leader keeps for followers that lag and get no snapshot, bytes.
+    pub(crate) fn held_bytes_per_shard(&self) -> usize {
+        self.options.catch_up_bytes as usize / self.data_shards.len().max(1)
     }
 
     /// Until when a request that comes now is held.

@@ -259,7 +259,7 @@ pub enum Output {
     Dial {
         /// The number for it.
         conn: ConnId,
-        /// `ip:port`.
+        /// `host:port`; the driver resolves a name anew for each connection.
         address: String,
     },
     /// Put these payloads in the place of damaged ones, in any later frame of the log; no answer.
@@ -377,6 +377,8 @@ pub enum Notice {
         /// How far all of them together are.
         percent: u8,
     },
+    /// News in words.
+    Info(String),
     /// A warning in words.
     Warning(String),
     /// The shard's state machine is halted on this node (P13).

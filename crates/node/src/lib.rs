@@ -8,7 +8,7 @@
 //! | part | what it has | may call |
 //! |---|---|---|
 //! | [`clients`](crate::client) | connections, their commands and what is open of them, transactions | `cluster`, `shards` |
-//! | `cluster` | founding, this disk's standing, new replicas, the feature level | `shards` |
+//! | `cluster` | founding, addresses, joins, stops, the planner, new replicas, the feature level | `shards` |
 //! | `shards` | replicas, what they hold as leaders, snapshots, room on disk and in memory | |
 //! | `context`, `transport` | what all share: options, links to other nodes, outputs | |
 //!
@@ -31,8 +31,7 @@
 //!   sent before that write is (the cores see to it, P5).
 //!
 //! # Left out
-//! More lanes than one, and moves of slots: the first map of slots counts, and replicas change only
-//! in the place of dead ones. Of the cluster map there is the feature level alone.
+//! More lanes than one, and moves of slots: the first map of slots counts, and whole replicas move.
 
 mod api;
 mod boot;
@@ -67,18 +66,19 @@ pub mod laws {
     }
 }
 
-pub use boot::{Boot, Durability};
+pub use boot::{Boot, BootError, Durability};
 pub use clients::activity::Traffic;
 pub use clients::command_counts::CommandCount;
 pub use clients::connection as client;
+pub use cluster::requests::setting;
 pub use durations::Durations;
 pub use event::*;
-pub use flotilla_access::{PasswordHash, Secrets, Users, Wanted, Withheld};
+pub use flotilla_access::{LinkSecrets, PasswordHash, Secrets, Users, Wanted, Withheld};
 pub use node::Node;
-pub use options::{FORMER_DISK_IS_LOST, Options};
+pub use options::{FORMER_DISK_IS_LOST, Options, Serve};
 pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;
 pub use status::figures::Figures;
 pub use status::inspect::Inspection;
-pub use status::{NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
+pub use status::{MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};

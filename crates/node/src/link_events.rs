@@ -1,17 +1,18 @@
 //! Connections as events: which are clients and which are links, packets, and the end of a link.
 
-use flotilla_raft::Input;
-use flotilla_shard::NodeId;
+use flotilla_raft::{Input, ReplicaId};
+use flotilla_shard::{Membership, NodeId, Request};
 
 use crate::clients::connection::Connected;
 use crate::cluster::founding::Output as FoundingOutput;
 use crate::event::{ConnId, Face, Notice, Now, Output};
 use crate::node::Node;
 use crate::transport::codec::{
-    Admitted, Asking, Claims, Hello, LinkError, MapNews, PREFACE, Packet, PacketKind, Purpose,
-    Sniff, decode_raft, sniff,
+    Admitted, Asking, Claims, Control, Hello, LinkError, MapNews, PREFACE, Packet, PacketKind,
+    Purpose, Sniff, decode_raft, sniff,
 };
 use crate::transport::links::{Link, Newcomer};
+use crate::transport::peers::Peer;
 
 /// Bytes that a link may send before its hello is there.
 const HELLO_BYTES_MAX: usize = 64 << 10;
@@ -63,7 +64,9 @@ impl Node {
             self.cx.outputs.push(Output::Close { conn });
             return;
         }
-        self.cx.links.insert(conn, Link::new(None, Purpose::Turns));
+        let remote = newcomer.connected.remote.parse::<core::net::SocketAddr>();
+        let is_local = remote.is_ok_and(|remote| remote.ip().is_loopback());
+        self.cx.links.insert(conn, Link { is_local, ..Link::new(None, Purpose::Turns) });
         self.on_link_received(conn, &newcomer.buffer[PREFACE.len()..], now);
     }
 
@@ -109,16 +112,16 @@ impl Node {
             self.close_link(conn, now);
         }
         self.cx.dial_peers(now.time);
+        for conn in self.cluster.introduce(&mut self.cx, now.time) {
+            self.close_link(conn, now);
+        }
     }
 
     pub(crate) fn on_dialed(&mut self, conn: ConnId, connected: bool, now: Now) {
-        let Some(link) = self.cx.links.get(conn) else { return };
-        let (node, purpose) = (link.node, link.purpose);
         if !connected {
             self.on_closed(conn, now);
-        } else if let Some(node) = node {
-            let to = (node, purpose);
-            self.cluster.send_hello(&mut self.cx, &self.shards, conn, to, now);
+        } else if self.cx.links.get(conn).is_some() && self.cx.open_link(conn, now) {
+            self.cluster.greet(&mut self.cx, &self.shards, conn, now);
         }
     }
 
@@ -142,6 +145,9 @@ impl Node {
 
     fn on_packet(&mut self, conn: ConnId, packet: &Packet, now: Now) -> Result<(), String> {
         let Self { cx, shards, cluster, clients } = self;
+        if packet.kind == PacketKind::Challenge {
+            return cluster.on_challenge(cx, shards, conn, &packet.body, now);
+        }
         if packet.kind == PacketKind::Hello {
             match cluster.on_hello(cx, shards, conn, packet, now)? {
                 None => {}
@@ -158,7 +164,13 @@ impl Node {
         if packet.kind == PacketKind::Founding {
             return cluster.on_founding(cx, conn, &packet.body, now).map_err(words);
         }
-        if link.stranger || !cluster.founding.admits(hello) {
+        let is_member = !link.stranger && cluster.founding.admits(hello);
+        if packet.kind == PacketKind::Control {
+            let sender = is_member.then_some(hello.from);
+            self.on_control(conn, sender, Control::decode(&packet.body).map_err(words)?, now);
+            return Ok(());
+        }
+        if !is_member {
             // It will be admitted once both ends know that they are founded; what it says until
             // then is repeated by whoever needs it.
             return Ok(());
@@ -170,7 +182,10 @@ impl Node {
         }
         clients.ask_for_listeners(cx, node, now.time);
         match packet.kind {
-            PacketKind::Hello | PacketKind::Founding => {}
+            PacketKind::Hello
+            | PacketKind::Founding
+            | PacketKind::Control
+            | PacketKind::Challenge => {}
             PacketKind::Claims => {
                 shards.on_claims(cx, node, &Claims::decode(body).map_err(words)?, now);
             }
@@ -204,6 +219,83 @@ impl Node {
         Ok(())
     }
 
+    /// A control message; `sender` is its node if the link is one between members.
+    fn on_control(&mut self, conn: ConnId, sender: Option<NodeId>, message: Control, now: Now) {
+        let Self { cx, shards, cluster, .. } = self;
+        match (message, sender) {
+            (Control::Directory(directory), _) => {
+                let Some(link) = cx.links.get_mut(conn) else { return };
+                let ends = link.dialed && link.purpose == Purpose::Introduction;
+                let theirs = link.hello.as_ref().and_then(|hello| hello.cluster);
+                if cx.record.is_none() {
+                    link.directory = directory;
+                } else if theirs == cluster.founding.cluster() {
+                    cluster.on_directory(cx, directory, now.time);
+                    if ends {
+                        self.close_link(conn, now);
+                    }
+                }
+            }
+            (Control::Refused(reason), _) => cluster.on_refused(cx, reason, now.time),
+            (Control::Join(applicant), None) => {
+                cluster.on_applicant(cx, shards, conn, applicant, now);
+            }
+            (Control::Join(applicant), Some(_)) => {
+                cluster.planning.take_request(Request::Join(applicant));
+            }
+            (Control::Stopping(ticket), Some(node)) => {
+                if let Some(peer) = cx.peers.map.get_mut(&node) {
+                    peer.stop_ticket = Some(ticket);
+                }
+                cx.tell(node, &Control::StopSeen);
+            }
+            (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
+            (Control::Report(report), Some(node)) => {
+                cluster.planning.on_report(node, report, now.time);
+            }
+            (Control::Removed(shard, id), Some(_)) => {
+                cluster.delete_replica(cx, shards, (shard, ReplicaId(id)));
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Makes the peers those of the membership: nodes that have joined are dialled, and the links
+    /// with nodes that have left are closed. A node that has left itself keeps no peer.
+    pub(crate) fn follow_members(&mut self, now: Now) {
+        let has_left = !self.cx.members.node_ids().any(|node| node == self.cx.me);
+        let others = self.cx.members.node_ids().filter(|node| *node != self.cx.me && !has_left);
+        let others: Vec<NodeId> = others.collect();
+        let gone = self.cx.peers.map.keys().filter(|node| !others.contains(node));
+        for node in gone.copied().collect::<Vec<_>>() {
+            for conn in self.cx.links.links_with(node) {
+                self.close_link(conn, now);
+            }
+            self.cx.peers.map.remove(&node);
+        }
+        for node in others {
+            let address = self.cluster.founding.address_of(&self.cx.members, node);
+            let peer = self.cx.peers.map.get_or_insert(node, || Peer::new(String::new(), false));
+            peer.is_dialed = self.cx.me < node;
+            if peer.link.is_none() && peer.address != address {
+                peer.move_to(address.to_owned(), now.time);
+            }
+        }
+        if has_left {
+            let replicas = self.shards.replicas.values().map(|it| (it.shard, it.id));
+            for replica in replicas.collect::<Vec<_>>() {
+                self.cluster.delete_replica(&mut self.cx, &mut self.shards, replica);
+            }
+        }
+    }
+
+    /// The cluster map has brought another membership.
+    fn on_members_changed(&mut self, before: &Membership, now: Now) {
+        self.follow_members(now);
+        self.shards.follow_preferred_leaders(&self.cx, before, now.time);
+        self.shards.look_for_growth(&mut self.cx, now);
+    }
+
     fn link_up(&mut self, conn: ConnId, hello: Hello, now: Now) {
         let node = hello.from;
         let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
@@ -219,13 +311,13 @@ impl Node {
             peer.on_up(conn, hello);
         }
         self.cluster.tell_map(&mut self.cx, node);
+        self.cluster.tell_addresses(&mut self.cx, node);
+        self.cluster.tell_stop(&mut self.cx, node);
         self.cx.news.map_may_change = true;
         // Its disk may be an older copy, whose terms count on from lower ones.
-        if let Some(record) = &self.cx.record {
-            let here = record.replicas_on(node).map(|(shard, _)| shard);
-            here.filter(|shard| record.has_one_replica(*shard))
-                .for_each(|shard| self.shards.leaders.begin_anew(shard));
-        }
+        let members = &self.cx.members;
+        let alone = members.votes_of(node).filter(|shard| members.has_one_replica(*shard));
+        alone.for_each(|shard| self.shards.leaders.begin_anew(shard));
         self.cx.notice(Notice::Link { node, up: true });
         self.shards.tell_rafts_of_peer(&mut self.cx, node, Input::PeerAlive, now);
         self.cluster.revive_if_sure(&mut self.cx, &mut self.shards, now);
@@ -290,6 +382,9 @@ impl Node {
     pub(crate) fn pass_news_on(&mut self, now: Now) {
         if let Some((shard, incarnation)) = self.cx.news.fenced.take() {
             self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
+        }
+        if let Some(before) = self.cx.news.members_before.take() {
+            self.on_members_changed(&before, now);
         }
         for (conn, reason) in std::mem::take(&mut self.cx.news.refused_links) {
             self.drop_link(conn, reason, now);

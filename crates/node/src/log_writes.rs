@@ -28,6 +28,8 @@ pub(crate) struct OpenWrite {
     sequence: u64,
     /// Whether it had what the node itself remembers.
     pub(crate) node_state: bool,
+    /// The shards that it forgets.
+    removed: Vec<ShardId>,
     /// The cores' writes.
     pub(crate) seqs: SmallVec<[(ShardId, WriteSeq); 3]>,
 }
@@ -44,6 +46,21 @@ impl Writing {
         self.state = Some(state);
     }
 
+    /// The next write makes the log forget a shard, whose core is gone.
+    pub(crate) fn remove(&mut self, shard: ShardId) {
+        self.waiting.retain(|(of, _)| *of != shard);
+        self.renewed.retain(|of| *of != shard);
+        self.removed.push(shard);
+    }
+
+    /// Whether the log has yet to forget a shard.
+    pub(crate) fn is_removing(&self, shard: ShardId) -> bool {
+        self.removed
+            .iter()
+            .chain(self.open.iter().flat_map(|it| &it.removed))
+            .any(|it| *it == shard)
+    }
+
     /// The driver says that the open write is durable: gives what was in it.
     pub(crate) fn end(&mut self, sequence: u64) -> Option<OpenWrite> {
         let open = self.open.take()?;
@@ -53,7 +70,8 @@ impl Writing {
 
     /// Whether the next write can begin, and there is something to write.
     pub(crate) fn is_due(&self) -> bool {
-        self.open.is_none() && (!self.waiting.is_empty() || self.state.is_some())
+        self.open.is_none()
+            && (!self.waiting.is_empty() || self.state.is_some() || !self.removed.is_empty())
     }
 
     /// One frame of the log: all that waits, or what fills it. A frame is whole in one segment, so
@@ -65,8 +83,9 @@ impl Writing {
         let rest = self.waiting.split_off(self.how_many_fit(bytes_max));
         let writes = std::mem::replace(&mut self.waiting, rest);
         let seqs = writes.iter().map(|(shard, write)| (*shard, write.seq)).collect();
-        self.open = Some(OpenWrite { sequence, node_state: node_state.is_some(), seqs });
-        let removed = std::mem::take(&mut self.removed);
+        let (removed, has_state) = (std::mem::take(&mut self.removed), node_state.is_some());
+        self.open =
+            Some(OpenWrite { sequence, node_state: has_state, removed: removed.clone(), seqs });
         let renewed = std::mem::take(&mut self.renewed);
         WriteBatch { sequence, node_state, removed, renewed, writes }
     }

@@ -89,6 +89,7 @@ impl Node {
             shards.watch_clocks(cx, now);
             self.settle(now);
             let Self { cx, shards, cluster, clients } = self;
+            shards.watch_copies(cx, now);
             shards.walk_snapshot(cx, now);
             shards.give_up_late_receivers(cx, now);
             shards.send_snapshots_on(cx, now);
@@ -96,6 +97,9 @@ impl Node {
             clients.rest_idle_clients(now);
             clients.hear_peers();
             clients.flush(cx);
+            if cx.is_draining {
+                clients.close_idle(cx, shards, now);
+            }
             cluster.raise_level(cx, shards, now);
             self.pass_news_on(now);
             let Self { cx, shards, cluster, clients } = self;
@@ -145,7 +149,12 @@ impl Node {
             .min(cluster.next_telling_at(cx))
             .min(cluster.raising.deadline(cx))
             .min(cluster.unsure_until.unwrap_or(Time::NEVER))
-            .min(cluster.next_asking_at(cx, shards))
+            .min(cluster.next_asking_at(cx))
+            .min(cluster.next_introduction_at(cx))
+            .min(cluster.next_joining_at())
+            .min(cluster.next_report_at(cx))
+            .min(cluster.next_offer_at())
+            .min(shards.catch_up.deadline(cx.last_now.time))
     }
 
     /// The cluster is founded, or was: the replicas of this node come to life (P10: the record
@@ -155,10 +164,12 @@ impl Node {
         self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
         self.clients.open_streams(&self.cx);
         self.adopt_layout(&record.layout, now);
-        let Self { cx, shards, cluster, .. } = self;
+        let Self { cx, cluster, .. } = self;
         cx.map = Some(record.map.clone());
         cx.record = Some(record);
         cluster.begin_with_map(cx);
+        self.follow_members(now);
+        let Self { cx, shards, cluster, .. } = self;
         cluster.begin_asking_peers(cx, now);
         cluster.hear_earlier_hellos(cx, shards, now);
         cluster.revive_if_sure(cx, shards, now);
@@ -200,6 +211,11 @@ impl Node {
         shards.lead_home(cx, now);
         shards.stir_idle_shards(cx, now);
         cluster.tell_waiting(cx, now);
+        cluster.join_or_found(cx, now);
+        cluster.transfer_leaderships(cx, shards, now);
+        let is_idle = cx.is_draining && !clients.owes_answers();
+        cluster.plan(cx, shards, is_idle, now);
+        self.pass_news_on(now);
     }
 
     /// Goes round until nothing more follows: clients' commands, streams, proposals, reads,

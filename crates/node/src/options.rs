@@ -1,6 +1,7 @@
 //! The limits and times of a node, with their defaults.
 
-use flotilla_access::PasswordHash;
+use flotilla_access::{LinkSecrets, PasswordHash};
+use flotilla_shard::Site;
 
 /// The file in a data directory by which an operator says [`Options::former_disk_is_lost`].
 pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
@@ -39,6 +40,9 @@ pub struct Options {
     /// The rate at which a node sends snapshots to other nodes, all together, bytes per second. If
     /// the log has grown to what makes snapshots due, they are sent as fast as can be.
     pub snapshot_bytes_per_second: u64,
+    /// The log of all shards together may grow by this much for replicas that get a snapshot, or by
+    /// a quarter of the data if that is more, bytes.
+    pub catch_up_bytes: u64,
     /// Entries that a leader sends in one message stop at so many bytes; a larger one goes alone.
     pub max_append_bytes: usize,
     /// A chunk of a stream is ended at about so many bytes; a command above it goes alone.
@@ -68,6 +72,27 @@ pub struct Options {
     pub password: Option<PasswordHash>,
     /// The highest feature level that the program knows; tests have it know less, or pretend more.
     pub known_level: u8,
+    /// The secrets that authenticate links; none if links need no proof.
+    pub link_secrets: LinkSecrets,
+    /// Whether nodes may join from other machines: links are authenticated, or by `--insecure`.
+    pub takes_remote_joins: bool,
+    /// Where this node runs.
+    pub site: Site,
+    /// Set for a node that finds its cluster by seeds.
+    pub serve: Option<Serve>,
+}
+
+/// How a node finds its cluster by seeds, founds it, or joins it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Serve {
+    /// The addresses of the seeds.
+    pub seeds: Vec<String>,
+    /// Whether this node may found the cluster, with the other nodes of its layout.
+    pub is_seed: bool,
+    /// Blank seeds found a cluster when no founded node has called for this long, milliseconds.
+    pub founding_delay_ms: u64,
+    /// The voters that each shard of a new cluster gets as soon as there are enough nodes.
+    pub replicas: Option<u8>,
 }
 
 impl Default for Options {
@@ -83,6 +108,7 @@ impl Default for Options {
             snapshot_write_bytes_per_second: 48 << 20,
             snapshot_part_bytes: flotilla_kv::snapshot::PART_MIN,
             snapshot_bytes_per_second: 64 << 20,
+            catch_up_bytes: 256 << 20,
             max_append_bytes: 128 << 10,
             max_chunk_bytes: 1 << 20,
             max_entry_bytes: 4 << 20,
@@ -96,6 +122,10 @@ impl Default for Options {
             former_disk_is_lost: false,
             password: None,
             known_level: flotilla_shard::FEATURE_LEVEL,
+            link_secrets: LinkSecrets::default(),
+            takes_remote_joins: false,
+            site: Site::default(),
+            serve: None,
         }
     }
 }

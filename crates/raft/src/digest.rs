@@ -81,6 +81,8 @@ impl Raft {
             read_nonce,
             read_number,
             noted_leader: _,
+            // A setting of the host, like the configuration.
+            promotable: _,
             due: _,
         } = self;
         let ages = Ages {

@@ -60,6 +60,13 @@ struct Newcomer {
 }
 
 impl Raft {
+    /// From now on a change of membership promotes only these learners, once their logs have caught
+    /// up too; `None`, the default, stands for all. A host names the learners whose state machines
+    /// are loaded, so that no majority consists of replicas that can't serve.
+    pub fn set_promotable(&mut self, learners: Option<Vec<ReplicaId>>) {
+        self.promotable = learners;
+    }
+
     /// Starts a change to these voters and learners, if that is possible now.
     pub(crate) fn on_change_membership(
         &mut self,
@@ -213,6 +220,11 @@ impl Raft {
             return true;
         }
         if !change.newcomers.iter().all(|newcomer| newcomer.caught_up) {
+            return false;
+        }
+        if let Some(promotable) = &self.promotable
+            && !change.newcomers.iter().all(|newcomer| promotable.contains(&newcomer.id))
+        {
             return false;
         }
         let outgoing = if same_voters { Vec::new() } else { current.voters.clone() };

@@ -43,6 +43,8 @@ pub struct Raft {
     pub(crate) read_number: u64,
     /// What the last `LeaderChanged` said.
     pub(crate) noted_leader: (Term, Option<ReplicaId>),
+    /// The learners that a change of membership may promote; `None` for all.
+    pub(crate) promotable: Option<Vec<ReplicaId>>,
     /// When to wake it, as of the end of the last step.
     pub(crate) due: Time,
 }
@@ -87,6 +89,7 @@ impl Raft {
             read_nonce,
             read_number: 0,
             noted_leader: (hard_state.term, None),
+            promotable: None,
             due: Time(0),
         };
         let founding = raft.config.campaign_at_start && hard_state.term == Term(0);

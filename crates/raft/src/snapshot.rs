@@ -38,6 +38,23 @@ impl Held {
 }
 
 impl Raft {
+    /// Changes [`Config::max_held_bytes`], for a host whose groups share one budget. A compaction
+    /// that has waited for more than that happens at once.
+    pub fn set_max_held_bytes(&mut self, bytes: usize) {
+        self.config.max_held_bytes = bytes;
+        self.compact_if_free();
+    }
+
+    /// The bytes of the log, with the part that is kept under a newer snapshot.
+    pub fn kept_log_bytes(&self) -> u64 {
+        self.log.bytes_above(self.log.snapshot().index)
+    }
+
+    /// A counter that grows by the bytes of each entry that a leader appends.
+    pub fn appended_bytes(&self) -> u64 {
+        self.log.appended_bytes()
+    }
+
     /// The host has made a durable snapshot of its own.
     pub(crate) fn on_compact(&mut self, meta: SnapshotMeta) {
         // It was begun before a leader's snapshot came, or is told twice.

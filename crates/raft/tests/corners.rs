@@ -364,6 +364,17 @@ fn a_newcomer_has_caught_up_with_what_there_was() {
     assert_eq!(leader.raft.configuration().voters, [id(1), id(2), id(4)]);
 }
 
+#[test]
+fn a_newcomer_votes_only_when_its_host_allows_it() {
+    let (mut leader, term) = with_newcomer();
+    leader.raft.set_promotable(Some(Vec::new()));
+    leader.hear(4, term, matched(3));
+    assert!(!leader.raft.configuration().is_joint());
+    leader.raft.set_promotable(Some(vec![id(4)]));
+    leader.hear(4, term, matched(3));
+    assert_eq!(leader.raft.configuration().voters, [id(1), id(2), id(4)]);
+}
+
 /// A newcomer that needs longer than an election timeout for each round is given up after ten.
 #[test]
 fn a_slow_newcomer_has_ten_rounds() {

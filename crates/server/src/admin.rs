@@ -152,9 +152,9 @@ async fn healthz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     }
 }
 
-/// 200 when every shard with a replica here has a leader and can be read, else the reasons. A node
-/// without room for more data is as ready as others: it takes the deletes that make some, and says
-/// so in the lines that follow.
+/// 200 when this node knows the map, has loaded its replicas and does not stop; else the reasons.
+/// Shards without a leader and a lack of room are alerts in the lines that follow: another node
+/// would serve no better, and this one takes the deletes that make room.
 async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     match watched.status() {
         _ if watched.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
@@ -166,8 +166,8 @@ async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
         Some(_) if !watched.is_turning() => {
             (StatusCode::SERVICE_UNAVAILABLE, "the lane has not turned for seconds\n".to_owned())
         }
-        Some(status) if status.ready => {
-            let lines = [&["ready".to_owned()], &status.shortages[..]].concat();
+        Some(status) if status.unready.is_empty() => {
+            let lines = [vec!["ready".to_owned()], status.shortages, status.waiting_for].concat();
             (StatusCode::OK, lines.join("\n") + "\n")
         }
         Some(status) => {

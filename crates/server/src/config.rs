@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use flotilla_shard::{Layout, NodeId};
 
@@ -25,6 +26,10 @@ pub struct Config {
     pub layout: Layout,
     /// Which of the layout's nodes this is; it listens on that node's address.
     pub me: NodeId,
+    /// The IP address to listen on, if not that of the node's address.
+    pub bind: Option<IpAddr>,
+    /// A node that is told to stop waits this long while a shard needs it for a majority.
+    pub stop_wait: Duration,
     /// The port that `CLUSTER SLOTS` advertises.
     pub cluster_port: PortWish,
     /// The port of the health checks.
@@ -50,7 +55,7 @@ pub struct Config {
 /// Why a node did not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The layout has no such node, or its address is no `ip:port`.
+    /// The layout has no such node, or its address is no `host:port`.
     #[error("{0}")]
     Address(String),
     /// Somebody listens there already.
@@ -95,6 +100,9 @@ pub enum ServerError {
     /// The node has to begin anew with what is on its disk; [`crate::run`] sees to it.
     #[error("the node has to be started again")]
     Restart,
+    /// The node has left its cluster.
+    #[error("{0}")]
+    Left(String),
     /// What is on disk can't be started with.
     #[error("the data in {} can't be started with: {reason}", .path.display())]
     Recovery {

@@ -69,6 +69,8 @@ pub(crate) enum Cover {
 pub(crate) struct Connection {
     /// Its number.
     pub(crate) id: ConnId,
+    /// The `host:port` that was dialled, if the host is a name.
+    pub(crate) name: Option<Box<str>>,
     /// Its socket.
     pub(crate) socket: TcpStream,
     /// What is between the socket and the node.
@@ -113,8 +115,9 @@ impl Connection {
     }
 
     /// A connection to a node that is being made.
-    pub(crate) fn dialing(id: ConnId, socket: TcpStream) -> Self {
+    pub(crate) fn dialing(id: ConnId, socket: TcpStream, name: Option<&str>) -> Self {
         let mut connection = Self::new(id, socket, Kind::Peer, Phase::Dialing);
+        connection.name = name.map(Box::from);
         connection.deadline = Some(Instant::now() + DIAL_TIMEOUT);
         connection
     }
@@ -122,6 +125,7 @@ impl Connection {
     fn new(id: ConnId, socket: TcpStream, kind: Kind, phase: Phase) -> Self {
         Self {
             id,
+            name: None,
             socket,
             cover: Cover::None,
             kind,

@@ -115,6 +115,7 @@ impl Console {
             Notice::Loading { percent } => {
                 say(Level::Info, format_args!("loading percent={percent}"));
             }
+            Notice::Info(text) => say(Level::Info, text),
             Notice::Warning(text) | Notice::Restart(text) => say(Level::Warning, text),
             Notice::Halted { shard, index, reason } => say(
                 Level::Error,

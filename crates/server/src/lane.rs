@@ -41,8 +41,13 @@ const SCRUB_EVERY: Duration = Duration::from_secs(1);
 const SCRUB_BYTES: u64 = 1 << 20;
 /// A chore that failed is tried again so much later.
 const CHORE_RETRY: Duration = Duration::from_secs(5);
-/// At a stop, clients that have asked something are given so long to get their answers.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// At a stop, leaderships are given this long to be transferred.
+const TRANSFERS: Duration = Duration::from_secs(2);
+/// Then clients that have asked something are given this long to get their answers: longer than a
+/// request is held.
+const LAST_ANSWERS: Duration = Duration::from_secs(5);
+/// The same while a shard has no leader, as when the whole cluster stops.
+const LAST_ANSWERS_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
 /// One lane and all it drives.
 #[derive(Debug)]
@@ -157,13 +162,15 @@ impl Lane {
     }
 
     /// Runs until it is asked to stop; then everything on disk is attested.
-    pub(crate) fn run(mut self) -> Result<(), ServerError> {
+    pub(crate) fn run(mut self, stop_wait: Duration) -> Result<(), ServerError> {
         // The others hear from the first word on which file system this node is.
         self.measure(Instant::now());
         self.settle(self.clock.now())?;
         while !self.watched.is_stopping() {
             self.turn()?;
         }
+        say(Level::Info, "stopping");
+        self.hand_over(stop_wait)?;
         self.stop()
     }
 
@@ -547,14 +554,44 @@ impl Lane {
         }
     }
 
+    /// Serves on until other nodes lead, and for `patience` at most while a shard needs this node.
+    fn hand_over(&mut self, patience: Duration) -> Result<(), ServerError> {
+        let (began, now) = (Instant::now(), self.clock.now());
+        self.node.begin_stop(now);
+        self.settle(now)?;
+        let mut told = None;
+        while !self.watched.is_hurrying() {
+            let waited = began.elapsed();
+            let reason = self.node.stop_waits_for().filter(|_| waited < patience);
+            if reason.is_none()
+                && (waited >= TRANSFERS.max(patience) || !self.node.is_transferring())
+            {
+                break;
+            }
+            if let Some(text) = reason.as_ref().filter(|_| reason != told && waited >= SLEEP_MAX) {
+                let seconds = patience.as_secs();
+                say(
+                    Level::Warning,
+                    format_args!("the stop waits, for {seconds} s at most: {text}"),
+                );
+                told = reason;
+            }
+            self.turn()?;
+        }
+        Ok(())
+    }
+
     /// Takes no more clients and requests, gives those waiting their answers, and attests what is
     /// on disk.
     fn stop(mut self) -> Result<(), ServerError> {
-        say(Level::Info, "stopping");
         self.network.stop_listening();
-        let until = Instant::now() + LAST_ANSWERS;
+        let began = Instant::now();
+        let has_time = |lane: &Self| {
+            let is_served = lane.node.reaches_leaders();
+            began.elapsed() < if is_served { LAST_ANSWERS } else { LAST_ANSWERS_WITHOUT_LEADER }
+        };
         let owes = |lane: &Self| lane.network.owes_answers() || lane.node.owes_answers();
-        while owes(&self) && Instant::now() < until {
+        while owes(&self) && has_time(&self) {
             self.turn()?;
         }
         self.frames.finish()

@@ -16,6 +16,7 @@
 //! | file remover | files that nothing needs any more |
 //! | helper | snapshot files: whatever else may take long and no client waits for |
 //! | admin | `/healthz`, `/readyz`, `/status.json`, `/metrics`; copies of shards for backups |
+//! | resolver | one lookup of a host name, then it ends |
 //! | certificates | reading TLS certificates again when their files change |
 //! | signals, watchdog | a clean stop; the end of a process whose lane is stuck |
 //!
@@ -41,6 +42,7 @@ mod memory;
 mod metrics;
 mod network;
 mod outbox;
+mod own_address;
 mod ports;
 mod probe;
 mod process;
@@ -63,11 +65,12 @@ pub use config::{Config, PortWish, ServerError};
 pub use console::warn;
 pub use disk::create_durably;
 pub use flotilla_node::{
-    NodeStatus, Options as NodeOptions, PasswordHash, ReplicaStatus, ShardStatus, Status,
-    memory_bytes,
+    LinkSecrets, MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, ReplicaStatus,
+    Serve, ShardStatus, Status, memory_bytes, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use memory::resident_memory;
+pub use own_address::{is_local, resolve};
 pub use ports::{CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, connect, listen};
 pub use process::run;
 pub use tls::{Authority, TlsClient, TlsConfig, TlsStream};

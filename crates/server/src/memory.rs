@@ -4,7 +4,6 @@
 //! also while the system still counts it. The limit leaves room for what comes on top of that.
 
 use std::fs::read_to_string;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,9 +58,9 @@ impl Memory {
 
 /// How many nodes of the layout have the address of this one, and so its machine.
 fn nodes_beside(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
-    let ip = |address: &str| address.parse().map(|address: SocketAddr| address.ip()).ok();
-    let own = layout.address(me).and_then(ip);
-    layout.nodes.iter().filter(|address| ip(address) == own).count()
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let own = layout.address(me).and_then(host);
+    layout.nodes.iter().filter(|address| host(address) == own).count()
 }
 
 /// How much memory a process here can have, bytes: of the machine, its container, or its limits.

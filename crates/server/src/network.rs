@@ -9,6 +9,7 @@ mod covered;
 mod inputs;
 mod outputs;
 mod readiness;
+mod resolver;
 mod silence;
 
 use std::collections::{HashMap, VecDeque};
@@ -24,6 +25,7 @@ use crate::connection::{Connection, Kind, Phase};
 use crate::tls::Tls;
 use covered::Refusals;
 use readiness::{Readiness, Seen};
+use resolver::Resolver;
 pub(crate) use silence::{HOST_SILENCE, Look, Silence};
 
 /// The one buffer that all sockets are read into, bytes.
@@ -46,6 +48,7 @@ pub(crate) struct Network {
     readiness: Readiness,
     seen: Seen,
     waker: Arc<Waker>,
+    resolver: Resolver,
     listeners: Vec<Listener>,
     places: Vec<Option<Connection>>,
     free: Vec<usize>,
@@ -96,6 +99,7 @@ impl Network {
         Ok(Self {
             readiness,
             seen: Seen::with_capacity(EVENTS),
+            resolver: Resolver::new(Arc::clone(&waker)),
             waker,
             listeners: Vec::new(),
             places: Vec::new(),
@@ -213,7 +217,7 @@ impl Network {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
         let phases = self.timed.iter().filter_map(|&at| self.places[at].as_ref()?.deadline);
-        retries.chain(phases).min()
+        retries.chain(phases).chain(self.resolver.deadline()).min()
     }
 
     /// Ends links to hosts that are gone; to be called at least every second.

@@ -67,12 +67,21 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
         guard::end_with_parent(parent)?;
     }
     let run = |(node, network, watched): (Config, Network, Arc<Watched>)| {
-        let _all_end = EndAll(&lanes);
+        let all_end = EndAll(&lanes);
         if several {
             console::speak_for(node.me);
         }
         let ended = run_node(&node, network, Arc::clone(&watched), memory.clone());
         watched.end();
+        if matches!(ended, Err(ServerError::Left(_))) && parent.is_some() {
+            // `up` starts all nodes that it has founded, and goes on with those that are members.
+            say(Level::Info, format_args!("node {} has left the cluster", node.me));
+            std::mem::forget(all_end);
+            return Ok(());
+        }
+        if ended.is_err() {
+            lanes.hurry();
+        }
         if several && let Err(error) = &ended {
             // The others may take a while to stop.
             say(Level::Error, error);
@@ -119,6 +128,10 @@ impl Lanes {
         self.all.iter().for_each(|(watched, lane)| watched.stop(&**lane));
     }
 
+    fn hurry(&self) {
+        self.all.iter().for_each(|(watched, _)| watched.hurry());
+    }
+
     /// How the process ends if its nodes have `ended` so.
     fn conclude(&self, ended: Result<(), ServerError>) -> Result<(), ServerError> {
         match ended {
@@ -137,14 +150,16 @@ impl Drop for EndAll<'_> {
     }
 }
 
-/// Turns SIGINT and SIGTERM into a clean stop.
+/// Turns SIGINT and SIGTERM into a clean stop; after a second signal it waits for no other node.
 fn start_signals(lanes: &Arc<Lanes>) -> Result<(), ServerError> {
     let mut signals =
         Signals::new([SIGINT, SIGTERM]).map_err(ServerError::system("can't listen to signals"))?;
     let lanes = Arc::clone(lanes);
     spawn("signals", move || {
         for _ in signals.forever() {
-            lanes.told.store(true, Ordering::Relaxed);
+            if lanes.told.swap(true, Ordering::Relaxed) {
+                lanes.hurry();
+            }
             lanes.stop();
         }
     })

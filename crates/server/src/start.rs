@@ -1,10 +1,13 @@
 //! Putting a node together: the directory, the ports, the disk, the log, the threads, the lane.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Boot, FORMER_DISK_IS_LOST, Face, Node, Options as NodeOptions, Secrets};
+use flotilla_node::{
+    Boot, BootError, FORMER_DISK_IS_LOST, Face, Node, Options as NodeOptions, Secrets,
+};
 use flotilla_storage::{Options as StorageOptions, RecoverError, RecoveredLane, Recovery};
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -16,6 +19,7 @@ use crate::frames::Frames;
 use crate::lane::{Lane, Parts};
 use crate::memory::Memory;
 use crate::network::Network;
+use crate::own_address::listening_ip;
 use crate::ports::Ports;
 use crate::probe::{Probe, WriteMode};
 use crate::recovering::ObservedDisk;
@@ -132,7 +136,7 @@ pub(crate) fn run_node(
         publishes,
         late_micros,
     };
-    Lane::new(parts).run()
+    Lane::new(parts).run(config.stop_wait)
 }
 
 /// On a small disk segments are small: some are always there, and the room of several is kept free.
@@ -153,9 +157,11 @@ fn own_address(config: &Config) -> Result<SocketAddr, ServerError> {
         let nodes = config.layout.nodes.len();
         ServerError::Address(format!("node {me} does not exist: the layout has {nodes} nodes"))
     })?;
-    address
-        .parse()
-        .map_err(|_| ServerError::Address(format!("'{address}' is no address: give ip:port")))
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    let wrong = || ServerError::Address(format!("'{address}' is no address: give host:port"));
+    let others = config.options.serve.as_ref().map_or(&config.layout.nodes, |serve| &serve.seeds);
+    let ip = config.bind.unwrap_or_else(|| listening_ip(address, others));
+    Ok(SocketAddr::new(ip, port.ok_or_else(wrong)?))
 }
 
 fn start_node(
@@ -194,7 +200,29 @@ fn start_node(
             ..config.options.clone()
         },
     };
-    Node::new(boot, clock.now()).map_err(ServerError::Node)
+    match Node::new(boot, clock.now()) {
+        Err(BootError::Left(node)) if config.options.serve.is_some() => {
+            say(
+                Level::Info,
+                format_args!("node {node} has left: its data goes, and it joins anew"),
+            );
+            remove_data(&config.data).map_err(ServerError::system("can't remove the data"))?;
+            Err(ServerError::Restart)
+        }
+        Err(left @ BootError::Left(_)) => Err(ServerError::Left(left.to_string())),
+        started => started.map_err(|error| ServerError::Node(error.to_string())),
+    }
+}
+
+/// Removes the log and the snapshots; other files in the directory stay.
+fn remove_data(directory: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(flotilla_storage::is_own_file) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    std::fs::File::open(directory)?.sync_all()
 }
 
 /// Says what was found on disk, if anything was.
@@ -258,13 +286,16 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
         WriteMode::Direct => "O_DIRECT|O_DSYNC",
         WriteMode::WriteThenSync => "write+fdatasync",
     };
+    // A node that is started with seeds learns its number from its disk or from the cluster.
+    let place = match &config.options.serve {
+        Some(_) => format!("node {}", config.layout.address(config.me).unwrap_or_default()),
+        None => format!("node {} of {}", config.me, config.layout.nodes.len()),
+    };
     say(
         Level::Info,
         format_args!(
-            "node {} of {} at {address} cluster-port={} http-port={} tls={} data={} \
+            "{place} at {address} cluster-port={} http-port={} tls={} data={} \
              durable:{durable} sync={}us by {mode} clients-max={clients}",
-            config.me,
-            config.layout.nodes.len(),
             port(ports.cluster.as_ref()),
             port(ports.http.as_ref()),
             tls(config.tls.as_ref()),
@@ -274,6 +305,17 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
     );
     for warning in &ports.warnings {
         say(Level::Warning, warning);
+    }
+    let has_ca = config.tls.as_ref().is_some_and(|tls| tls.nodes_ca.is_some());
+    if !address.ip().is_loopback() && !has_ca && config.options.link_secrets.is_empty() {
+        say(
+            Level::Warning,
+            format_args!(
+                "links between nodes are not authenticated: whoever reaches port {} can pretend to \
+                 be a node; see --secret-file and --tls-ca",
+                address.port()
+            ),
+        );
     }
     if !address.ip().is_loopback() && config.options.password.is_none() {
         say(

@@ -45,6 +45,7 @@ pub(crate) struct Watched {
     turns: AtomicU64,
     idle_looks: AtomicU64,
     stopping: AtomicBool,
+    hurrying: AtomicBool,
     ended: AtomicBool,
     /// How much of the log was read at the start, percent.
     recovered: AtomicU8,
@@ -76,6 +77,16 @@ impl Watched {
     /// Whether the lane is to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// The lane is to stop without waiting for other nodes.
+    pub(crate) fn hurry(&self) {
+        self.hurrying.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that is so.
+    pub(crate) fn is_hurrying(&self) -> bool {
+        self.hurrying.load(Ordering::Relaxed)
     }
 
     /// The lane turns no more, and is not to.

@@ -11,14 +11,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::FoundingRecord;
+use crate::{FoundingRecord, Membership};
 
 /// The highest feature level that this code knows. It also knows the one below.
 ///
 /// | level | brings |
 /// |--:|---|
 /// | 0 | what there was before levels |
-/// | 1 | collections, databases, and the cluster map itself |
+/// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 pub const FEATURE_LEVEL: u8 = 1;
 
 /// What all nodes of a cluster agree on. Fields may only be added with a higher level.
@@ -29,23 +29,32 @@ pub struct ClusterMap {
     pub version: u64,
     /// The feature level that all nodes use.
     pub level: u8,
+    /// Nodes, placements and settings; `None` while they are those of the founding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
 }
 
 impl ClusterMap {
     /// The map that a cluster begins with.
     pub fn founded(record: &FoundingRecord) -> Self {
-        Self { version: 1, level: record.level }
+        Self { version: 1, level: record.level, membership: None }
     }
 
     /// The next map, in which the level is one higher.
     #[must_use]
     pub fn raised(&self) -> Self {
-        Self { version: self.version + 1, level: self.level + 1 }
+        Self { version: self.version + 1, level: self.level + 1, ..self.clone() }
+    }
+
+    /// The next map, with another membership.
+    #[must_use]
+    pub fn with(&self, membership: Membership) -> Self {
+        Self { version: self.version + 1, level: self.level, membership: Some(membership) }
     }
 
     /// The one encoding of the map: JSON without white space.
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a map has only numbers")
+        serde_json::to_vec(self).expect("a map has only strings, numbers and lists")
     }
 
     /// Reads a map.
@@ -68,7 +77,7 @@ mod tests {
 
     #[test]
     fn there_and_back() {
-        let map = ClusterMap { version: 1, level: 0 }.raised();
+        let map = ClusterMap { version: 1, level: 0, membership: None }.raised();
         assert_eq!(map.encode(), br#"{"version":2,"level":1}"#);
         assert_eq!(ClusterMap::decode(&map.encode()), Ok(map));
         let later = br#"{"version":3,"level":2,"nodes":[]}"#;

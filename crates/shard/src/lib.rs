@@ -8,7 +8,8 @@
 //! that `flotilla run` is given.
 //!
 //! Everything here is pure: the same arguments give the same result on every node and in every
-//! version. Left out: how the map changes while the cluster runs, which is the business of meta.
+//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. Left
+//! out: slots that move between shards.
 
 pub mod partitions;
 
@@ -17,7 +18,9 @@ mod founding;
 mod ids;
 mod layout;
 mod map;
+mod membership;
 mod plan;
+mod planner;
 mod ring;
 mod slot;
 
@@ -28,6 +31,13 @@ pub use founding::{
 pub use ids::{ClusterId, IdError, META, NodeId, ShardId, StorageId};
 pub use layout::{Layout, LayoutError, MAX_SHARDS};
 pub use map::{SlotChange, SlotMap, SlotMapError};
+pub use membership::{
+    Goal, MAX_NODES, Member, MemberState, Membership, Placement, Reason, Settings, Site,
+};
 pub use plan::plan;
+pub use planner::{
+    Applicant, Life, NodeFacts, Request, Setting, ShardFacts, Survey, grant, is_outage, next_steps,
+    outcome,
+};
 pub use ring::{MAX_WEIGHT, Ring, RingError, TOKENS_PER_WEIGHT};
 pub use slot::{SLOTS, Slot, slot_of};

@@ -1,4 +1,4 @@
-//! The argument `<partitions>` of `flotilla run`: a list of lists of `'ip:port'`.
+//! The argument `<partitions>` of `flotilla run`: a list of lists of `'host:port'`.
 //!
 //! The quoting is Python's or JSON's, white space and line breaks may stand anywhere, and a comma
 //! may follow the last element of a list. Each inner list names one shard's replicas. Addresses
@@ -49,10 +49,7 @@ pub fn place(
     port: u16,
     index: Option<usize>,
 ) -> Result<usize, PartitionsError> {
-    let Ok(parsed) = ip.parse::<IpAddr>() else {
-        return Err(PartitionsError::NotAnIp { ip: ip.to_owned() });
-    };
-    let address = SocketAddr::new(parsed, port).to_string();
+    let address = join(ip, port)?;
     let Some(list) = lists.iter().position(|list| list.contains(&address)) else {
         return Err(PartitionsError::InNoList { address, lists: describe(lists) });
     };
@@ -66,6 +63,15 @@ pub fn place(
         }
         Some(index) if index != list => Err(PartitionsError::OtherList { index, address, list }),
         _ => Ok(list),
+    }
+}
+
+/// The one spelling of the address of a host, which is an IP address or a name, and a port.
+pub fn join(host: &str, port: u16) -> Result<String, PartitionsError> {
+    match host.parse::<IpAddr>() {
+        Ok(ip) => Ok(SocketAddr::new(ip, port).to_string()),
+        Err(_) if is_host_name(host) => Ok(format!("{}:{port}", host.to_lowercase())),
+        Err(_) => Err(PartitionsError::NotAnIp { ip: host.to_owned() }),
     }
 }
 
@@ -97,7 +103,7 @@ pub enum PartitionsError {
     },
     /// A string is not an address.
     #[error(
-        "character {at}, list {list}: '{text}' {reason}; an address is ip:port, like \
+        "character {at}, list {list}: '{text}' {reason}; an address is host:port, like \
          127.0.0.1:5001 or [::1]:5001"
     )]
     Address {
@@ -134,8 +140,8 @@ pub enum PartitionsError {
         /// The second.
         second: usize,
     },
-    /// The node's own address is not an IP address.
-    #[error("'{ip}' is not an IP address, like 127.0.0.1 or ::1")]
+    /// The node's own host is neither an IP address nor a host name.
+    #[error("'{ip}' is neither an IP address, like 127.0.0.1 or ::1, nor a host name")]
     NotAnIp {
         /// What was given.
         ip: String,
@@ -199,7 +205,7 @@ impl Reader<'_> {
             self.peek();
             let at = self.at();
             let text = self.string()?;
-            let address = canonical(text.trim()).map_err(|reason| PartitionsError::Address {
+            let address = address(text.trim()).map_err(|reason| PartitionsError::Address {
                 at,
                 list,
                 text,
@@ -281,8 +287,21 @@ impl Reader<'_> {
     }
 }
 
-/// The one spelling of an address, or what is wrong with it.
-fn canonical(text: &str) -> Result<String, &'static str> {
+/// Whether a text has the form of a host name [RFC 1123 §2.1]. Its last label is no number, so that
+/// a mistyped IP address is none.
+fn is_host_name(text: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
+    };
+    let mut labels = text.strip_suffix('.').unwrap_or(text).rsplit('.');
+    text.len() <= 253
+        && labels.clone().all(is_label)
+        && labels.next().is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// The one spelling of `host:port`, or what is wrong with it.
+pub fn address(text: &str) -> Result<String, &'static str> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return match address.port() {
             0 => Err("has port 0, and a port is 1 to 65535"),
@@ -296,9 +315,14 @@ fn canonical(text: &str) -> Result<String, &'static str> {
         return Err("is an IPv6 address without brackets and port");
     }
     let Some((ip, port)) = text.rsplit_once(':') else { return Err("has no port") };
+    if is_host_name(ip) {
+        let port = port.parse().ok().filter(|port: &u16| *port > 0);
+        let address = port.map(|port| format!("{}:{port}", ip.to_lowercase()));
+        return address.ok_or("has no port from 1 to 65535");
+    }
     let ip = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip);
     if ip.parse::<IpAddr>().is_err() {
-        return Err("does not begin with an IP address");
+        return Err("does not begin with an IP address or a host name");
     }
     if port.parse::<u16>().is_err() {
         return Err("has no port from 1 to 65535");
@@ -312,6 +336,13 @@ mod tests {
 
     fn refusal(text: &str) -> String {
         parse(text).expect_err(text).to_string()
+    }
+
+    #[test]
+    fn host_names_are_addresses() {
+        let lists = parse("[['DB-1.example.org:07001', 'b:7001']]").expect("these are names");
+        assert_eq!(lists, [["db-1.example.org:7001", "b:7001"]]);
+        assert_eq!(place(&lists, "B", 7001, None), Ok(0));
     }
 
     #[test]
@@ -373,16 +404,16 @@ mod tests {
             ("127.0.0.1:65536", "has no port from 1 to 65535"),
             ("127.0.0.1:0", "has port 0, and a port is 1 to 65535"),
             ("127.0.0.1:x", "has no port from 1 to 65535"),
-            ("127.0.0.256:1", "does not begin with an IP address"),
-            ("localhost:5001", "does not begin with an IP address"),
+            ("127.0.0.256:1", "does not begin with an IP address or a host name"),
+            ("127.0.0.256:5001", "does not begin with an IP address or a host name"),
             ("::1", "is an IPv6 address without brackets and port"),
-            ("[::1]", "does not begin with an IP address"),
-            (":5001", "does not begin with an IP address"),
+            ("[::1]", "does not begin with an IP address or a host name"),
+            (":5001", "does not begin with an IP address or a host name"),
         ];
         for (address, reason) in cases {
             let error = refusal(&format!("[['127.0.0.1:1', '{address}']]"));
             let expected = format!(
-                "character 18, list 0: '{address}' {reason}; an address is ip:port, like \
+                "character 18, list 0: '{address}' {reason}; an address is host:port, like \
                  127.0.0.1:5001 or [::1]:5001"
             );
             assert_eq!(error, expected);
@@ -429,8 +460,8 @@ mod tests {
              127.0.0.1:5002, [::1]:5003"
         );
         assert_eq!(
-            refusal(&two, "localhost", 5001, None),
-            "'localhost' is not an IP address, like 127.0.0.1 or ::1"
+            refusal(&two, "local host", 5001, None),
+            "'local host' is neither an IP address, like 127.0.0.1 or ::1, nor a host name"
         );
     }
 }

@@ -39,6 +39,10 @@ pub struct Config {
     /// Out of 100 machines so many begin with a program that does not know the latest feature
     /// level.
     pub old_percent: u64,
+    /// This many further machines may join; with any, all machines are started by seeds.
+    pub joiners: usize,
+    /// The numbers of replicas that an operator may set.
+    pub replica_counts: &'static [u8],
     /// The clients.
     pub workload: Workload,
     /// What goes wrong, by time.
@@ -58,6 +62,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Whether machines may move, join or leave in this run.
+    pub(crate) fn changes_places(&self) -> bool {
+        matches!(self.family, "moving" | "elastic")
+    }
+
     /// The most by which a wall clock is ever wrong, milliseconds: one that stands still falls
     /// behind.
     pub(crate) fn wall_error_ms(&self) -> u64 {

@@ -138,11 +138,23 @@ faults! {
     Downgrade,
     /// An operator wants the cluster to use the latest feature level.
     FinishUpgrade,
+    /// A machine comes back at another address, two swap theirs, or all get new ones.
+    NewAddress,
+    /// One or two machines are told to stop, and go when they may.
+    Stop,
+    /// A further machine is started with the seeds.
+    Join,
+    /// An operator lets a node leave, or stay after all.
+    Leave,
+    /// An operator changes the number of replicas, or the time after which a node is replaced.
+    ChangeSetting,
 }
 
 impl Fault {
-    /// Those that make no difference where all nodes begin with the latest program.
-    pub(crate) const OF_PROGRAMS: [Self; 3] = [Self::Upgrade, Self::Downgrade, Self::FinishUpgrade];
+    /// Whether only a family of its own provides what it needs: older programs, or spare machines.
+    pub(crate) fn needs_family(self) -> bool {
+        self >= Self::Upgrade
+    }
 
     /// Its place in [`Fault::ALL`].
     pub fn number(self) -> usize {

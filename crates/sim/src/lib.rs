@@ -40,6 +40,7 @@ mod client;
 mod clock;
 mod config;
 mod counters;
+mod elastic;
 mod evidence;
 mod fault;
 mod groups;

@@ -136,6 +136,9 @@ impl World {
     /// The run itself, up to the point where nothing moves any more.
     fn live(&mut self) -> Result<(), String> {
         self.run_until(self.now() + self.config.faults_until)?;
+        if self.config.joiners > 0 {
+            self.await_balance()?;
+        }
         if let Ending::Quorum(word) = self.config.ending {
             let mut out = self.leave_out(word);
             if !out.is_empty() {

@@ -3,6 +3,7 @@
 use flotilla_shard::Layout;
 
 use crate::config::{Config, Driver, Ending, Workload};
+use crate::elastic;
 use crate::fault::{Fault, Planned};
 use crate::groups;
 use crate::lanes;
@@ -17,7 +18,7 @@ pub(crate) const SECOND: Micros = 1_000_000;
 
 /// The families. Of each `TURN` seeds one is of each family, and the rest are of the last, but for
 /// one in twenty that is of groups of cores.
-pub const FAMILIES: [&str; 30] = [
+pub const FAMILIES: [&str; 32] = [
     "founding",
     "leaders crash",
     "power loss",
@@ -47,6 +48,8 @@ pub const FAMILIES: [&str; 30] = [
     packets::FAMILY,
     "one victim",
     "upgrades",
+    "moving",
+    "elastic",
     "swarm",
 ];
 
@@ -174,6 +177,8 @@ fn of_strings(name: &str, seed: u64) -> Config {
         "stragglers" => stragglers(&mut config, &mut mix, random),
         "torn transfers" => torn_transfers(&mut config, &mut mix, random),
         "upgrades" => upgrades(&mut config, &mut mix, random),
+        "moving" => elastic::moving(&mut config, &mut mix, random),
+        "elastic" => elastic::elastic(&mut config, &mut mix, random),
         "one victim" => one_victim(&mut config, &mut mix, random),
         other => panic!("there is no family {other}"),
     }
@@ -252,6 +257,8 @@ fn usual(random: &mut Random) -> (Config, Mix) {
         shred_percent: *random.pick(&[0, 2, 15]),
         latecomer: 0,
         old_percent: 0,
+        joiners: 0,
+        replica_counts: &[3],
         workload: workload(random),
         plan: Vec::new(),
         victim: None,
@@ -638,7 +645,7 @@ fn everything(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.skew_ms = random.between(0, 1_000);
     config.workload.expiring_percent = 6;
     mix.every = random.between(150, 500) * MILLI;
-    let all = Fault::ALL.into_iter().filter(|fault| !Fault::OF_PROGRAMS.contains(fault));
+    let all = Fault::ALL.into_iter().filter(|fault| !fault.needs_family());
     let weights: Vec<(Fault, u64)> = all.map(|fault| (fault, 2)).collect();
     mix.add(&weights);
 }

@@ -24,7 +24,7 @@ pub(crate) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.layout = local(nodes, shards, replicas);
     let percent = *random.pick(&[10, 25, 50, 90]);
     mix.weights.clear();
-    let is_early = |fault: &Fault| !LATER.contains(fault) && !Fault::OF_PROGRAMS.contains(fault);
+    let is_early = |fault: &Fault| !LATER.contains(fault) && !fault.needs_family();
     for fault in Fault::ALL.into_iter().filter(is_early) {
         if random.chance(percent) {
             mix.weights.push((fault, 1 << random.below(4)));

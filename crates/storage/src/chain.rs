@@ -34,6 +34,11 @@ pub(crate) struct Headless {
     hides: bool,
 }
 
+/// Whether a file of this name is a segment or a snapshot, finished or not.
+pub fn is_own_file(name: &str) -> bool {
+    is_snapshot(name.strip_suffix(UNFINISHED_SUFFIX).unwrap_or(name)) || file_number(name).is_some()
+}
+
 impl Survey {
     pub(crate) fn take(disk: &mut dyn Disk) -> Result<Self, RecoverError> {
         let mut names = disk.list()?;

@@ -107,6 +107,7 @@ mod snapshot;
 mod table;
 
 pub use buffer::AlignedBuffer;
+pub use chain::is_own_file;
 pub use chore::Chore;
 pub use disk::{Disk, DiskError, ReadFilter};
 pub use dying_disk::DyingDisk;

@@ -32,6 +32,12 @@ fn an_index_without_a_list_names_the_right_one() {
 }
 
 #[test]
+fn tls_flags_need_a_certificate() {
+    let text = error_of_run(&["127.0.0.1", "5001", ONE, "--tls-only"]);
+    assert!(text.contains("--tls-cert"), "{text}");
+}
+
+#[test]
 fn a_node_must_be_in_one_list() {
     let text = error_of_run(&["127.0.0.1", "5009", ONE]);
     assert!(text.contains("127.0.0.1:5009 is in none of the lists"), "{text}");
@@ -47,7 +53,7 @@ fn malformed_lists_are_refused_with_the_place() {
         ("[[]]", "empty"),
         ("[['127.0.0.1']]", "127.0.0.1"),
         ("[['127.0.0.1:5001'", "character"),
-        ("[['localhost:5001']]", "localhost"),
+        ("[['local host:5001']]", "local host"),
         ("nonsense", "character 1"),
     ] {
         let text = error_of_run(&["127.0.0.1", "5001", lists]);

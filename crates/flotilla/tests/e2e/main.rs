@@ -1,14 +1,17 @@
 //! Real processes, real disks, stock Redis clients: what only the whole can show.
 
 mod accounts;
+mod addresses;
 mod arguments;
 mod backup;
 mod bench;
 mod chaos;
 mod clients;
 mod compare;
+mod deploying;
 mod disks;
 mod durability;
+mod elastic;
 mod examples;
 mod failover;
 mod full_disk;

@@ -51,10 +51,10 @@ fn up_goes_on_without_a_node_that_ends() {
 #[test]
 fn a_data_directory_is_one_process_and_one_node() {
     let mut nodes = Nodes::start(1);
-    let ports = crate::support::PortRange::claim(1);
+    let ports = crate::support::PortRange::claim(2);
     let other = ports.first();
     let start_other = |data: &std::path::Path| {
-        let lists = format!("[['127.0.0.1:{other}']]");
+        let lists = format!("[['127.0.0.1:{other}'], ['127.0.0.1:{}']]", other + 1);
         let mut command = flotilla();
         command.args(["run", "127.0.0.1", &other.to_string(), &lists]).arg("--data").arg(data);
         command
@@ -68,6 +68,6 @@ fn a_data_directory_is_one_process_and_one_node() {
     let data = nodes.data(1);
     let mut refused =
         crate::support::Process::start(start_other(&data), &data.join("../other.log"));
-    assert_eq!(refused.wait().code(), Some(1), "another node's data: {}", refused.printed());
+    assert_eq!(refused.wait().code(), Some(1), "the data of another list: {}", refused.printed());
     assert!(refused.printed().contains("error: "), "{}", refused.printed());
 }

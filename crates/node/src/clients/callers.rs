@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub(crate) open: OpenByShard,
     /// Whether the client must wait for replies before its next command.
     pub(crate) stalled: bool,
+    /// Whether a command was refused because the node leaves the cluster.
+    pub(crate) is_refused: bool,
     /// Whether the driver was asked to stop reading from the socket.
     pub(crate) paused: bool,
     /// Whether the client has closed its sending side.
@@ -50,6 +52,7 @@ impl Caller {
             parked: None,
             open: OpenByShard::default(),
             stalled: false,
+            is_refused: false,
             paused: false,
             ended: false,
             congested: false,

@@ -31,6 +31,16 @@ use crate::shards::Shards;
 /// Replies of commands that need no shard are made in one turn up to so many bytes.
 const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
 
+/// The refusal of a node that leaves.
+const LEAVING: &[u8] =
+    b"-UNAVAILABLE this node leaves the cluster: the command was not applied; use another node\r\n";
+
+/// Whether a command needs more than the node that is asked.
+#[cold]
+fn needs_cluster(spec: &Spec) -> bool {
+    spec.reach != Reach::Node || !matches!(spec.group, "connection" | "server" | "cluster")
+}
+
 impl Clients {
     /// Executes the commands a client has sent, until it has none or must wait.
     pub(crate) fn drain(
@@ -275,6 +285,11 @@ impl Clients {
                 (caller.parked, caller.stalled) = (Some(spec), true);
                 self.answered.insert(conn);
                 return None;
+            }
+            if cx.is_draining && needs_cluster(spec) {
+                caller.is_refused = true;
+                caller.client.reply(LEAVING);
+                continue;
             }
             let following = &mut self.access.following;
             if !following.is_known() && cx.map.is_some() {

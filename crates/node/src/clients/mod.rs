@@ -41,6 +41,7 @@ use crate::clients::connection::{Client, Connected, Settings};
 use crate::clients::gather::Gather;
 use crate::clients::long_requests::LongRequests;
 use crate::clients::monitors::Monitors;
+use crate::clients::orders::Order;
 use crate::clients::over_shards::Transactions;
 use crate::clients::pause::Pause;
 use crate::clients::pubsub::Channels;
@@ -187,6 +188,32 @@ impl Clients {
             }
         }
         self.sleepers.forget_bells_at(node);
+    }
+
+    /// Whether a client waits for an answer, or a transaction of this node has yet to end.
+    pub(crate) fn owes_answers(&self) -> bool {
+        self.callers.iter().any(|caller| self.waits(caller)) || self.transactions.lowest().is_some()
+    }
+
+    /// Whether a client waits for an answer. One that is blocked on a key does not count.
+    fn waits(&self, caller: &Caller) -> bool {
+        let is_blocked = caller.sleeps.is_some_and(|number| self.sleepers.is_asleep(number));
+        (caller.client.pending() > 0 && !is_blocked) || caller.stalled || caller.parked.is_some()
+    }
+
+    /// On a node that leaves, closes the connections that were refused a command, are blocked on a
+    /// key, or listen to channels, once they have their answers. Their clients try another node.
+    #[cold]
+    pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        let is_over = |caller: &&Caller| match caller.sleeps {
+            Some(number) => self.sleepers.is_asleep(number),
+            None => {
+                (caller.is_refused || caller.listened.names().next().is_some())
+                    && !self.waits(caller)
+            }
+        };
+        let conns = self.callers.iter().filter(is_over).map(|it| ConnId(it.client.id())).collect();
+        self.carry_out(cx, shards, Order::Close(conns), now);
     }
 
     /// Clients that wait for room in a stream may try again.

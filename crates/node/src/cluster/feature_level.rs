@@ -56,6 +56,8 @@ impl Cluster {
     pub(crate) fn begin_with_map(&mut self, cx: &mut Context) {
         cx.cluster_map = self.founding.cluster_map();
         cx.level = cx.cluster_map.as_ref().map_or(0, |map| map.level);
+        cx.members = self.founding.members().unwrap_or_default();
+        cx.is_draining = cx.is_emptied();
         cx.news.map_may_change = true;
     }
 
@@ -73,10 +75,12 @@ impl Cluster {
             return;
         }
         let meta = shards.replicas.get(META).and_then(Replica::machine);
-        if let Some(map) = meta.and_then(Machine::cluster_map).cloned() {
+        let newer = meta.and_then(Machine::cluster_map).filter(|it| it.version > cx.map_version());
+        if let Some(map) = newer.cloned() {
             self.learn_map(cx, map);
         }
-        let Some(map) = cx.cluster_map.clone() else { return };
+        let Some(map) = &cx.cluster_map else { return };
+        let version = map.version;
         let next = map.raised();
         let wishes = self.raising.wished_until.is_some();
         let is_wished =
@@ -85,7 +89,7 @@ impl Cluster {
         let (asked, waits_for) =
             if leads && is_wished { self.lead_to(cx, shards, &next, now) } else { (0, None) };
         let news = MapNews {
-            version: map.version,
+            version,
             least: self.founding.levels().least,
             wished: if wishes { next.level } else { 0 },
             asked,
@@ -132,7 +136,7 @@ impl Cluster {
         let Some(node) = self.hinders_level(cx, next).or_else(|| by_leader().map(NodeId)) else {
             return String::new();
         };
-        let name = format!("node {node} ({})", cx.layout.address(node).unwrap_or_default());
+        let name = format!("node {node} ({})", cx.address_of(node));
         match cx.peers.map.get(&node) {
             Some(peer) if peer.link.is_none() => {
                 format!("{name} is down: start it, or nothing can be raised")
@@ -153,7 +157,7 @@ impl Cluster {
                 peer.link.is_some() && self.founding.admits(hello) && hello.levels.known >= level
             }),
         };
-        cx.layout.node_ids().find(|node| !knows(node))
+        cx.node_ids().find(|node| !knows(node))
     }
 
     /// The first node whose disk may take a program that does not know a level.
@@ -162,7 +166,7 @@ impl Cluster {
             None => self.founding.levels().least,
             Some(peer) => peer.map_news.least,
         };
-        cx.layout.node_ids().find(|node| least(node) < level)
+        cx.node_ids().find(|node| least(node) < level)
     }
 
     /// The disk takes no program from now on that knows less than this level, and no link goes on
@@ -178,23 +182,31 @@ impl Cluster {
         }
     }
 
-    fn propose_map(&mut self, cx: &mut Context, shards: &mut Shards, map: &ClusterMap, now: Now) {
-        let Some(replica) = shards.replicas.get_mut(META) else { return };
+    /// Proposes the next map, unless one of its version is under way. Returns whether it did.
+    pub(crate) fn propose_map(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        map: &ClusterMap,
+        now: Now,
+    ) -> bool {
+        let Some(replica) = shards.replicas.get_mut(META) else { return false };
         let before = replica.raft.last_index();
-        let Some(lead) = &mut replica.lead else { return };
+        let Some(lead) = &mut replica.lead else { return false };
         let proposal = Some((lead.term, map.version));
         if self.raising.proposed == proposal {
-            return;
+            return false;
         }
         let (id, payload) = (lead.next_id(), Payload::new(map_entry(map)));
         shards.step(cx, META, Input::Propose { id, payload }, now);
         if shards.replicas.get(META).is_some_and(|replica| replica.raft.last_index() > before) {
             self.raising.proposed = proposal;
         }
+        self.raising.proposed == proposal
     }
 
     /// A committed map: the newest one counts, and is stored.
-    fn learn_map(&mut self, cx: &mut Context, map: ClusterMap) {
+    pub(crate) fn learn_map(&mut self, cx: &mut Context, map: ClusterMap) {
         if cx.cluster_map.as_ref().is_none_or(|known| known.version >= map.version) {
             return;
         }
@@ -210,6 +222,9 @@ impl Cluster {
         }
         cx.level = level;
         self.founding.store_map(map.clone());
+        if let Some(members) = map.membership.clone() {
+            self.adopt_members(cx, members);
+        }
         cx.cluster_map = Some(map);
         cx.news.map_may_change = true;
     }
@@ -306,7 +321,6 @@ mod tests {
     fn nothing_rises_while_a_node_is_down() {
         let mut host = Host::knowing(0).restart_knowing(1);
         host.may_warn = true;
-        host.node.cx.layout.nodes.push("127.0.0.1:7002".to_owned());
         host.node.cx.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
         host.take_answer();
         for _ in 0..3 {

@@ -10,12 +10,12 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use crate::cluster::Cluster;
-use crate::cluster::founding::FoundingMessage;
+use crate::cluster::founding::{FoundingMessage, is_name};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::transport::codec::PacketKind;
+use crate::transport::codec::{Control, PacketKind};
 
 /// At the other end of a link is a disk that the cluster does not know.
 #[derive(Debug)]
@@ -55,20 +55,21 @@ impl Cluster {
         if self.unknown_disks.is_empty() {
             return;
         }
-        let Some((record, leaderless)) = cx.record.as_ref().zip(leaderless(cx, shards, now)) else {
-            return;
-        };
+        let Some(leaderless) = leaderless(cx, shards, now) else { return };
         let is_due = |disk: &UnknownDisk| {
             disk.sure_at <= now.time && disk.told.as_ref() != Some(&leaderless)
         };
         let unknown = self.unknown_disks.iter();
         let due: Vec<ConnId> = unknown.filter(|(_, disk)| is_due(disk)).map(|(&c, _)| c).collect();
-        if due.is_empty() {
-            return;
-        }
-        let message = FoundingMessage::Founded(record.clone(), leaderless.clone());
         for conn in due {
-            cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
+            if let Some(reason) = name_is_taken(cx, conn) {
+                cx.send_control(conn, &Control::Refused(reason), now);
+                if let Some(disk) = self.unknown_disks.get_mut(&conn) {
+                    disk.sure_at = now.time + cx.asking_micros();
+                }
+                continue;
+            }
+            self.send_record(cx, conn, leaderless.clone(), now);
             if leaderless.is_empty() {
                 // Who has heard that all are led has nothing to wait for.
                 self.unknown_disks.remove(&conn);
@@ -77,6 +78,29 @@ impl Cluster {
             }
         }
     }
+
+    /// Tells a blank node the directory and the founding record.
+    pub(crate) fn send_record(
+        &self,
+        cx: &mut Context,
+        conn: ConnId,
+        leaderless: Vec<ShardId>,
+        now: Now,
+    ) {
+        let Some(record) = cx.record.clone() else { return };
+        cx.send_control(conn, &Control::Directory(self.directory(cx)), now);
+        let message = FoundingMessage::Founded(record, leaderless);
+        cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
+    }
+}
+
+/// The refusal of a blank node that has come under the host name of a member which is heard. Two
+/// machines can have one name; two processes can't listen at one IP address.
+fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
+    let address = &cx.links.get(conn)?.hello.as_ref()?.address;
+    let mut heard = cx.linked_nodes().into_iter().chain([cx.me]);
+    let node = heard.find(|node| is_name(address) && cx.address_of(*node) == address)?;
+    Some(format!("node {node} runs at {address}: give this node a name of its own by --advertise"))
 }
 
 /// The shards that have no leader, as far as is known here; nothing from who has slept.

@@ -1,14 +1,15 @@
 //! The first words of a link: who is there, and whether it is a node of this cluster.
 
-use flotilla_shard::NodeId;
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, StorageId};
 
 use crate::cluster::Cluster;
-use crate::cluster::founding::{FoundingMessage, Standing};
+use crate::cluster::founding::{FoundingMessage, Standing, Witness};
 use crate::context::Context;
-use crate::event::{ConnId, Now, Output};
+use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::transport::codec::{
-    FORMAT, FrameWriter, Hello, LinkError, OLDEST_FORMAT, PREFACE, Packet, PacketKind, Purpose,
+    FORMAT, Hello, LinkError, OLDEST_FORMAT, Packet, PacketKind, Purpose,
 };
 
 /// Bytes that a packet may have before the link is known to be one of the cluster's: room for a
@@ -25,21 +26,54 @@ impl Cluster {
         })
     }
 
-    /// Sends the first packet of this side; what tells a link from a client goes before it.
-    pub(crate) fn send_hello(
-        &self,
+    /// Says hello on a link that this node has dialled.
+    pub(crate) fn greet(&self, cx: &mut Context, shards: &Shards, conn: ConnId, now: Now) {
+        let Some(link) = cx.links.get(conn) else { return };
+        let hello = self.hello(cx, shards, (link.node.unwrap_or(cx.me), link.purpose), now);
+        cx.send_hello(conn, &hello, now);
+    }
+
+    /// The other side asks for proof that this node knows the secret, or refuses the link.
+    pub(crate) fn on_challenge(
+        &mut self,
         cx: &mut Context,
         shards: &Shards,
         conn: ConnId,
+        nonce: &[u8],
+        now: Now,
+    ) -> Result<(), String> {
+        let is_due = cx.on_challenge(conn, nonce, now);
+        if is_due.inspect_err(|reason| self.note_refusal(reason.clone(), now.time))? {
+            self.greet(cx, shards, conn, now);
+        }
+        Ok(())
+    }
+
+    /// A founded node refuses this blank one.
+    pub(crate) fn on_refused(&mut self, cx: &Context, reason: String, now: Time) {
+        if cx.record.is_none() {
+            self.note_refusal(reason.clone(), now);
+            self.founding.warn(reason);
+        }
+    }
+
+    fn note_refusal(&mut self, reason: String, now: Time) {
+        self.objections.note(StorageId::default(), Some(reason), now);
+    }
+
+    fn hello(
+        &self,
+        cx: &Context,
+        shards: &Shards,
         (to, purpose): (NodeId, Purpose),
         now: Now,
-    ) {
+    ) -> Hello {
         let (disk, storage_id) = self.founding.own_disk();
-        let hello = Hello {
+        Hello {
             format: FORMAT,
             oldest_format: OLDEST_FORMAT,
             levels: self.founding.levels(),
-            map_version: cx.cluster_map.as_ref().map_or(0, |map| map.version),
+            map_version: cx.map_version(),
             purpose,
             layout_digest: self.founding.layout_digest(),
             from: cx.me,
@@ -53,13 +87,9 @@ impl Cluster {
             http_port: cx.ports.1,
             disk,
             known: self.known_disk(cx, shards, to, now),
-        };
-        let Some(link) = cx.links.get_mut(conn) else { return };
-        let mut bytes = if link.dialed { PREFACE.to_vec() } else { Vec::new() };
-        let mut writer = FrameWriter::new(&mut link.next_frame);
-        writer.packet_with(PacketKind::Hello, now.wall_ms, |out| hello.encode(out));
-        bytes.extend(writer.take());
-        cx.outputs.push(Output::Send { conn, bytes });
+            address: cx.address.clone(),
+            twin: String::new(),
+        }
     }
 
     /// Says hello to a node that has dialled, so that the other side can judge too.
@@ -72,7 +102,8 @@ impl Cluster {
         now: Now,
     ) {
         if cx.links.get(conn).is_some_and(|link| !link.dialed) {
-            self.send_hello(cx, shards, conn, to, now);
+            let hello = self.hello(cx, shards, to, now);
+            cx.send_hello(conn, &hello, now);
         }
     }
 
@@ -86,7 +117,7 @@ impl Cluster {
         packet: &Packet,
         now: Now,
     ) -> Result<Option<Hello>, String> {
-        let hello = match Hello::decode(&packet.body) {
+        let hello = match Hello::decode(cx.verify_hello(conn, &packet.body, now)?) {
             Ok(hello) => hello,
             Err(error @ LinkError::Format { .. }) => {
                 // Of such a hello nothing else can be read, and whoever is there looks at the
@@ -97,20 +128,35 @@ impl Cluster {
             }
             Err(error) => return Err(error.to_string()),
         };
-        let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
+        let Some(link) = cx.links.get(conn) else { return Ok(None) };
         if link.hello.is_some() {
             return Err("it said hello twice".to_string());
         }
         let to = (hello.from, hello.purpose);
         if let Err(reason) = self.founding.check_levels(&hello) {
-            let address = cx.layout.address(hello.from).unwrap_or("a node");
-            let objection = Some(format!("{address} answers, but {reason}"));
+            let objection = Some(format!("{} answers, but {reason}", hello.address));
             self.objections.note(hello.storage_id, objection, now.time);
             self.answer_hello(cx, shards, conn, to, now);
             return Err(reason);
         }
+        if !hello.twin.is_empty() && hello.cluster == self.founding.cluster() {
+            return Err(self.wait_for_twin(cx, &hello.twin, now));
+        }
+        if let Some(twin) = self.twin_of(cx, &hello) {
+            let reason = format!("{} has a copy of the disk that runs at {twin}", hello.address);
+            let answer = Hello { twin, ..self.hello(cx, shards, to, now) };
+            if !link.dialed {
+                cx.send_hello(conn, &answer, now);
+            }
+            return Err(reason);
+        }
+        if hello.cluster.is_some() {
+            self.postpone_founding(cx, now.time);
+        }
+        let is_introduction = hello.purpose == Purpose::Introduction;
         let standing = self.founding.on_hello(&hello)?;
         let stranger = standing == Standing::Stranger;
+        let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
         link.stranger = stranger;
         link.purpose = hello.purpose;
         link.hello = Some(hello.clone());
@@ -119,6 +165,10 @@ impl Cluster {
         }
         // What was seen of the other side before this link is said before this link counts.
         self.answer_hello(cx, shards, conn, to, now);
+        if is_introduction {
+            return self.on_introduction(cx, shards, conn, &hello, now).map(|()| None);
+        }
+        self.note_address(cx, &hello, now.time);
         self.hear_of_own_disk(cx, shards, &hello, now)?;
         if !stranger {
             self.founding.see_boot(&hello);
@@ -135,9 +185,8 @@ impl Cluster {
         body: &[u8],
         now: Now,
     ) -> Result<(), LinkError> {
-        let Some(hello) = cx.links.get(conn).and_then(|link| link.hello.as_ref()) else {
-            return Ok(());
-        };
+        let Some(link) = cx.links.get(conn) else { return Ok(()) };
+        let Some(hello) = &link.hello else { return Ok(()) };
         let from = hello.from;
         if self.founding.listens() {
             let mut message = FoundingMessage::decode(body)?;
@@ -147,7 +196,8 @@ impl Cluster {
             {
                 leaderless.clear();
             }
-            self.founding.on_message(hello, message);
+            let witness = Witness { directory: link.directory.clone(), was_dialed: link.dialed };
+            self.founding.on_message(hello, message, &witness);
             self.objections.note(hello.storage_id, self.founding.take_objection(), now.time);
         }
         if let Some(peer) = cx.peers.map.get_mut(&from)
@@ -158,5 +208,14 @@ impl Cluster {
             self.tell_map(cx, from);
         }
         Ok(())
+    }
+}
+
+impl Context {
+    fn send_hello(&mut self, conn: ConnId, hello: &Hello, now: Now) {
+        let mut body = Vec::new();
+        hello.encode(&mut body);
+        self.sign_hello(conn, &mut body);
+        self.send_packet(conn, PacketKind::Hello, now, |out| out.extend(body));
     }
 }

@@ -1,30 +1,44 @@
-//! This node as a member of its cluster: how that is founded, what its disk is worth to others, new
-//! replicas in the place of dead ones, and the cluster's feature level.
+//! This node as a member of its cluster: the founding, addresses, joins and stops, the standing of
+//! its disk, new replicas and moves, the planner, and the feature level.
 
+pub(crate) mod addresses;
 pub(crate) mod feature_level;
 pub(crate) mod founding;
 pub(crate) mod founding_gossip;
 pub(crate) mod hello;
+pub(crate) mod joining;
+pub(crate) mod move_replica;
 pub(crate) mod objections;
+pub(crate) mod planning;
 pub(crate) mod replace_replica;
+pub(crate) mod requests;
 pub(crate) mod rollback_detection;
+pub(crate) mod stopping;
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::{ReplicaId, Time};
+use flotilla_raft::Time;
 use flotilla_shard::StorageId;
 
+use crate::Boot;
+use crate::cluster::addresses::Introductions;
 use crate::cluster::feature_level::Raising;
-use crate::cluster::founding::{Founding, Here};
+use crate::cluster::founding::Founding;
 use crate::cluster::founding_gossip::UnknownDisk;
 use crate::cluster::objections::Objections;
+use crate::cluster::planning::Planning;
 use crate::cluster::replace_replica::Admissions;
+use crate::cluster::stopping::Stopping;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 
 /// While unfounded, the console is told for whom the node waits this often, microseconds.
 const WAITING_NOTICE_MICROS: u64 = 2_000_000;
+
+/// A node at its former address introduces itself this long after its start, microseconds: usually
+/// all links are up by then.
+const FIRST_INTRODUCTION_MICROS: u64 = 400_000;
 
 /// A node's membership.
 #[derive(Debug)]
@@ -49,37 +63,48 @@ pub(crate) struct Cluster {
 
     pub(crate) admissions: Admissions,
     pub(crate) raising: Raising,
+    introductions: Introductions,
+    /// When a blank seed may begin to found a cluster.
+    found_at: Time,
+    /// When a blank node asks to join next.
+    join_at: Time,
+    pub(crate) planning: Planning,
+    stopping: Option<Stopping>,
 }
 
 impl Cluster {
-    /// That of a node that starts; its disk becomes `fresh_id` if it has to become another one.
-    pub(crate) fn new(founding: Founding, fresh_id: StorageId, now: Time) -> Self {
+    /// That of a node that starts, perhaps at another address than before.
+    pub(crate) fn new(founding: Founding, boot: &Boot, has_moved: bool, now: Time) -> Self {
+        let serve = boot.options.serve.as_ref();
+        let seeds = serve.map_or(&boot.layout.nodes, |serve| &serve.seeds).clone();
+        let is_blank = founding.record().is_none();
+        let waits = if has_moved || is_blank { 0 } else { FIRST_INTRODUCTION_MICROS };
+        let seed = serve.filter(|serve| serve.is_seed && is_blank);
         Self {
             founding,
             objections: Objections::default(),
             waiting_told: Time(0),
             unknown_disks: BTreeMap::new(),
-            fresh_id,
+            fresh_id: StorageId(boot.storage_id),
             unsure_until: None,
             waits_because: None,
             revived_at: None,
             remembered_at: now,
             admissions: Admissions::default(),
             raising: Raising::default(),
+            introductions: Introductions::new(seeds, now + waits),
+            found_at: seed.map_or(Time::NEVER, |seed| now + seed.founding_delay_ms * 1_000),
+            join_at: now,
+            planning: Planning::default(),
+            stopping: None,
         }
     }
 
     /// The replicas that live here take part from now on.
     pub(crate) fn revive(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         self.unsure_until = None;
-        let Some(record) = &cx.record else { return };
-        let here: Vec<_> = record.replicas_on(cx.me).collect();
-        for (shard, founder) in here {
-            match self.founding.replica(shard) {
-                Here::Founder => shards.revive_replica(cx, shard, ReplicaId(founder.id), now),
-                Here::Later(id) => shards.revive_replica(cx, shard, id, now),
-                Here::Dead => {}
-            }
+        for (shard, id) in self.founding.living_replicas() {
+            shards.revive_replica(cx, shard, id, now);
         }
         self.ask_admission(cx, shards, now);
     }
@@ -91,13 +116,23 @@ impl Cluster {
             return;
         }
         self.waiting_told = now.time;
-        let nodes = self.founding.waiting_for().into_iter();
-        let addresses: Vec<String> =
-            nodes.filter_map(|node| cx.layout.address(node).map(ToString::to_string)).collect();
+        let addresses = self.missing_addresses(cx);
         if let Some(obstacle) = self.founding.obstacle() {
             cx.notice(Notice::Warning(obstacle));
         } else if !addresses.is_empty() {
             cx.notice(Notice::WaitingFor { addresses });
+        }
+    }
+
+    /// The addresses at which a blank node waits for an answer.
+    pub(crate) fn missing_addresses(&self, cx: &Context) -> Vec<String> {
+        match cx.options.serve.as_ref().filter(|serve| !serve.is_seed) {
+            Some(_) if self.founding.wants_to_join() => Vec::new(),
+            Some(serve) => serve.seeds.clone(),
+            None => {
+                let nodes = self.founding.waiting_for().into_iter();
+                nodes.map(|node| cx.address_of(node).to_owned()).collect()
+            }
         }
     }
 

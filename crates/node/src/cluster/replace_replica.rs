@@ -1,4 +1,4 @@
-//! New replicas in the place of dead ones (P4).
+//! New replicas: in the place of dead ones (P4), and where the cluster map moves a shard (P22).
 //!
 //! A replica that may have forgotten a promise is dead: its node has none of that shard, asks all
 //! its peers for a new one again and again, and whoever leads the shard answers. There is no
@@ -9,6 +9,8 @@
 //! | none | begins to replace the member there by a replica id that was never used, and names it on this connection |
 //! | a new one, not yet a member as it should be | goes on with what an earlier leader began |
 //! | a new one, and others are members there | removes those |
+//! | none, and no member is there | adds a learner if the map places the shard there ([`super::move_replica`]) |
+//! | one that was removed | says so; the node deletes it |
 //!
 //! Invariants: an id is given once, by one leader in one term, to one boot of one disk, and only a
 //! node without a living replica takes it; so no two disks, and no disk twice, are the same
@@ -17,15 +19,16 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::{Input, ReplicaId, Term, Time};
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::Here;
+use crate::cluster::move_replica::is_surplus;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, later_id, node_in};
-use crate::transport::codec::{Admitted, Asking, PacketKind};
+use crate::transport::codec::{Admitted, Asked, Asking, Control, PacketKind, Room};
 
 /// So often a node asks, microseconds.
 const ASK_EVERY: u64 = 200_000;
@@ -33,8 +36,10 @@ const ASK_EVERY: u64 = 200_000;
 /// What is asked for and given.
 #[derive(Debug, Default)]
 pub(crate) struct Admissions {
-    /// When this node last asked.
-    asked_at: Time,
+    /// When this node asks next.
+    due: Time,
+    /// The last replica of each shard that this node has deleted in this boot.
+    pub(crate) deleted: BTreeMap<ShardId, ReplicaId>,
     /// What leaders here gave, by shard and node.
     given: BTreeMap<(ShardId, NodeId), Given>,
     /// Who asked for a successor of a replica that is itself one, in which term, and when first.
@@ -53,67 +58,101 @@ struct Given {
 
 /// Asking.
 impl Cluster {
-    /// The shards whose replica here died and has no successor that is a member as it should be.
+    /// The shards that count on a replica here, which is dead or not yet a member in its place.
     pub(crate) fn unsettled(
         &self,
         cx: &Context,
         shards: &Shards,
     ) -> impl Iterator<Item = (ShardId, Option<ReplicaId>)> {
-        let here = cx.record.iter().flat_map(|record| record.replicas_on(cx.me));
-        here.filter_map(|(shard, founder)| match self.founding.replica(shard) {
-            Here::Founder => None,
+        let counts = |shard: &ShardId| {
+            cx.members.wants(*shard, cx.me) && (*shard == META || votes_here(cx, *shard))
+        };
+        let here = cx.members.placements().map(|(shard, _)| shard).filter(counts);
+        here.filter_map(|shard| match self.founding.replica(shard) {
+            Here::Founder(_) => None,
             Here::Dead => Some((shard, None)),
             Here::Later(id) => {
-                (!is_member(shards, shard, id, founder.voter)).then_some((shard, Some(id)))
+                (!is_member(shards, shard, id, votes_here(cx, shard))).then_some((shard, Some(id)))
             }
         })
     }
 
-    /// Whether every replica here is the founder's, or a member as that was.
+    /// Whether every replica that a shard counts on here is a member as it should be.
     pub(crate) fn has_settled(&self, cx: &Context, shards: &Shards) -> bool {
-        !self.founding.has_replaced() || self.unsettled(cx, shards).next().is_none()
+        !self.may_ask(cx) || self.unsettled(cx, shards).next().is_none()
+    }
+
+    /// Whether anything has changed since the founding that this node may have to ask about.
+    fn may_ask(&self, cx: &Context) -> bool {
+        self.founding.has_replaced() || cx.map_version() > 1
     }
 
     /// When to ask next.
-    pub(crate) fn next_asking_at(&self, cx: &Context, shards: &Shards) -> Time {
-        if self.revived_at.is_none() || self.has_settled(cx, shards) {
-            return Time::NEVER;
-        }
-        self.admissions.asked_at + ASK_EVERY
+    pub(crate) fn next_asking_at(&self, cx: &Context) -> Time {
+        if self.has_begun() && self.may_ask(cx) { self.admissions.due } else { Time::NEVER }
     }
 
-    /// Asks all peers, if it is time and anything is to be asked for.
+    /// Asks all peers, if it is time and anything is to be asked for. A leader here answers itself.
     pub(crate) fn ask_admission(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        if now.time < self.next_asking_at(cx, shards) {
+        if now.time < self.next_asking_at(cx) {
             return;
         }
-        let unsettled: Vec<_> = self.unsettled(cx, shards).collect();
-        self.admissions.asked_at = now.time;
-        self.settle_own(cx, shards, &unsettled, now);
+        self.admissions.due = now.time + ASK_EVERY;
+        self.delete_unwanted_newborns(cx, shards);
+        self.remove_leftovers(cx, shards);
+        let all = cx.members.placements().map(|(shard, _)| shard);
+        let asking = Asking { shards: all.filter_map(|it| self.asked(cx, shards, it)).collect() };
+        if asking.shards.is_empty() {
+            return;
+        }
         let mut body = Vec::new();
-        Asking { shards: unsettled }.encode(&mut body);
+        asking.encode(&mut body);
         for node in cx.linked_nodes() {
             if let Some(outbox) = cx.peers.outbox(node) {
                 outbox.first.push((PacketKind::Asking, body.clone()));
             }
         }
+        let boot = (cx.origin.incarnation, cx.origin.nonce);
+        for asked in asking.shards {
+            if shards.replicas.get(asked.shard).is_some_and(|it| it.raft.is_voter()) {
+                self.answer(cx, shards, (cx.me, boot), asked, now);
+            }
+        }
     }
 
-    /// A new replica that leads has nobody to ask: it removes by itself whoever else is a member
-    /// here.
-    fn settle_own(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        unsettled: &[(ShardId, Option<ReplicaId>)],
-        now: Now,
-    ) {
-        let boot = (cx.origin.incarnation, cx.origin.nonce);
-        for &(shard, living) in unsettled {
-            let Some(replica) = shards.replicas.get(shard) else { continue };
-            if let Some(living) = living.filter(|_| may_admit(replica) && replica.raft.is_voter()) {
-                self.settle_member(cx, shards, (shard, cx.me), (living, true), boot, now);
+    /// The question about one shard, if this node has one.
+    fn asked(&self, cx: &Context, shards: &Shards, shard: ShardId) -> Option<Asked> {
+        let (living, is_wanted) = (self.founding.living(shard), cx.members.wants(shard, cx.me));
+        let replica = shards.replicas.get(shard);
+        let has_surplus = |replica: &Replica| {
+            let mut learners = replica.raft.configuration().learners.iter();
+            replica.raft.is_leader() && learners.any(|id| is_surplus(cx, replica, *id))
+        };
+        let asks = match self.founding.replica(shard) {
+            Here::Dead => is_wanted && !shards.is_retired(shard) && !cx.writing.is_removing(shard),
+            Here::Later(id) if !is_member(shards, shard, id, votes_here(cx, shard)) => true,
+            Here::Founder(_) | Here::Later(_) => {
+                !is_wanted
+                    || cx.members.placement(shard).is_some_and(|it| it.goal.is_some())
+                    || replica.is_some_and(has_surplus)
             }
+        };
+        let has_room = !shards.lacks_room && shards.growth.own.disk != Room::Full;
+        let is_ready = has_room && replica.is_some_and(Replica::could_vote);
+        let deleted = self.admissions.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
+        asks.then_some(Asked { shard, living, deleted, is_ready })
+    }
+
+    /// Deletes the replicas that the map does not want and that never became members: no leader
+    /// knows whether it may confirm their end.
+    fn delete_unwanted_newborns(&mut self, cx: &mut Context, shards: &mut Shards) {
+        let newborns = shards.replicas.values().filter(|replica| {
+            !cx.members.wants(replica.shard, cx.me)
+                && !votes_here(cx, replica.shard)
+                && replica.id > replica.raft.configuration().highest_id()
+        });
+        for newborn in newborns.map(|replica| (replica.shard, replica.id)).collect::<Vec<_>>() {
+            self.delete_replica(cx, shards, newborn);
         }
     }
 
@@ -133,12 +172,18 @@ impl Cluster {
         {
             return;
         }
+        let is_new = self.admissions.deleted.get(&shard).is_none_or(|deleted| *deleted < replica);
+        let is_asked = is_new && self.asked(cx, shards, shard).is_some();
         match self.founding.replica(shard) {
-            Here::Dead if self.revived_at.is_some() && !self.founding.is_renewing() => {
-                cx.notice(Notice::Warning(format!(
-                    "shard {shard}: a new replica, {replica}, takes the place of the one that died \
-                     here"
-                )));
+            Here::Dead if is_asked && self.has_begun() && !self.founding.is_renewing() => {
+                cx.notice(if votes_here(cx, shard) {
+                    Notice::Warning(format!(
+                        "shard {shard}: a new replica, {replica}, takes the place of the one that \
+                         died here"
+                    ))
+                } else {
+                    Notice::Info(format!("shard {shard}: this node gets a replica"))
+                });
                 self.founding.set_replica(shard, Some(replica.0));
                 shards.revive_replica(cx, shard, replica, now);
             }
@@ -148,9 +193,14 @@ impl Cluster {
                 let reason = format!("shard {shard}: its replica here is {replica} from now on");
                 self.founding.rename_replica(shard, replica.0, reason);
             }
-            Here::Founder | Here::Dead | Here::Later(_) => {}
+            Here::Founder(_) | Here::Dead | Here::Later(_) => {}
         }
     }
+}
+
+/// Whether the map says that a shard has a voter on this node.
+fn votes_here(cx: &Context, shard: ShardId) -> bool {
+    cx.members.voters_of(shard).contains(&cx.me)
 }
 
 /// Whether the replica of a shard here is a member as it should be.
@@ -163,6 +213,11 @@ fn is_member(shards: &Shards, shard: ShardId, id: ReplicaId, votes: bool) -> boo
 }
 
 impl Admissions {
+    /// The next question goes at once.
+    pub(crate) fn ask_at_once(&mut self) {
+        self.due = Time(0);
+    }
+
     /// Whether somebody asks for the second time in a term. The first time may be one of long ago,
     /// on a link with a backlog, and answered since by the leader before.
     fn is_asked_again(&mut self, who: (ShardId, NodeId), term: Term, now: Time) -> bool {
@@ -204,24 +259,59 @@ impl Cluster {
             return;
         };
         let boot = (hello.incarnation, hello.nonce);
-        for &(shard, living) in &asking.shards {
-            let Some(replica) = shards.replicas.get(shard) else { continue };
-            let votes = replica.members.iter().find(|m| m.node == node).map(|m| m.voter);
-            let Some(votes) = votes.filter(|_| may_admit(replica) && node != cx.me) else {
-                continue;
-            };
-            let given = match living {
-                None => self.give(cx, shards, (shard, node), boot, now),
-                Some(id) => self.settle_member(cx, shards, (shard, node), (id, votes), boot, now),
-            };
-            if let Some(given) = given
+        for &asked in asking.shards.iter().filter(|_| node != cx.me).collect::<Vec<_>>() {
+            if let Some(given) = self.answer(cx, shards, (node, boot), asked, now)
                 && let Some(outbox) = cx.peers.outbox(node)
             {
                 let mut body = Vec::new();
-                Admitted { shard, replica: given }.encode(&mut body);
+                Admitted { shard: asked.shard, replica: given }.encode(&mut body);
                 outbox.first.push((PacketKind::Admitted, body));
             }
         }
+    }
+
+    /// Answers a question of one boot of a node, if the shard is led here. Returns a new id for it.
+    fn answer(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        (node, boot): (NodeId, (u64, u64)),
+        asked: Asked,
+        now: Now,
+    ) -> Option<ReplicaId> {
+        let Asked { shard, living, deleted, is_ready } = asked;
+        if !shards.replicas.get(shard).is_some_and(may_admit) {
+            return None;
+        }
+        let replica = shards.replicas.get_mut(shard)?;
+        if let Some(id) = living {
+            replica.note_ready(id, is_ready);
+        }
+        if self.admissions.given.get(&(shard, node)).is_some_and(|it| it.replica <= deleted) {
+            self.admissions.given.remove(&(shard, node));
+        }
+        let (here, configuration) = (replica.on_node(node), replica.raft.configuration());
+        let given = match living {
+            None => self.give(cx, shards, (shard, node), boot, now),
+            Some(id) if !here.is_empty() => {
+                let votes = here.iter().any(|member| configuration.is_voter(*member));
+                self.settle_member(cx, shards, (shard, node), (id, votes), boot, now)
+            }
+            Some(id) if id <= configuration.highest_id() => {
+                if replica.raft.is_configuration_committed() {
+                    cx.tell(node, &Control::Removed(shard, id.0));
+                }
+                None
+            }
+            Some(id) => {
+                if shards.may_add(cx, shard, node) {
+                    shards.add_learner(cx, shard, id, now);
+                }
+                None
+            }
+        };
+        shards.approach_goal(cx, shard, now);
+        given
     }
 
     /// A new replica id for a node that has none, once the change to it has begun.
@@ -243,14 +333,20 @@ impl Cluster {
         // The one that counts, if there are several.
         let here = replica.on_node(node);
         let votes = |id: &&ReplicaId| replica.raft.configuration().is_voter(**id);
-        let dead = *here.iter().find(votes).or(here.last())?;
-        let is_founder = replica.members.iter().any(|member| member.replica == dead);
-        if !is_founder && !self.admissions.is_asked_again((shard, node), term, now.time) {
+        let dead = here.iter().find(votes).or(here.last()).copied();
+        let is_later = |dead| !replica.members.iter().any(|member| member.replica == dead);
+        if dead.is_some_and(is_later)
+            && !self.admissions.is_asked_again((shard, node), term, now.time)
+        {
             return None;
         }
         let lead = replica.lead.as_mut()?;
         let (id, by) = (lead.next_id(), later_id(term, lead.admitted + 1, node)?);
-        shards.step(cx, shard, Input::ReplaceReplica { id, dead, by }, now);
+        match dead {
+            Some(dead) => shards.step(cx, shard, Input::ReplaceReplica { id, dead, by }, now),
+            None if shards.may_add(cx, shard, node) => shards.add_learner(cx, shard, by, now),
+            None => return None,
+        }
         let replica = shards.replicas.get_mut(shard)?;
         if !replica.raft.configuration().is_member(by) {
             return None;
@@ -258,9 +354,11 @@ impl Cluster {
         if let Some(lead) = &mut replica.lead {
             lead.admitted += 1;
         }
-        cx.notice(Notice::Warning(format!(
-            "shard {shard}: replica {dead} of node {node} is dead, and {by} takes its place"
-        )));
+        if let Some(dead) = dead {
+            cx.notice(Notice::Warning(format!(
+                "shard {shard}: replica {dead} of node {node} is dead, and {by} takes its place"
+            )));
+        }
         self.admissions.doubted.remove(&(shard, node));
         self.admissions.given.insert((shard, node), Given { replica: by, term, boot });
         Some(by)

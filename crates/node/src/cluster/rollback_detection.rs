@@ -110,10 +110,20 @@ impl Cluster {
         if verdict == Verdict::Missed && cx.options.former_disk_is_lost {
             verdict = Verdict::Renew(known.number);
         }
+        // A sole replica survives a renewal, but by a newer map it may not be alone any more.
+        let is_older = known.seen.is_some_and(|seen| cx.is_behind(&seen));
+        let needs_map = (is_older || matches!(verdict, Verdict::Renew(_)))
+            && hello.map_version > cx.map_version()
+            && !self.founding.sole_replicas().is_empty();
+        if needs_map {
+            verdict = Verdict::Superseded;
+        }
         match verdict {
             Verdict::Superseded | Verdict::Missed => {
                 let reason = if verdict == Verdict::Missed {
                     missed(from)
+                } else if needs_map {
+                    format!("node {from} knows a newer state of this disk, and a newer cluster map")
                 } else {
                     format!("node {from} is linked with another disk of this node")
                 };
@@ -201,12 +211,12 @@ impl Cluster {
 fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
     let heard_at = cx.peers.map.get(&node).map_or(Time(0), |peer| peer.heard_at);
     let sure_at = heard_at.max(cx.started.time) + cx.asking_micros();
-    let Some(record) = cx.record.as_ref().filter(|_| sure_at <= now.time) else {
+    if cx.record.is_none() || now.time < sure_at {
         return true;
-    };
+    }
     let leaderless = leaderless(cx, shards, now);
     let is_led = |shard| leaderless.as_ref().is_some_and(|shards| !shards.contains(&shard));
-    record.replicas_on(node).any(|(shard, replica)| replica.voter && !is_led(shard))
+    cx.members.votes_of(node).any(|shard| !is_led(shard))
 }
 
 impl Context {

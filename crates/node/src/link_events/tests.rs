@@ -4,7 +4,7 @@ use flotilla_shard::ShardId;
 
 use crate::event::{ConnId, Event};
 use crate::single_node::{Host, PEER};
-use crate::transport::codec::{FrameNumber, FrameWriter, PacketKind};
+use crate::transport::codec::{FrameNumber, FrameWriter, PacketKind, Purpose};
 use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS};
 
 #[test]
@@ -14,7 +14,9 @@ fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {
     assert_eq!(host.closed, [], "it may take its time");
     host.wait(DIAL_MICROS_MAX / 2 + REDIAL_MICROS_MAX);
     assert_eq!(host.closed, [conn]);
-    assert_eq!(host.dialed.len(), 2);
+    let open = host.dialed.iter().filter_map(|conn| host.node.cx.links.get(*conn));
+    assert_eq!(open.filter(|link| link.purpose == Purpose::Turns).count(), 1);
+    assert_eq!(host.dialed.len(), 3, "two attempts and an introduction");
 }
 
 #[test]

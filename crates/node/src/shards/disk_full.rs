@@ -92,7 +92,8 @@ impl Shards {
         }
     }
 
-    fn shards_with_lead(&self) -> Vec<ShardId> {
+    /// The shards that this node leads, meta included.
+    pub(crate) fn shards_with_lead(&self) -> Vec<ShardId> {
         let led = self.replicas.values().filter(|replica| replica.lead.is_some());
         led.map(|replica| replica.shard).collect()
     }

@@ -239,6 +239,8 @@ mod tests {
             http_port: 0,
             disk: 0,
             known: None,
+            address: "127.0.0.1:7002".to_owned(),
+            twin: String::new(),
         };
         let mut peer = Peer::new("127.0.0.1:7002".to_owned(), true);
         peer.on_up(ConnId(77), hello);

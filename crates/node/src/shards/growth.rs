@@ -17,7 +17,7 @@
 //! it is when snapshots are made ([`Growth::log_room`]).
 
 use flotilla_kv::command::Spec;
-use flotilla_raft::{Input, Time};
+use flotilla_raft::{ReplicaId, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
@@ -278,11 +278,13 @@ impl Shards {
 
     /// Which shards can't grow, after news of this node's room, or another's.
     pub(crate) fn look_for_growth(&mut self, cx: &mut Context, now: Now) {
-        let Some(record) = &cx.record else { return };
+        if cx.record.is_none() {
+            return;
+        }
         let (mut short, mut leave) = (SmallMap::default(), Vec::new());
         for &shard in &cx.data_shards {
-            let members = record.replicas_of(shard).iter();
-            let rooms = members.map(|it| (it.node, it.voter, self.rooms_of(cx, it.node)));
+            let voters = cx.members.voters_of(shard).iter();
+            let rooms = voters.map(|node| (*node, true, self.rooms_of(cx, *node)));
             match verdict(rooms) {
                 Verdict::Grows => {}
                 Verdict::GrowsWithout => leave.push(shard),
@@ -301,6 +303,20 @@ impl Shards {
         }
     }
 
+    /// The data that this node can take in addition, bytes: it stays below 80 % of its memory, and
+    /// keeps three times its data and 512 MiB of its disk.
+    pub(crate) fn room_for_replicas(&self) -> u64 {
+        let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
+        let memory = memory.map(|it| (it.max_bytes / 5 * 4).saturating_sub(it.used_bytes));
+        let data: u64 = self.replicas.values().filter_map(|it| it.known_bytes()).sum();
+        let disk = self.growth.disk().filter(|disk| disk.total_bytes > 0).map(|disk| {
+            let usable = disk.free_bytes + disk.log_bytes + disk.all_snapshots_bytes;
+            (usable.saturating_sub(512 << 20) / 3).saturating_sub(data)
+        });
+        let is_short = self.lacks_room || self.growth.own != Rooms::default();
+        if is_short { 0 } else { memory.into_iter().chain(disk).min().unwrap_or(u64::MAX) }
+    }
+
     /// The room that a node has told of; `None` of one out of reach.
     fn rooms_of(&self, cx: &Context, node: NodeId) -> Option<Rooms> {
         if node == cx.me {
@@ -311,16 +327,14 @@ impl Shards {
 
     /// A shard goes on growing without this node, which had better not lead it.
     fn hand_over_growth(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
-        let Some(replica) = self.replicas.get(shard).filter(|it| it.lead.is_some()) else { return };
-        let peers = &cx.peers.map;
-        let to = replica.raft.best_successor_of(|id| {
-            let peer = replica.node_of(id).and_then(|node| peers.get(&node));
-            peer.is_some_and(|it| it.link.is_some() && it.is_fit && it.rooms.disk == Room::Ample)
-        });
-        let Some(to) = to else { return };
-        let lead = self.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut());
-        let Some(id) = lead.map(crate::shards::leader::Lead::next_id) else { return };
-        self.step(cx, shard, Input::TransferLeadership { id, to }, now);
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let has_room = |id: &ReplicaId| {
+            let peer = replica.node_of(*id).and_then(|node| cx.peers.map.get(&node));
+            peer.is_some_and(|peer| peer.rooms.disk == Room::Ample)
+        };
+        let mut wanted = replica.raft.configuration().members();
+        wanted.retain(has_room);
+        self.hand_over(cx, shard, |id| wanted.contains(&id), now);
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod repair;
 pub(crate) mod replica;
 pub(crate) mod replicas;
 pub(crate) mod replies;
+pub(crate) mod retired;
 pub(crate) mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,14 +38,11 @@ use crate::shards::replica::{Member, Replica};
 use crate::shards::replicas::Replicas;
 use crate::shards::replies::Replies;
 use crate::shards::snapshots::Snapshots;
+use crate::shards::snapshots::catch_up::CatchUp;
 use crate::shards::snapshots::load::Loading;
 
 /// Keys freed in a turn, of each table that has some to free.
 const FREED_PER_TURN: usize = 256;
-
-/// What leaders keep in the log for followers that lag, all shards together, bytes: less than a few
-/// long values would have those sent a snapshot that only hurry.
-const HELD_BYTES: usize = 256 << 20;
 
 /// The replicas of a node, and what it knows of the other replicas of all shards.
 #[derive(Debug)]
@@ -58,6 +56,10 @@ pub(crate) struct Shards {
     stateless: BTreeSet<ShardId>,
     /// Entries of theirs that the log has lost since.
     pub(crate) holes: BTreeMap<ShardId, Vec<Index>>,
+    /// The shards whose replica was deleted, and whose data the log still has.
+    retired: BTreeSet<ShardId>,
+    /// The tables of deleted replicas, until they are freed.
+    garbage: Vec<Machine>,
     /// Entries repaired since this boot.
     pub(crate) repaired: u64,
 
@@ -87,6 +89,7 @@ pub(crate) struct Shards {
     pub(crate) spare_effects: Vec<Vec<Effect>>,
 
     pub(crate) snapshots: Snapshots,
+    pub(crate) catch_up: CatchUp,
     pub(crate) loading: Loading,
 
     /// The room for growth here and elsewhere.
@@ -113,6 +116,8 @@ impl Shards {
             lost,
             stateless: boot.stateless,
             holes: BTreeMap::new(),
+            retired: BTreeSet::new(),
+            garbage: Vec::new(),
             repaired: 0,
             leaders: Leaders::default(),
             clock: Clock::default(),
@@ -127,6 +132,7 @@ impl Shards {
             freeing: false,
             spare_effects: Vec::new(),
             snapshots: Snapshots::default(),
+            catch_up: CatchUp::default(),
             loading: Loading::default(),
             growth: Growth::default(),
             lacks_room: false,
@@ -190,14 +196,14 @@ impl Shards {
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
         config.reserve_period = cx.options.reserve_micros.min(config.heartbeat_interval);
         config.max_message_bytes = cx.options.max_append_bytes;
-        // What is kept for those that lag is on the disk of the node, whose shards share that.
-        config.max_held_bytes = HELD_BYTES / record.map.slot_counts().len().max(1);
+        config.max_held_bytes = cx.held_bytes_per_shard();
         let preferred = members.iter().find(|member| member.voter);
         config.campaign_at_start = preferred.is_some_and(|member| member.replica == id);
         let ranges = record.map.ranges_of(shard);
         let machine = Machine::new(record.hash_seed, &ranges);
         let snapshot = recovered.snapshot.clone();
-        let raft = Raft::new(config, recovered, now.time);
+        let mut raft = Raft::new(config, recovered, now.time);
+        raft.set_promotable(Some(Vec::new()));
         Replica::new(shard, id, members, raft, snapshot, machine, record.hash_seed)
     }
 
@@ -209,7 +215,10 @@ impl Shards {
 
     /// Frees a slice of what is no longer part of any table (P15).
     pub(crate) fn free_memory(&mut self) {
-        self.freeing = false;
+        self.freeing = !self.garbage.is_empty();
+        if self.garbage.last_mut().is_some_and(|table| table.free(FREED_PER_TURN)) {
+            self.garbage.pop();
+        }
         if !self.replicas.glance().has_garbage {
             return;
         }

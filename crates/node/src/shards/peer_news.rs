@@ -76,7 +76,7 @@ impl Shards {
         let leads = || self.replicas.values().filter_map(lead);
         let (rooms, place) = (self.growth.own, self.growth.place());
         let has_room = !self.lacks_room && rooms.disk != Room::Full;
-        let fit = has_room && !self.replicas.glance().is_partial;
+        let fit = has_room && !cx.is_stopping && !self.replicas.glance().is_partial;
         let said = (cx.claims.fit, cx.claims.rooms, cx.claims.place);
         if (fit, rooms, place) != said || !leads().eq(cx.claims.leads.iter().copied()) {
             let (generation, leads) = (cx.claims.generation + 1, leads().collect());

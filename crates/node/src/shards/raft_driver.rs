@@ -206,6 +206,8 @@ impl Shards {
                     lead.shortage = Shortage::Refuses;
                 }
                 replica.lead = Some(lead);
+                replica.ready_learners.clear();
+                replica.raft.set_promotable(Some(Vec::new()));
                 self.elections_won += 1;
                 self.leaders.learn(shard, term.0, cx.me);
                 self.note_away(cx, shard, was_handed, now);

@@ -13,7 +13,7 @@ use flotilla_kv::entry::Origin;
 use flotilla_kv::machine::{Answers, Machine, Outcome};
 use flotilla_kv::snapshot::Restorer;
 use flotilla_raft::{Entry, EntryKind, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{Membership, NodeId, ShardId};
 
 use crate::shards::leader::Lead;
 use crate::shards::repair::Attempt;
@@ -106,6 +106,8 @@ pub(crate) struct Replica {
     former: Vec<Machine>,
     /// What it holds while it leads.
     pub(crate) lead: Option<Lead>,
+    /// While it leads: the learners whose nodes have said that they could vote.
+    pub(crate) ready_learners: Vec<ReplicaId>,
     /// The newest durable snapshot here.
     pub(crate) snapshot: SnapshotMeta,
     /// That snapshot can't be read on disk any more.
@@ -152,6 +154,7 @@ impl Replica {
             state,
             former: Vec::new(),
             lead: None,
+            ready_learners: Vec::new(),
             applied: snapshot.index,
             found_until,
             snapshot,
@@ -220,9 +223,34 @@ impl Replica {
         members.filter(|id| self.node_of(*id) == Some(node)).collect()
     }
 
-    /// The replica that is to lead if it can: that of the node which the founding names first.
-    pub(crate) fn home(&self) -> Option<ReplicaId> {
-        let node = self.members.iter().find(|member| member.voter)?.node;
+    /// Whether it has seen itself become a member, and its table is loaded and has all that is
+    /// committed.
+    pub(crate) fn could_vote(&self) -> bool {
+        self.raft.configuration().is_member(self.id) && self.is_loaded() && !self.has_backlog()
+    }
+
+    /// A node has said whether its replica could vote. The core promotes no other learner.
+    pub(crate) fn note_ready(&mut self, id: ReplicaId, is_ready: bool) {
+        let learners = &self.raft.configuration().learners;
+        self.ready_learners.retain(|known| *known != id && learners.contains(known));
+        if is_ready && learners.contains(&id) {
+            self.ready_learners.push(id);
+        }
+        self.raft.set_promotable(Some(self.ready_learners.clone()));
+    }
+
+    /// Its tables, emptied, to be freed in slices.
+    pub(crate) fn into_tables(mut self) -> Vec<Machine> {
+        if let State::Serving(mut machine) = self.state {
+            machine.clear();
+            self.former.push(*machine);
+        }
+        self.former
+    }
+
+    /// The replica that is to lead if it can: that of the node which the map names first.
+    pub(crate) fn home(&self, members: &Membership) -> Option<ReplicaId> {
+        let node = *members.placement(self.shard)?.wanted().first()?;
         let voters = &self.raft.configuration().voters;
         self.on_node(node).into_iter().find(|id| voters.contains(id))
     }

@@ -241,10 +241,11 @@ impl Replicas {
         self.look_anew();
     }
 
-    /// Forgets that of a shard.
-    pub(crate) fn remove(&mut self, shard: ShardId) {
-        self.all.remove(&shard);
+    /// Takes that of a shard out.
+    pub(crate) fn remove(&mut self, shard: ShardId) -> Option<Replica> {
+        let removed = self.all.remove(&shard);
         self.look_anew();
+        removed.map(|seen| seen.replica)
     }
 
     /// Any may have changed, and its place too.

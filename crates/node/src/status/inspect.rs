@@ -1,7 +1,7 @@
 //! What a checker may look at that no client is told: the state of the replicas, at any moment.
 
 use flotilla_raft::{Index, Raft, Term, Write};
-use flotilla_shard::ShardId;
+use flotilla_shard::{Membership, NodeId, ShardId};
 
 use crate::node::Node;
 use crate::shards::replica::{Replica, State};
@@ -32,6 +32,8 @@ pub struct Inspection {
     pub halted: bool,
     /// Whether it takes no entries for now, since the log is full.
     pub has_full_log: bool,
+    /// Whether it has seen itself become a member, and its table has all that is committed.
+    pub could_vote: bool,
 }
 
 impl Node {
@@ -49,12 +51,23 @@ impl Node {
             ahead_ms: replica.machine().map_or(0, flotilla_kv::Machine::ahead_ms),
             halted: matches!(replica.state, State::Halted),
             has_full_log: self.shards.has_full_log(replica.shard),
+            could_vote: replica.could_vote(),
         })
     }
 
     /// The core of a replica, if there is such a replica here.
     pub fn core(&self, shard: ShardId) -> Option<&Raft> {
         self.shards.replicas.get(shard).map(|replica| &replica.raft)
+    }
+
+    /// The nodes whose replicas of a shard vote, as the replica here knows it.
+    pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        self.shards.replicas.get(shard).into_iter().flat_map(Replica::voters).collect()
+    }
+
+    /// The nodes and placements of the newest map; empty before the founding.
+    pub fn members(&self) -> &Membership {
+        &self.cx.members
     }
 
     /// What the cores want written and no batch has yet, in order within a shard.
@@ -98,6 +111,7 @@ impl Node {
     pub fn check_invariants(&self) {
         self.shards.replicas.check();
         self.clients.streams.check();
+        self.shards.check_copies();
         for replica in self.shards.replicas.values() {
             replica.raft.check_invariants();
         }

@@ -7,7 +7,7 @@ pub(crate) mod turn_times;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::META;
+use flotilla_shard::{META, MemberState, Reason, Settings};
 use serde::{Deserialize, Serialize};
 
 /// One node's view, serialised as the reply of `FLOTILLA STATUS`.
@@ -31,6 +31,24 @@ pub struct Status {
     pub ready: bool,
     /// Why not, in words.
     pub waiting_for: Vec<String>,
+    /// The reasons that lie with this node itself, for which it should get no clients.
+    #[serde(default)]
+    pub unready: Vec<String>,
+    /// The version of the cluster map.
+    #[serde(default)]
+    pub map_version: u64,
+    /// The operator's settings.
+    #[serde(default)]
+    pub settings: Settings,
+    /// The changes of voters that are under way.
+    #[serde(default)]
+    pub moves: Vec<MoveStatus>,
+    /// On meta's leader: why the planner does less than an operator may expect.
+    #[serde(default)]
+    pub planner_notes: Vec<String>,
+    /// The snapshots that this node has received since this boot.
+    #[serde(default)]
+    pub snapshots_received: u64,
     /// Whether every key can be read and written by way of this node, as far as it knows.
     #[serde(default)]
     pub serves: bool,
@@ -149,7 +167,7 @@ pub struct NodeStatus {
     pub id: u32,
     /// 40 hex digits, the name in CLUSTER replies.
     pub name: String,
-    /// IP address.
+    /// IP address or host name.
     pub ip: String,
     /// The plain port.
     pub port: u16,
@@ -159,6 +177,27 @@ pub struct NodeStatus {
     pub http_port: u16,
     /// Whether a link to it is up (true for the node that speaks).
     pub linked: bool,
+    /// Whether it stays.
+    #[serde(default)]
+    pub state: MemberState,
+    /// Its zone; empty if it has none.
+    #[serde(default)]
+    pub zone: String,
+}
+
+/// A change of a shard's voters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveStatus {
+    /// The shard.
+    pub shard: u32,
+    /// The nodes that lose their voter.
+    pub from: Vec<u32>,
+    /// The nodes that get one.
+    pub to: Vec<u32>,
+    /// Why.
+    pub reason: Reason,
+    /// On the shard's leader: how much of the snapshot is sent, while it is being sent.
+    pub copied_percent: Option<u8>,
 }
 
 /// A shard as known to the node that speaks.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_kv::command::Spec;
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
-use flotilla_shard::{META, NodeId, ShardId, Slot, SlotMap};
+use flotilla_resp::encode;
+use flotilla_shard::{META, NodeId, Placement, ShardId, Slot, SlotMap};
 
 use crate::clients::Clients;
 use crate::clients::command_counts::CommandCount;
@@ -13,14 +14,18 @@ use crate::clients::connection::{
     Change, Client, Reconfigured, Settings, Timing, View, answer_local,
 };
 use crate::cluster::Cluster;
+use crate::cluster::requests::change_request;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::options::Options;
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, State};
+use crate::shards::snapshots::Sending;
 use crate::transport::codec::Room;
-use crate::{Durability, NodeStatus, Process, ReplicaStatus, ShardStatus, Status, Traffic};
+use crate::{
+    Durability, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status, Traffic,
+};
 
 /// The cluster port and the HTTP port of a node that has not said otherwise, above its plain port.
 const CLUSTER_PORT_OFFSET: u16 = 1_000;
@@ -84,6 +89,15 @@ impl Clients {
         if spec.group == "pubsub" && self.answer_pubsub(cx, conn, spec.name, &mut reply).is_some() {
             return Some((Change::default(), reply));
         }
+        if spec.name == "flotilla|change" {
+            let caller = self.callers.get(conn)?;
+            let request = change_request(caller.client.args());
+            match request.and_then(|request| cluster.on_request(cx, shards, request, now.time)) {
+                Ok(moves) => encode::bulk(&mut reply, moves.join("\n")),
+                Err(refusal) => encode::error(&mut reply, refusal.as_bytes()),
+            }
+            return Some((Change::default(), reply));
+        }
         if spec.name == "acl|log" {
             self.log_denials(conn, now);
         }
@@ -139,7 +153,8 @@ impl<'a> Overview<'a> {
     /// What `FLOTILLA STATUS` says.
     pub(crate) fn report(&self) -> Status {
         let now = self.now;
-        let waiting_for = self.unready(now.time);
+        let unready = self.unready(now.time);
+        let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
             cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
             epoch: self.cx.map.as_ref().map_or(0, flotilla_shard::SlotMap::epoch),
@@ -149,6 +164,12 @@ impl<'a> Overview<'a> {
             incarnation: self.cx.origin.incarnation,
             ready: waiting_for.is_empty(),
             waiting_for,
+            unready,
+            map_version: self.cx.map_version(),
+            settings: self.cx.members.settings,
+            moves: self.moves(),
+            planner_notes: self.cluster.planner_notes(self.cx, now.time),
+            snapshots_received: self.shards.snapshots.received,
             serves: self.serves(),
             loaded_percent: self.shards.loaded_percent(),
             disk_full: self.shards.lacks_room || self.shards.growth.own.disk == Room::Full,
@@ -197,8 +218,11 @@ impl<'a> Overview<'a> {
             return self.cluster.unfounded_for(self.cx, now);
         }
         let mut reasons = Vec::new();
-        if let Some(percent) = self.shards.loaded_percent() {
-            reasons.push(format!("loading: {percent} %"));
+        if self.cx.is_stopping {
+            reasons.push("stopping".to_owned());
+        }
+        if self.cx.is_draining {
+            reasons.push("this node leaves the cluster, or has left it".to_owned());
         }
         if self.cluster.revived_at.is_none() {
             let unknown = || "what the other nodes have seen of this disk is not known yet".into();
@@ -212,10 +236,22 @@ impl<'a> Overview<'a> {
                 Some(id) => format!("shard {shard}: the new replica {id} is not a member yet"),
             });
         }
-        for replica in self.shards.replicas.values() {
+        let mut is_loading = false;
+        // Requests do not wait for a replica that is being moved here.
+        let counts = |replica: &&Replica| {
+            replica.shard == META || self.cx.members.voters_of(replica.shard).contains(&self.cx.me)
+        };
+        for replica in self.shards.replicas.values().filter(counts) {
+            // Without a leader nobody knows how much of the log is to be applied.
+            let is_led = self.shards.target_of(self.cx, replica.shard).is_some();
+            let percent = replica.loaded_percent().filter(|_| is_led || replica.is_loading());
+            is_loading |= percent.is_some();
             match &replica.state {
+                State::Serving(_) if self.shards.snapshots.is_receiving(replica.shard) => {
+                    reasons.push(format!("shard {}: a snapshot arrives", replica.shard));
+                }
                 State::Serving(_) => {
-                    if let Some(percent) = replica.loaded_percent() {
+                    if let Some(percent) = percent {
                         let shard = replica.shard;
                         reasons
                             .push(format!("shard {shard}: its log is being applied, {percent} %"));
@@ -233,12 +269,32 @@ impl<'a> Overview<'a> {
                 State::Halted => reasons.push(format!("shard {}: halted here", replica.shard)),
             }
         }
-        for shard in std::iter::once(META).chain(self.cx.data_shards.iter().copied()) {
-            if self.shards.target_of(self.cx, shard).is_none() {
-                reasons.push(format!("shard {shard}: no leader within reach"));
-            }
+        if let Some(percent) = self.shards.loaded_percent().filter(|_| is_loading) {
+            reasons.insert(0, format!("loading: {percent} %"));
         }
         reasons
+    }
+
+    /// The shards without a leader, a line each. They are no reason to send clients elsewhere.
+    fn alerts(&self) -> Vec<String> {
+        let shards = self.cx.members.placements().map(|(shard, _)| shard);
+        let leaderless = shards.filter(|shard| self.shards.target_of(self.cx, *shard).is_none());
+        leaderless.map(|shard| format!("shard {shard}: no leader within reach")).collect()
+    }
+
+    fn moves(&self) -> Vec<MoveStatus> {
+        let status = |(shard, placement): (ShardId, &Placement)| {
+            let sending = self.shards.snapshots.sending.iter().find(|(key, _)| key.0 == shard);
+            let percent = |it: &Sending| (u64::from(it.acked) * 100).checked_div(it.chunks.into());
+            Some(MoveStatus {
+                shard: shard.0,
+                reason: placement.goal.as_ref()?.reason,
+                from: placement.sources().map(|node| node.0).collect(),
+                to: placement.targets().map(|node| node.0).collect(),
+                copied_percent: sending.and_then(|(_, it)| percent(it)).map(|it| it.min(100) as u8),
+            })
+        };
+        self.cx.members.placements().filter_map(status).collect()
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {
@@ -250,17 +306,15 @@ impl<'a> Overview<'a> {
         record
             .shard_ids()
             .map(|shard| {
-                let members = record.replicas_of(shard);
-                let nodes = |voter: bool| {
-                    members.iter().filter(|m| m.voter == voter).map(|m| m.node.0).collect()
-                };
+                let (members, voters) = (&self.cx.members, self.cx.members.voters_of(shard));
+                let learns = |node: &NodeId| members.wants(shard, *node) && !voters.contains(node);
                 let (term, _) = self.shards.leaders.get(shard);
                 let leader = self.shards.target_of(self.cx, shard).map(|(_, node)| node);
                 ShardStatus {
                     id: shard.0,
                     ranges: ranges.remove(&shard).unwrap_or_default(),
-                    voters: nodes(true),
-                    learners: nodes(false),
+                    voters: voters.iter().map(|node| node.0).collect(),
+                    learners: members.node_ids().filter(learns).map(|node| node.0).collect(),
                     leader: leader.map(|node| node.0),
                     term,
                 }
@@ -275,16 +329,17 @@ impl Cluster {
         let objections: Vec<&str> = self.objections.present(now).collect();
         let answers =
             |address: &&str| objections.iter().any(|said| said.split(' ').next() == Some(*address));
-        let nodes = self.founding.waiting_for();
-        let addresses = nodes.iter().filter_map(|node| cx.layout.address(*node));
-        let silent: Vec<&str> = addresses.filter(|address| !answers(address)).collect();
+        let addresses = self.missing_addresses(cx);
+        let silent: Vec<&str> =
+            addresses.iter().map(String::as_str).filter(|it| !answers(it)).collect();
         let mut reasons: Vec<String> =
             objections.iter().map(|said| format!("the founding: {said}")).collect();
         if !silent.is_empty() {
             reasons.push(format!("the founding: no answer of {}", silent.join(", ")));
         }
         if reasons.is_empty() {
-            reasons.push("the founding is under way".to_owned());
+            let what = if self.founding.wants_to_join() { "join" } else { "founding" };
+            reasons.push(format!("the {what} is under way"));
         }
         reasons
     }
@@ -292,9 +347,8 @@ impl Cluster {
 
 impl Context {
     fn node_statuses(&self) -> Vec<NodeStatus> {
-        let layout = self.record.as_ref().map_or(&self.layout, |record| &record.layout);
         let status = |node: NodeId| {
-            let address = layout.address(node).unwrap_or_default();
+            let (address, member) = (self.address_of(node), self.members.member(node));
             let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));
             let port: u16 = port.parse().unwrap_or(0);
             let hello = self.peers.map.get(&node).and_then(|peer| peer.hello.as_ref());
@@ -311,15 +365,17 @@ impl Context {
                 cluster_port,
                 http_port,
                 linked: node == self.me || self.peers.is_linked(node),
+                state: member.map(|member| member.state).unwrap_or_default(),
+                zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
             }
         };
-        layout.node_ids().map(status).collect()
+        self.node_ids().map(status).collect()
     }
 
-    /// 40 hex digits: from the storage id in the record; before the founding, from the address.
+    /// 40 hex digits: from the first storage id of a member; before the founding, from the address.
     fn node_name(&self, node: NodeId, address: &str) -> String {
-        if let Some(id) = self.record.as_ref().and_then(|record| record.storage_id(node)) {
-            return id.node_name();
+        if let Some(member) = self.members.member(node) {
+            return member.storage_id.node_name();
         }
         // Any name will do that is the same everywhere: the address's bytes in hex, cut to length.
         let digits = address.bytes().flat_map(|byte| [byte >> 4, byte & 15]);

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_shard::NodeId;
 
 use crate::event::{ConnId, Connected};
-use crate::transport::codec::{FrameNumber, FrameReader, Hello, Purpose};
+use crate::transport::authentication::Nonces;
+use crate::transport::codec::{Directory, FrameNumber, FrameReader, Hello, Purpose};
 
 /// A connection accepted on the plain port, whose first bytes will tell what it is.
 #[derive(Debug)]
@@ -35,6 +36,12 @@ pub(crate) struct Link {
     pub(crate) unproven: usize,
     /// Whether this node dialled.
     pub(crate) dialed: bool,
+    /// Whether the other side has dialled from a loopback address.
+    pub(crate) is_local: bool,
+    /// The nonces that authenticate it.
+    pub(crate) nonces: Nonces,
+    /// The directory that a founded node has sent to this blank one, ahead of the record.
+    pub(crate) directory: Directory,
 }
 
 impl Link {
@@ -48,7 +55,10 @@ impl Link {
             hello: None,
             stranger: false,
             unproven: 0,
-            dialed: node.is_some(),
+            dialed: node.is_some() || purpose == Purpose::Introduction,
+            is_local: false,
+            nonces: Nonces::default(),
+            directory: Directory::default(),
         }
     }
 }
@@ -94,6 +104,23 @@ impl Links {
     /// The links with a node that are for snapshots.
     pub(crate) fn snapshot_links(&self, node: NodeId) -> Vec<ConnId> {
         self.ids_of(|link| link.node == Some(node) && link.purpose == Purpose::Snapshots)
+    }
+
+    /// All links with a node.
+    pub(crate) fn links_with(&self, node: NodeId) -> Vec<ConnId> {
+        self.ids_of(|link| link.node == Some(node))
+    }
+
+    /// The links that this node has dialled and at whose other end is a member of a cluster.
+    pub(crate) fn dialed_to_members(&self) -> Vec<ConnId> {
+        self.ids_of(|link| {
+            link.dialed && link.hello.as_ref().is_some_and(|it| it.cluster.is_some())
+        })
+    }
+
+    /// Whether a member of a cluster is at the other end of any link.
+    pub(crate) fn reaches_a_member(&self) -> bool {
+        !self.ids_of(|link| link.hello.as_ref().is_some_and(|it| it.cluster.is_some())).is_empty()
     }
 
     /// The links with programs that don't know a feature level.

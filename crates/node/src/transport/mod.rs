@@ -1,5 +1,6 @@
 //! Links to other nodes: dialling them, and sending packets.
 
+pub(crate) mod authentication;
 pub(crate) mod codec;
 pub(crate) mod links;
 pub(crate) mod peers;
@@ -9,7 +10,7 @@ use flotilla_shard::NodeId;
 
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
-use crate::transport::codec::{FrameWriter, PacketKind, Purpose};
+use crate::transport::codec::{Control, FrameWriter, PacketKind, Purpose};
 use crate::transport::links::Link;
 use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS, UNHEARD_MICROS};
 
@@ -17,11 +18,20 @@ impl Context {
     /// Dials `node`; the answer is [`crate::Event::Dialed`].
     pub(crate) fn dial(&mut self, node: NodeId, purpose: Purpose) -> Option<ConnId> {
         let address = self.peers.map.get(&node)?.address.clone();
+        Some(self.dial_address(address, Link::new(Some(node), purpose)))
+    }
+
+    /// Dials whichever node is at an address, for an introduction.
+    pub(crate) fn introduce_at(&mut self, address: String) -> ConnId {
+        self.dial_address(address, Link::new(None, Purpose::Introduction))
+    }
+
+    fn dial_address(&mut self, address: String, link: Link) -> ConnId {
         let conn = ConnId(self.next_dial);
         self.next_dial += 1;
-        self.links.insert(conn, Link::new(Some(node), purpose));
+        self.links.insert(conn, link);
         self.outputs.push(Output::Dial { conn, address });
-        Some(conn)
+        conn
     }
 
     /// Dials the peers whose turn it is.
@@ -82,6 +92,25 @@ impl Context {
         let mut writer = FrameWriter::new(&mut link.next_frame);
         writer.packet_with(kind, now.wall_ms, encode);
         self.outputs.push(Output::Send { conn, bytes: writer.take() });
+    }
+
+    /// Sends a control message on a link at once.
+    pub(crate) fn send_control(&mut self, conn: ConnId, message: &Control, now: Now) {
+        self.send_packet(conn, PacketKind::Control, now, |out| message.encode(out));
+    }
+
+    /// Sends a control message to a peer at the end of the turn, if its link is up.
+    pub(crate) fn tell(&mut self, node: NodeId, message: &Control) {
+        if let Some(outbox) = self.peers.outbox(node) {
+            let mut body = Vec::new();
+            message.encode(&mut body);
+            outbox.first.push((PacketKind::Control, body));
+        }
+    }
+
+    /// Whether this node has peers and a link with none of them.
+    pub(crate) fn is_isolated(&self) -> bool {
+        !self.peers.map.is_empty() && self.peers.map.values().all(|peer| peer.link.is_none())
     }
 
     /// The nodes whose links are up.

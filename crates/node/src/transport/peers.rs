@@ -1,7 +1,7 @@
 //! The other nodes: one link each, what waits to leave on it, and when to dial again.
 //!
-//! Of two nodes the one whose address comes first dials; until a cluster is founded the other one
-//! does too if it hears nothing for two seconds, since the first may have another list.
+//! Of two members the lower number dials. Until a cluster is founded the lower address does, and
+//! the other node too if it hears nothing for two seconds, since the first may have another list.
 //!
 //! All that a turn has for a peer leaves as one row of packets: claims, Raft, replies, requests
 //! (P15), so that a heartbeat never waits behind somebody's value.
@@ -106,10 +106,10 @@ impl Outbox {
 /// A node other than this one.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Where it listens, `ip:port`.
+    /// Where it listens, `host:port`.
     pub(crate) address: String,
-    /// Whether this node dials it, and not it this one. Addresses tell, of which all lists say the
-    /// same: in lists of different orders nodes have different numbers.
+    /// Whether this node dials it, and not it this one. Before the founding addresses decide: in
+    /// lists of different orders nodes have different numbers.
     pub(crate) is_dialed: bool,
     /// The link, once both sides have said hello.
     pub(crate) link: Option<ConnId>,
@@ -133,6 +133,8 @@ pub(crate) struct Peer {
     pub(crate) claims_heard: u64,
     /// Whether these say that it could lead more.
     pub(crate) is_fit: bool,
+    /// Its ticket, if it has said on this link that it stops.
+    pub(crate) stop_ticket: Option<u64>,
     /// Its room for growth, as it said last.
     pub(crate) rooms: Rooms,
     /// Which file system its data is on, as it said last; 0 if that is not known.
@@ -161,6 +163,7 @@ impl Peer {
             claims_sent: 0,
             claims_heard: 0,
             is_fit: false,
+            stop_ticket: None,
             rooms: Rooms::default(),
             place: 0,
             map_news: MapNews::default(),
@@ -179,9 +182,16 @@ impl Peer {
         self.claims_sent = 0;
         self.claims_heard = 0;
         self.is_fit = false;
+        self.stop_ticket = None;
         self.durable_told = 0;
         self.pause = REDIAL_MICROS;
         self.outbox = Outbox::default();
+    }
+
+    /// The peer has another address: an attempt at the former one is given up.
+    pub(crate) fn move_to(&mut self, address: String, now: Time) {
+        self.address = address;
+        (self.dial_until, self.redial_at, self.pause) = (now, now, REDIAL_MICROS);
     }
 
     /// The link, or the attempt, is gone.

@@ -12,7 +12,7 @@ use flotilla_node::{ConnId, Event};
 use super::Network;
 use crate::connection::{Connection, Cover, GOODBYE_TIMEOUT, Phase};
 use crate::console::{Level, say};
-use crate::tls::{Session, Stage};
+use crate::tls::{Session, Stage, server_name};
 
 /// So many steps of handshakes are taken in one turn.
 pub(super) const HANDSHAKES_PER_TURN: usize = 4;
@@ -86,8 +86,9 @@ impl Network {
     pub(super) fn dial_tls(&mut self, at: usize) -> bool {
         let Some(tls) = self.tls.as_ref().filter(|tls| tls.covers_links()) else { return false };
         let Some(connection) = self.places[at].as_mut() else { return false };
-        let address = connection.socket.peer_addr().map(|address| address.ip().to_canonical());
-        let session = address.ok().and_then(|node| Session::dial(&tls.current(), node));
+        let ip = || connection.socket.peer_addr().map(|address| address.ip().to_canonical().into());
+        let name = connection.name.as_deref().map_or_else(ip, server_name);
+        let session = name.ok().and_then(|node| Session::dial(&tls.current(), node));
         let Some(session) = session else {
             self.on_broken(at);
             return true;

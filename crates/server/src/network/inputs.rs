@@ -34,6 +34,7 @@ impl Network {
         self.woken = false;
         self.handshakes_left = HANDSHAKES_PER_TURN;
         self.fire_deadlines();
+        self.dial_resolved();
         self.deliver_news(sink);
         let ready = std::mem::take(&mut self.ready_peers);
         self.read_all(ready, sink);
@@ -196,6 +197,10 @@ impl Network {
             Some(false) => self.on_broken(at),
             Some(true) => {
                 connection.readable = true;
+                if let (Some(name), Ok(address)) = (&connection.name, connection.socket.peer_addr())
+                {
+                    self.resolver.on_connected(name, address);
+                }
                 let _ = connection.socket.set_nodelay(true);
                 connection.watch_peer();
                 if self.dial_tls(at) {

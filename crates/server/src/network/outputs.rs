@@ -143,7 +143,10 @@ impl Network {
 
     /// Closes a connection once everything queued has left; the node hears no more of it.
     pub(crate) fn close(&mut self, conn: ConnId) {
-        let Some(at) = self.numbers.remove(&conn) else { return self.drop_news(conn) };
+        let Some(at) = self.numbers.remove(&conn) else {
+            self.resolver.cancel(conn);
+            return self.drop_news(conn);
+        };
         let Some(connection) = self.places[at].as_mut() else { return };
         if matches!(connection.phase, Phase::Dialing | Phase::Handshake | Phase::HalfClosed)
             && !connection.has_unsent()
@@ -186,12 +189,25 @@ impl Network {
 
     /// Begins to connect; the outcome is news.
     pub(crate) fn dial(&mut self, conn: ConnId, address: &str) {
+        match address.parse() {
+            Ok(address) => self.connect(conn, Some(address), None),
+            Err(_) => self.resolver.ask(conn, address),
+        }
+    }
+
+    /// Begins the connections whose names are resolved.
+    pub(super) fn dial_resolved(&mut self) {
+        for (conn, name, address) in self.resolver.take_resolved() {
+            self.connect(conn, address, Some(&name));
+        }
+    }
+
+    fn connect(&mut self, conn: ConnId, address: Option<SocketAddr>, name: Option<&str>) {
         let dialed = address
-            .parse::<SocketAddr>()
-            .map_err(io::Error::other)
+            .ok_or(io::ErrorKind::NotFound.into())
             .and_then(begin_to_connect)
             .map(TcpStream::from_std)
-            .and_then(|socket| self.insert(Connection::dialing(conn, socket)));
+            .and_then(|socket| self.insert(Connection::dialing(conn, socket, name)));
         if dialed.is_err() {
             self.news.push_back(Event::Dialed { conn, connected: false });
         }

@@ -44,10 +44,15 @@ impl TlsClient {
 
     /// The same before the handshake, which the first words bring about.
     pub(crate) fn over(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let name = server_name(address)?;
         let tls = ClientConnection::new(Arc::clone(&self.0), name).map_err(io::Error::other)?;
         Ok(StreamOwned::new(tls, socket))
     }
+}
+
+/// The name that the certificate of the node at `host:port` has to bear.
+pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    ServerName::try_from(host).map_err(io::Error::other)
 }

@@ -3,7 +3,6 @@
 
 use std::fmt;
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Write};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
@@ -66,9 +65,9 @@ impl Session {
     }
 
     /// The session of a link that this node begins; `None` if links don't use TLS.
-    pub(crate) fn dial(certificates: &Certificates, node: IpAddr) -> Option<Self> {
+    pub(crate) fn dial(certificates: &Certificates, node: ServerName<'static>) -> Option<Self> {
         let config = Arc::clone(&certificates.links.as_ref()?.dialed);
-        let tls = ClientConnection::new(config, ServerName::IpAddress(node.into())).ok()?;
+        let tls = ClientConnection::new(config, node).ok()?;
         Some(Self { state: State::Begun(tls.into()), of_node: true })
     }
 

@@ -79,11 +79,16 @@ use state_machine::StateMachineSafety;
 
 pub(crate) use slots::SlotOwnership;
 
+/// A commit may rest on this many sets of voters before the present one.
+const FORMER_VOTERS: usize = 2;
+
 /// Watches all nodes, at every turn.
 #[derive(Debug)]
 pub(crate) struct Checkers {
     /// The positions of the nodes with a vote.
     pub(crate) voters: BTreeMap<ShardId, Vec<usize>>,
+    /// The voters that each shard had before, the latest last: a commit may be seen after a change.
+    former_voters: BTreeMap<ShardId, Vec<Vec<usize>>>,
     /// The logs of every node.
     pub(crate) logs: Vec<NodeLogs>,
     elections: ElectionSafety,
@@ -132,6 +137,7 @@ impl Checkers {
     pub(crate) fn new(nodes: usize, voters: BTreeMap<ShardId, Vec<usize>>) -> Self {
         Self {
             voters,
+            former_voters: BTreeMap::new(),
             logs: vec![NodeLogs::default(); nodes],
             elections: ElectionSafety::default(),
             matching: LogMatching::default(),
@@ -184,7 +190,7 @@ impl Checkers {
         let writes = NodeLogs::on_write(batch);
         for shard in &batch.removed {
             self.logs[node].given.remove(shard);
-            self.logs[node].durable.remove(shard);
+            self.nodes[node].remove(shard);
         }
         for shard in &batch.renewed {
             self.logs[node].renew(*shard);
@@ -197,6 +203,7 @@ impl Checkers {
             self.logs[node].given.entry(write.shard).or_default().take(write);
         }
         self.logs[node].submit(frame, writes);
+        self.logs[node].note_removed(&batch.removed);
         broken
     }
 
@@ -349,10 +356,27 @@ impl Checkers {
             let own = given.at(index).expect("it is within the log");
             counters.commits_checked += 1;
             if self.states.on_commit(shard, (index, own), replica.term.0)? {
-                durability::check(&self.logs, &self.voters[&shard], shard, index, own)?;
+                let check =
+                    |voters: &Vec<usize>| durability::check(&self.logs, voters, shard, index, own);
+                let mut former = self.former_voters.get(&shard).into_iter().flatten();
+                if !former.any(|voters| check(voters).is_ok()) {
+                    check(&self.voters[&shard])?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// A leader of a shard counts on the voters on these machines.
+    pub(crate) fn on_voters(&mut self, shard: ShardId, mut voters: Vec<usize>) {
+        voters.sort_unstable();
+        let known = self.voters.entry(shard).or_default();
+        known.sort_unstable();
+        if *known != voters {
+            let former = self.former_voters.entry(shard).or_default();
+            former.push(std::mem::replace(known, voters));
+            former.drain(..former.len().saturating_sub(FORMER_VOTERS));
+        }
     }
 
     /// A process is gone.

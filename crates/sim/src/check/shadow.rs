@@ -210,6 +210,7 @@ pub(crate) struct NodeLogs {
 #[derive(Clone, Debug)]
 struct Pending {
     frame: u64,
+    removed: Vec<ShardId>,
     writes: Vec<ShadowWrite>,
     done: bool,
 }
@@ -222,7 +223,12 @@ impl NodeLogs {
 
     /// It goes to the disk as that frame; the caller has added it to `given`.
     pub(crate) fn submit(&mut self, frame: u64, writes: Vec<ShadowWrite>) {
-        self.pending.push_back(Pending { frame, writes, done: false });
+        self.pending.push_back(Pending { frame, removed: Vec::new(), writes, done: false });
+    }
+
+    /// The frame that was submitted last forgets these shards, before its writes.
+    pub(crate) fn note_removed(&mut self, shards: &[ShardId]) {
+        self.pending.back_mut().expect("a frame was submitted").removed = shards.to_vec();
     }
 
     /// That frame is on the disk. It counts once all before it are.
@@ -231,6 +237,10 @@ impl NodeLogs {
             pending.done = true;
         }
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.done) {
+            for shard in &pending.removed {
+                self.durable.remove(shard);
+                self.durable_through.remove(shard);
+            }
             for write in &pending.writes {
                 self.durable.entry(write.shard).or_default().take(write);
                 self.durable_through.insert(write.shard, write.seq);
@@ -261,6 +271,7 @@ impl NodeLogs {
             if more.is_some() {
                 break;
             }
+            expected.retain(|shard, _| !pending.removed.contains(shard));
             for write in &pending.writes {
                 expected.entry(write.shard).or_default().take(write);
             }

@@ -84,7 +84,7 @@ impl Steadiness {
             && config.drift_ppm <= DRIFT_MAX
             && config.node.snapshot_bytes_per_second >= RATE_MIN;
         let due = if is_judged { 0 } else { Micros::MAX };
-        let unwell_at = vec![0; config.layout.nodes.len()];
+        let unwell_at = vec![0; config.layout.nodes.len() + config.joiners];
         Self { due, timeout, unwell_at, courses: BTreeMap::new() }
     }
 

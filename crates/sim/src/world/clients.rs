@@ -354,6 +354,7 @@ impl World {
             // Of several shards the last one is not asked with so little time left. What was sent
             // behind such a command goes with it.
             "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
+            "CLUSTERDOWN" if error.contains("this node leaves") => self.config.joiners > 0,
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
             "MISCONF" => self.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
             "CROSSSLOT" => cluster && pending.command.has_several_slots(),

@@ -45,12 +45,16 @@ impl World {
         }
         // Where some members do not vote, it is mostly one of those that loses its disk.
         let (nodes, learns) = (self.machines.len(), fault == Fault::WipedDisk);
-        let at = if learns && nodes > META_VOTERS && random.chance(70) {
+        let at = if learns && self.config.layout.nodes.len() > META_VOTERS && random.chance(70) {
             META_VOTERS + random.position(nodes - META_VOTERS)
         } else {
             at
         };
-        let newborn = fault == Fault::WipedDisk && self.is_unborn();
+        let changes = self.config.changes_places();
+        if changes && !self.is_known_everywhere(at) {
+            return false;
+        }
+        let newborn = fault == Fault::WipedDisk && !changes && self.is_unborn();
         if !(newborn || self.may_lose(at)) || !self.is_at_rest(at) {
             return false;
         }
@@ -140,7 +144,8 @@ impl World {
         let hurt = |machine: &Machine| {
             machine.spoiled || machine.refused.is_some() || machine.away.is_some()
         };
-        let founded = self.machines.iter().all(|machine| machine.founded);
+        let mut machines = self.machines.iter().enumerate();
+        let founded = machines.all(|(at, it)| it.founded || self.places.spare.contains(&at));
         founded && !self.machines.iter().any(hurt)
     }
 

@@ -98,6 +98,9 @@ impl World {
             Fault::Upgrade | Fault::Downgrade | Fault::FinishUpgrade => {
                 self.trouble_programs(fault, any, random)
             }
+            Fault::NewAddress | Fault::Stop | Fault::Join | Fault::Leave | Fault::ChangeSetting => {
+                self.change_places(fault, any, random)
+            }
         };
         if fired {
             self.counters.fired(fault);

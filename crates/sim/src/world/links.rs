@@ -173,6 +173,11 @@ impl World {
         let party = node_party(at, boot, conn);
         match target {
             Some((to, face)) => self.dial(party, 0, to, face),
+            // A machine had this address once.
+            None if self.places.addresses != self.config.layout.nodes => {
+                let delay = self.delay(self.config.latency);
+                self.after(delay, Happening::Connected { party, dials: 0, id: None });
+            }
             None => self.fail(format!("node {} dials {to}, where nobody is", at + 1)),
         }
     }

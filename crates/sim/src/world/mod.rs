@@ -9,6 +9,7 @@ mod clients;
 mod cores;
 mod damage;
 mod disks;
+mod elastic;
 mod expiries;
 mod faults;
 mod figure_8;
@@ -66,6 +67,7 @@ pub struct World {
     pub(crate) random: Random,
     pub(crate) trace: Trace,
     pub(crate) machines: Vec<Machine>,
+    pub(crate) places: elastic::Places,
     pub(crate) network: Network,
     pub(crate) clients: Vec<Client>,
     pub(crate) commands: Commands,
@@ -159,6 +161,8 @@ pub(crate) enum Happening {
     DiskRecovers { at: usize },
     /// An operator asks a node for the next feature level, and so many times more.
     WishLevel { at: usize, times: u64 },
+    /// A process is told to stop, and ends once it may; at `until` in any case.
+    Stop { at: usize, boot: u64, until: Micros },
     /// A machine loses its power, if that boot still runs.
     PowerGoes { at: usize, boot: u64 },
 }
@@ -178,7 +182,7 @@ impl World {
     /// A world whose machines are about to be switched on.
     pub fn new(seed: u64, config: Config, listener: Option<Listener>) -> Self {
         let mut random = Random::new(seed);
-        let nodes = config.layout.nodes.len();
+        let nodes = config.layout.nodes.len() + config.joiners;
         let machines = (0..nodes).map(|_| Machine::new(clocks(&config, &mut random))).collect();
         let mut world = Self {
             now: BEGIN,
@@ -186,6 +190,7 @@ impl World {
             queue: Queue::new(),
             trace: Trace::new(listener),
             machines,
+            places: elastic::Places::new(&config.layout, config.joiners),
             network: Network::default(),
             clients: Vec::new(),
             commands: Commands::new(config.workload.clone()),
@@ -314,6 +319,7 @@ impl World {
             Happening::Forget { at, word, tries } => self.forget(at, word, tries),
             Happening::Mounted => self.mount(),
             Happening::WishLevel { at, times } => self.wish_level(at, times),
+            Happening::Stop { at, boot, until } => self.go_on_stopping(at, boot, until),
             Happening::DiskRecovers { at } => self.machines[at].disk_slowness = 1,
             Happening::PowerGoes { at, boot } => {
                 let may = self.troubled && !self.is_calm();
@@ -359,8 +365,8 @@ impl World {
     pub(crate) fn machine_at(&self, address: &str) -> Option<(usize, Face)> {
         let (ip, port) = address.rsplit_once(':')?;
         let same = |other: &String| other.rsplit_once(':').is_some_and(|(other, _)| other == ip);
-        let at = self.config.layout.nodes.iter().position(same)?;
-        let plain = self.config.layout.nodes[at] == address;
+        let at = self.places.addresses.iter().position(same)?;
+        let plain = self.places.addresses[at] == address;
         let cluster = port.parse() == Ok(CLUSTER_PORT);
         match (plain, cluster) {
             (true, _) => Some((at, Face::Plain)),

@@ -1,8 +1,8 @@
 //! Processes: switched on, one turn after the other as the server's lane takes them, and gone.
 
 use flotilla_node::{
-    Boot, ConnId, DiskSpace, Durability, Event, Inspection, Node, Notice, Options, Output, Secrets,
-    Unchanged,
+    Boot, BootError, ConnId, DiskSpace, Durability, Event, Inspection, Node, Notice, Options,
+    Output, Secrets, Unchanged,
 };
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::{NodeId, ShardId};
@@ -50,7 +50,8 @@ impl World {
     /// Starts the process of a machine, if none runs.
     pub(crate) fn switch_on(&mut self, at: usize) {
         let machine = &self.machines[at];
-        let stays_off = self.dead.contains(&at) || machine.refused.is_some();
+        let stays_off =
+            self.dead.contains(&at) || machine.refused.is_some() || self.places.spare.contains(&at);
         if machine.process.is_some() || stays_off || self.failure.is_some() {
             return;
         }
@@ -92,9 +93,12 @@ impl World {
         let mut storage_id = [0; 16];
         storage_id[..8].copy_from_slice(&self.random.word().to_le_bytes());
         storage_id[8..].copy_from_slice(&self.random.word().to_le_bytes());
+        let known_level = self.machines[at].known_level;
+        let (layout, me, options) =
+            self.command_line(at, Options { known_level, ..self.config.node.clone() });
         let boot = Boot {
-            layout: self.config.layout.clone(),
-            me: NodeId::at(at),
+            layout,
+            me,
             node_state: lane.node_state,
             shards: lane.shards,
             lost: lane.lost,
@@ -108,13 +112,14 @@ impl World {
             cluster_port: CLUSTER_PORT,
             http_port: 0,
             durable: Durability::Yes,
-            options: Options {
-                known_level: self.machines[at].known_level,
-                ..self.config.node.clone()
-            },
+            options,
         };
         let now = self.machines[at].clocks.read(self.now);
-        match Node::new(boot, now) {
+        let started = Node::new(boot, now);
+        if matches!(started, Err(BootError::Left(_))) {
+            return self.begin_anew(at);
+        }
+        match started.map_err(|error| error.to_string()) {
             Ok(node) => {
                 self.counters.boots += 1;
                 let boots = self.machines[at].boots;
@@ -315,6 +320,9 @@ impl World {
         if spins {
             self.fail(format!("node {} turns without end and nothing follows", at + 1));
         }
+        if self.machines[at].boots == boot && self.config.changes_places() {
+            self.see_voters(at);
+        }
         self.observe(at, boot);
         self.see_level(at, boot);
         self.direct_figure_8();
@@ -407,8 +415,9 @@ impl World {
         self.tell(|| format!("node {} says {notice:?}", at + 1));
         match notice {
             Notice::Link { node, up: true } => {
-                let met = &mut self.machines[node.0 as usize - 1];
-                if met.process.is_some() {
+                if let Some(met) = self.machines.get_mut(node.0 as usize - 1)
+                    && met.process.is_some()
+                {
                     met.unmet_by.remove(&at);
                 }
             }
@@ -432,6 +441,10 @@ impl World {
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
             Notice::Founded { .. } => {
                 self.machines[at].founded = true;
+                if let Some(process) = &self.machines[at].process {
+                    let me = process.node.status(self.machines[at].clocks.read(self.now)).me;
+                    self.places.machines.insert(NodeId(me), at);
+                }
                 self.learn_owners(at);
             }
             Notice::Warning(text) if text.contains("can't take that one's place now") => {

@@ -1,8 +1,10 @@
 //! Clusters of real processes for one test each: free ports, a temporary directory, deadlines
 //! instead of sleeps, and an end for everything when the test ends.
 
+mod counter;
 mod ports;
 mod process;
+mod seeded;
 mod wire;
 
 use std::net::TcpStream;
@@ -13,8 +15,10 @@ use flotilla_server::Status;
 use flotilla_shard::Layout;
 use tempfile::TempDir;
 
+pub(crate) use counter::Counter;
 pub(crate) use ports::PortRange;
 pub(crate) use process::{Process, flotilla, flotilla_limited, is_running, output_of};
+pub(crate) use seeded::Seeded;
 pub(crate) use wire::{Wire, request};
 
 /// A step that takes longer than this is a failure, also on a busy machine.

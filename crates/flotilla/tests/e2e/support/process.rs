@@ -62,9 +62,18 @@ impl Process {
 
     /// Asks it to end, as Ctrl-C does, and waits until it has.
     pub(crate) fn interrupt(&mut self) -> ExitStatus {
-        let pid = i32::try_from(self.id()).ok().and_then(Pid::from_raw).expect("it has an id");
-        kill_process(pid, Signal::INT).expect("it is ours");
+        self.signal(Signal::INT);
         self.wait()
+    }
+
+    /// Asks it to end, as systemd does, and does not wait.
+    pub(crate) fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+    }
+
+    fn signal(&self, signal: Signal) {
+        let pid = i32::try_from(self.id()).ok().and_then(Pid::from_raw).expect("it has an id");
+        kill_process(pid, signal).expect("it is ours");
     }
 
     /// Ends it as by kill -9.

@@ -327,6 +327,18 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         ..TRANSACTION
     },
     Spec {
+        name: "flotilla|change",
+        arity: -4,
+        flags: &["admin", "noscript", "loading", "stale"],
+        acl_categories: &["@admin", "@slow", "@dangerous"],
+        group: "server",
+        summary: "Lets nodes leave or stay, or changes a setting, as `flotilla leave`, `stay` and \
+                  `set` do. Only the leader of shard 0 takes it.",
+        complexity: "O(N) in the number of shards",
+        difference: "Not in Redis.",
+        ..NODE
+    },
+    Spec {
         name: "flotilla|close",
         summary: "Forgets that a transaction over several shards is committed.",
         run: Run::Write(transaction::close),

@@ -131,6 +131,8 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
             encode::bulk(out, view.level_waits_for());
             return Change { wishes_next_level: true, ..Change::default() };
         }
+        // The node handles changes of the cluster itself, since it runs the planner.
+        "flotilla|change" => encode::error(out, b"ERR this connection has no planner"),
         // The node handles pub/sub itself, since it holds all subscriptions.
         _ if spec.group == "pubsub" && !spec.name.ends_with("help") => {
             encode::error(out, b"ERR this connection has no channels");

@@ -3,29 +3,29 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use flotilla_shard::{ClusterId, FoundingRecord, Layout, NodeId, ShardId, StorageId};
+use flotilla_shard::{ClusterId, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
 
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::transport::codec::Hello;
 
 /// A disk that is not the one the cluster knows was found under this node's address.
 pub(super) fn wiped(
-    record: &FoundingRecord,
+    (record, members): (&FoundingRecord, &Membership),
     me: NodeId,
     own: StorageId,
-    witness: NodeId,
+    witness: &Hello,
 ) -> String {
-    let known = record.storage_id(me).unwrap_or_default();
+    let known = first_disk(members, me);
     let mut text = format!(
         "{} knows {} as a member of cluster {} with the disk {known}, but this data folder is \
          {own}: it is new, or was emptied or replaced. What it promised is lost, so its replicas \
          are dead; new ones are asked for in their place",
-        name(&record.layout, witness),
+        sender(witness),
         name(&record.layout, me),
         record.cluster_id(),
     );
-    let here = record.replicas_on(me).map(|(shard, _)| shard);
-    let alone: Vec<ShardId> = here.filter(|&shard| record.has_one_replica(shard)).collect();
+    let alone: Vec<ShardId> =
+        members.votes_of(me).filter(|&it| members.has_one_replica(it)).collect();
     if !alone.is_empty() {
         let _ = write!(text, ". Nobody else had {}, which is lost for good", name_shards(&alone));
     }
@@ -54,13 +54,13 @@ pub(super) fn goes_on_alone(alone: &[ShardId], reason: &str) -> String {
 
 /// The disk of this node that the cluster knows is needed: without it some shards have no leader.
 pub(super) fn kept_out(
-    record: &FoundingRecord,
+    (record, members): (&FoundingRecord, &Membership),
     me: NodeId,
-    witness: NodeId,
+    witness: &Hello,
     leaderless: &[ShardId],
 ) -> String {
     let alone: Vec<ShardId> =
-        leaderless.iter().copied().filter(|&shard| record.has_one_replica(shard)).collect();
+        leaderless.iter().copied().filter(|&shard| members.has_one_replica(shard)).collect();
     let advice = if alone.is_empty() {
         "start more of the other nodes; if they are lost too, ".to_string()
     } else {
@@ -72,10 +72,10 @@ pub(super) fn kept_out(
          folder is still there, perhaps not mounted, start this node with it. If it is lost, \
          {advice}put an empty file '{FORMER_DISK_IS_LOST}' into this data folder and start the \
          node again",
-        name(&record.layout, witness),
+        sender(witness),
         name(&record.layout, me),
         record.cluster_id(),
-        record.storage_id(me).unwrap_or_default(),
+        first_disk(members, me),
         name_shards(leaderless),
     )
 }
@@ -96,10 +96,10 @@ pub(super) fn forgot(layout: &Layout, me: NodeId) -> String {
 }
 
 /// A peer has come with another disk than before.
-pub(super) fn newer_disk(layout: &Layout, hello: &Hello) -> String {
+pub(super) fn newer_disk(hello: &Hello) -> String {
     format!(
         "{} has another disk now, {}: the one before is not heard any more",
-        name(layout, hello.from),
+        sender(hello),
         hello.storage_id,
     )
 }
@@ -128,8 +128,8 @@ pub(super) fn other_promise(record: &FoundingRecord, witness: NodeId) -> String 
 /// The address is no member of the cluster that was met.
 pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
     format!(
-        "cluster {} is founded already and {address} is not in it; it has {}. A founded cluster \
-         takes no more nodes: start this one with a list of its own",
+        "cluster {} is founded already and {address} is not in it; it has {}. To join it, start \
+         this node by `flotilla serve`; else give it a list of its own",
         record.cluster_id(),
         list(record.layout.nodes.iter().cloned()),
     )
@@ -139,7 +139,7 @@ pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
 pub(super) fn other_arguments(counts: &Layout, asked: &Layout) -> String {
     format!(
         "the list this node was started with is not the one the cluster is founded with, which \
-         counts: {}. A founded cluster takes no more nodes",
+         counts: {}. More nodes join by `flotilla serve`",
         difference(counts, asked, "the cluster's", "this start's"),
     )
 }
@@ -163,8 +163,7 @@ pub(super) fn answers_with_other_list(ours: &Layout, theirs: &Layout, hello: &He
 /// Somebody who is not one of the cluster's nodes said hello to a founded node.
 pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
     if hello.layout_digest != layout.digest() {
-        return "a node that was started with another list was told which cluster this is: a \
-                founded one takes no more nodes"
+        return "a node that was started with another list was told which cluster this is"
             .to_string();
     }
     format!(
@@ -272,7 +271,15 @@ fn shards(layout: &Layout) -> String {
 }
 
 fn name(layout: &Layout, node: NodeId) -> String {
-    format!("node {node} ({})", layout.address(node).unwrap_or("not in the list"))
+    layout.address(node).map_or_else(|| format!("node {node}"), |at| format!("node {node} ({at})"))
+}
+
+fn sender(hello: &Hello) -> String {
+    format!("node {} ({})", hello.from, hello.address)
+}
+
+fn first_disk(members: &Membership, node: NodeId) -> StorageId {
+    members.member(node).map(|member| member.storage_id).unwrap_or_default()
 }
 
 fn name_shards(shards: &[ShardId]) -> String {

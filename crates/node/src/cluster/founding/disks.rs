@@ -15,10 +15,10 @@
 //! Invariants: a number goes up only; a disk is told under a number only after that is durable.
 
 use flotilla_raft::ReplicaId;
-use flotilla_shard::{FoundingRecord, FoundingReplica, NodeId, ShardId, StorageId};
+use flotilla_shard::{FoundingRecord, NodeId, ShardId, StorageId};
 
 use super::state::NewerDisk;
-use super::{Founding, describe};
+use super::{Founding, Witness, describe};
 use crate::transport::codec::{Hello, KnownDisk, Sighting};
 
 /// A disk is booted less often than two to the power of this.
@@ -42,10 +42,10 @@ pub(crate) enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Here {
     /// The one that it was founded with.
-    Founder,
-    /// None: the one it had may have forgotten a promise.
+    Founder(ReplicaId),
+    /// None: it never had one, or that may have forgotten a promise, or was deleted.
     Dead,
-    /// One that took the place of a dead one.
+    /// One that a leader has given it since.
     Later(ReplicaId),
 }
 
@@ -54,7 +54,11 @@ impl Founding {
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<(u64, StorageId)> {
         match self.state.disks.get(&node) {
             Some(newer) => Some((newer.number, newer.storage_id)),
-            None => Some((0, self.record()?.storage_id(node)?)),
+            None => {
+                let joined = || self.state.map.as_ref()?.membership.as_ref()?.member(node);
+                let first = self.record()?.storage_id(node);
+                Some((0, first.or_else(|| joined().map(|member| member.storage_id))?))
+            }
         }
     }
 
@@ -64,13 +68,37 @@ impl Founding {
         (state.disk, state.storage_id)
     }
 
-    /// Which replica of a shard is here, if one was placed here at the founding.
+    /// Which replica of a shard is here.
     pub(crate) fn replica(&self, shard: ShardId) -> Here {
         match self.state.replicas.get(&shard) {
-            None => Here::Founder,
+            None => {
+                let founders = self.record().map_or(&[][..], |record| record.replicas_of(shard));
+                let founder = founders.iter().find(|founder| founder.node == self.state.me);
+                founder.map_or(Here::Dead, |founder| Here::Founder(ReplicaId(founder.id)))
+            }
             Some(None) => Here::Dead,
             Some(Some(id)) => Here::Later(ReplicaId(*id)),
         }
+    }
+
+    /// The living replica of a shard here.
+    pub(crate) fn living(&self, shard: ShardId) -> Option<ReplicaId> {
+        match self.replica(shard) {
+            Here::Founder(id) | Here::Later(id) => Some(id),
+            Here::Dead => None,
+        }
+    }
+
+    /// All living replicas here, in the order of their shards.
+    pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+        self.state.living_replicas()
+    }
+
+    /// The shards of which only this node has a replica.
+    pub(crate) fn sole_replicas(&self) -> Vec<ShardId> {
+        let members = self.members().unwrap_or_default();
+        let sole = members.votes_of(self.state.me).filter(|shard| members.has_one_replica(*shard));
+        sole.filter(|shard| self.living(*shard).is_some()).collect()
     }
 
     /// From now on this is the replica of a shard here, or the one that was here is dead.
@@ -140,11 +168,12 @@ impl Founding {
         incarnation: u64,
         reason: String,
     ) {
-        let Some(record) = self.record() else { return };
-        let here = record.replicas_on(self.state.me).map(|(shard, _)| shard);
-        let here = here.filter(|&shard| self.replica(shard) != Here::Dead);
-        let (alone, others): (Vec<_>, Vec<_>) =
-            here.partition(|&shard| record.has_one_replica(shard));
+        if self.record().is_none() {
+            return;
+        }
+        let alone = self.sole_replicas();
+        let here = self.living_replicas().into_iter().map(|(shard, _)| shard);
+        let others: Vec<ShardId> = here.filter(|shard| !alone.contains(shard)).collect();
         if !alone.is_empty() {
             self.warn(describe::goes_on_alone(&alone, &reason));
         }
@@ -184,7 +213,7 @@ impl Founding {
     pub(super) fn replace_wiped(
         &mut self,
         me: NodeId,
-        hello: &Hello,
+        (hello, witness): (&Hello, &Witness),
         record: FoundingRecord,
         leaderless: &[ShardId],
     ) {
@@ -192,31 +221,28 @@ impl Founding {
             return;
         }
         // Another cluster that had a node at this address may still look for it there.
-        let witness = record.layout.address(hello.from).unwrap_or_default();
-        if self.layout.node_at(witness).is_none() {
-            return self.warn(describe::other_founded(&record, witness, &self.state.address));
+        let is_founder = self.start.joins && record.layout == self.layout;
+        if self.layout.node_at(&hello.address).is_none() && !witness.was_dialed && !is_founder {
+            let text = describe::other_founded(&record, &hello.address, &self.state.address);
+            self.objection = Some(text.clone());
+            return self.warn(text);
         }
-        let needs_it = |(shard, replica): (ShardId, FoundingReplica)| {
-            (replica.voter && leaderless.contains(&shard)).then_some(shard)
-        };
-        let stuck: Vec<ShardId> = record.replicas_on(me).filter_map(needs_it).collect();
+        let members = witness.members(&record);
+        let stuck: Vec<ShardId> =
+            members.votes_of(me).filter(|it| leaderless.contains(it)).collect();
         if !stuck.is_empty() {
-            self.kept_out = Some(describe::kept_out(&record, me, hello.from, &stuck));
+            self.kept_out = Some(describe::kept_out((&record, &members), me, hello, &stuck));
             return;
         }
         self.kept_out = None;
-        self.renewing = Some(describe::wiped(&record, me, self.state.storage_id, hello.from));
+        self.renewing =
+            Some(describe::wiped((&record, &members), me, self.state.storage_id, hello));
         let known = hello.known.as_ref().filter(|_| hello.to == me);
         self.state.disk = known.map_or(0, |known| known.number) + 1;
         let seen = known.and_then(|known| known.seen).map_or(0, |seen| seen.incarnation);
         self.raise_incarnation(seen);
         self.state.replicas = record.replicas_on(me).map(|(shard, _)| (shard, None)).collect();
-        self.state.me = me;
-        self.layout = record.layout.clone();
-        self.state.agree_to(record);
-        self.state.clears = self.state.forgot;
-        (self.state.founded, self.state.forgot) = (true, false);
-        self.log();
+        self.become_member(me, record, witness);
     }
 
     /// Whether a later boot of that disk has been met already: it is an older image, and hears so.
@@ -235,7 +261,7 @@ impl Founding {
         let Some((number, _)) = self.disk_of(hello.from).filter(|_| same_cluster) else { return };
         if hello.disk > number && hello.from != self.state.me {
             let newer = NewerDisk { number: hello.disk, storage_id: hello.storage_id };
-            self.warn(describe::newer_disk(&self.layout, hello));
+            self.warn(describe::newer_disk(hello));
             self.state.disks.insert(hello.from, newer);
             self.sightings.remove(&hello.from);
             self.state.seen.remove(&hello.from);

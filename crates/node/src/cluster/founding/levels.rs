@@ -50,9 +50,9 @@ impl Founding {
         self.log();
     }
 
-    /// Whether the disk took the place of another one, and may not know what that knew.
+    /// Whether the disk came after the founding, and may not know what the others knew by then.
     pub(crate) fn has_other_disk(&self) -> bool {
-        self.state.disk > 0
+        self.state.disk > 0 || self.layout.address(self.state.me).is_none()
     }
 
     /// Whether the programs at both ends of a link can be of one cluster. An error says which one

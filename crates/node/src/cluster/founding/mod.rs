@@ -9,6 +9,7 @@
 //! | blank | all nodes of its list are there, and each is blank or has proposed R | proposed, R |
 //! | proposed | all nodes of its list have proposed R | founded, by R |
 //! | unfounded | a founded peer's record names its disk under its number | founded, by that |
+//! | unfounded | a founded peer's map names its disk, since it has asked to join | founded, by that |
 //! | unfounded | the record of a founded node of its list names its address with another disk, and no shard of it lacks a leader | founded, by that, with all its replicas dead (P4) |
 //!
 //! Invariants:
@@ -29,6 +30,7 @@
 mod describe;
 mod disks;
 mod levels;
+mod start;
 mod state;
 
 #[cfg(test)]
@@ -37,12 +39,15 @@ mod tests;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_shard::{ClusterId, FoundingRecord, Layout, NodeId, ShardId, StorageId};
+use flotilla_shard::{
+    ClusterId, FoundingRecord, Layout, MemberState, Membership, NodeId, ShardId, StorageId,
+};
 
-use crate::transport::codec::{Hello, Sighting};
+use crate::transport::codec::{Hello, Purpose, Sighting};
 
 pub(crate) use crate::transport::codec::FoundingMessage;
 pub(crate) use disks::{Here, Verdict};
+pub(crate) use start::{Start, Witness, is_name};
 pub(crate) use state::NodeState;
 
 /// A warning that is among the last so many is not repeated.
@@ -63,6 +68,10 @@ pub(crate) struct Founding {
     peers: BTreeMap<NodeId, Peer>,
     /// The highest feature level that this program knows.
     known_level: u8,
+    /// How this boot was started.
+    start: Start,
+    /// A founded node has told of its cluster, and this node is no member of it.
+    wants_to_join: bool,
     stopped: bool,
     /// The newest that was seen of the other nodes' disks; the state has it from time to time.
     sightings: BTreeMap<NodeId, Sighting>,
@@ -150,13 +159,16 @@ impl Founding {
     pub(crate) fn new(layout: &Layout, me: NodeId, state: NodeState, known_level: u8) -> Self {
         assert!(state.me == me, "a node is started with its own state");
         let in_force = state.layout_in_force(layout).clone();
-        assert!(in_force.address(me) == Some(&state.address), "a node has one address");
+        let is_listed = in_force.address(me) == Some(&state.address);
+        assert!(is_listed || state.founded, "a node keeps its address until it is founded");
         let others = in_force.node_ids().filter(|&node| node != me);
         let mut founding = Self {
             logging: Some(state.clone()),
             durable: None,
             peers: others.map(|node| (node, Peer::default())).collect(),
             known_level,
+            start: Start::listed(state.address.clone()),
+            wants_to_join: false,
             stopped: false,
             sightings: state.seen.clone(),
             renewing: None,
@@ -168,7 +180,10 @@ impl Founding {
             state,
             layout: in_force,
         };
-        if founding.layout != *layout {
+        // A founded node takes a list of the same shape for the new addresses of its cluster.
+        if founding.layout.shards != layout.shards
+            || (!founding.state.founded && founding.layout != *layout)
+        {
             founding.warn(describe::other_arguments(&founding.layout, layout));
         }
         founding
@@ -196,7 +211,11 @@ impl Founding {
     pub(crate) fn on_hello(&mut self, hello: &Hello) -> Result<Standing, String> {
         self.take_newer_disk(hello);
         let standing = self.standing(hello)?;
-        if standing == Standing::Stranger && self.record().is_some() {
+        if standing == Standing::Stranger
+            && self.record().is_some()
+            && hello.purpose != Purpose::Introduction
+            && !self.is_joining(hello)
+        {
             self.warn(describe::stranger(&self.layout, hello));
         }
         if standing == Standing::Peer
@@ -216,6 +235,7 @@ impl Founding {
     /// A link that [`Founding::on_hello`] took with this hello is gone.
     pub(crate) fn on_link_down(&mut self, hello: &Hello) {
         if hello.layout_digest == self.layout_digest()
+            && hello.purpose != Purpose::Introduction
             && let Some(peer) = self.peers.get_mut(&hello.from)
         {
             peer.links = peer.links.saturating_sub(1);
@@ -223,13 +243,18 @@ impl Founding {
     }
 
     /// A founding packet has arrived over a link that began with this hello.
-    pub(crate) fn on_message(&mut self, hello: &Hello, message: FoundingMessage) {
+    pub(crate) fn on_message(
+        &mut self,
+        hello: &Hello,
+        message: FoundingMessage,
+        witness: &Witness,
+    ) {
         self.objection = None;
         if !self.listens() {
             return;
         }
         if let FoundingMessage::Founded(record, leaderless) = message {
-            self.meet_founded(hello, record, &leaderless);
+            self.meet_founded((hello, witness), record, &leaderless);
             return;
         }
         if *message.layout() != self.layout {
@@ -315,6 +340,16 @@ impl Founding {
         *self.cluster.get_or_init(|| record.cluster_id())
     }
 
+    /// The nodes and placements that the disk knows, once there is a record.
+    pub(crate) fn members(&self) -> Option<Membership> {
+        self.state.members()
+    }
+
+    /// Whether the disk has all that this node remembers.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.logging.is_none() && self.durable.is_some()
+    }
+
     /// The nodes that have not answered yet; none once founded.
     pub(crate) fn waiting_for(&self) -> Vec<NodeId> {
         if self.state.founded {
@@ -361,6 +396,7 @@ impl Founding {
             return;
         }
         if self.state.proposed.is_none()
+            && self.start.may_found
             && let Some(ids) = self.storage_ids().filter(|ids| twins(ids).is_none())
         {
             let record = FoundingRecord::build(self.layout.clone(), ids);
@@ -379,17 +415,27 @@ impl Founding {
     }
 
     /// A founded peer's record counts, if it names this disk.
-    fn meet_founded(&mut self, hello: &Hello, record: FoundingRecord, leaderless: &[ShardId]) {
-        let state = &self.state;
-        let Some(me) = record.layout.node_at(&state.address) else {
-            let text = describe::not_a_member(&record, &state.address);
-            self.objection = Some(text.clone());
-            self.warn(text);
+    fn meet_founded(
+        &mut self,
+        (hello, witness): (&Hello, &Witness),
+        record: FoundingRecord,
+        leaderless: &[ShardId],
+    ) {
+        let (state, members) = (&self.state, witness.members(&record));
+        let by_disk = members.node_of(state.storage_id);
+        let Some(me) = by_disk.or_else(|| self.start.place_in(&members, &record, witness)) else {
+            self.wants_to_join = self.start.joins && state.proposed.is_none();
+            if !self.wants_to_join {
+                let text = describe::not_a_member(&record, &state.address);
+                self.objection = Some(text.clone());
+                self.warn(text);
+            }
             return;
         };
-        let known = record.storage_id(me).expect("a record has an id for every node");
-        if known != state.storage_id {
-            self.replace_wiped(me, hello, record, leaderless);
+        if by_disk.is_none() {
+            self.replace_wiped(me, (hello, witness), record, leaderless);
+        } else if record.storage_id(me).is_none() {
+            self.join_as(me, record, witness);
         } else if me != state.me {
             self.stop(describe::renumbered(&record, me));
         } else if state.proposed.as_ref().is_some_and(|own| *own != record) {
@@ -425,11 +471,18 @@ impl Founding {
         {
             return Err(describe::other_cluster(self.cluster_of(record), cluster, hello));
         }
-        if hello.layout_digest != self.layout_digest() {
+        if hello.layout_digest != self.layout_digest() || hello.purpose == Purpose::Introduction {
             return Ok(Standing::Stranger);
         }
-        if hello.to != self.state.me || !self.peers.contains_key(&hello.from) {
-            return Err(describe::wrong_number(self.state.me, hello));
+        let is_peer = match self.state.map.as_ref().and_then(|map| map.membership.as_ref()) {
+            Some(members) => members.state_of(hello.from) != MemberState::Left,
+            None => self.peers.contains_key(&hello.from),
+        };
+        if hello.to != self.state.me || hello.from == self.state.me || !is_peer {
+            // A blank node has its numbers from its list, and the cluster may have others by now.
+            let is_one_blank = hello.cluster.is_some() != self.record().is_some();
+            let wrong = || describe::wrong_number(self.state.me, hello);
+            return is_one_blank.then_some(Standing::Stranger).ok_or_else(wrong);
         }
         let known = self.record().and_then(|_| self.disk_of(hello.from));
         match known {

@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use flotilla_shard::{ClusterMap, FoundingRecord, Layout, NodeId, ShardId, StorageId};
+use flotilla_raft::ReplicaId;
+use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
 
+use super::start::address_in;
 use crate::Boot;
-use crate::transport::codec::Sighting;
+use crate::transport::codec::{Announced, Sighting};
 
 /// The format of a disk that takes every program: that of feature level 0.
 const FORMAT: u32 = 2;
-/// That of one that does not, which has the last two fields.
+/// That of one that does not, which may have the fields from `least_level` on.
 const LEVELLED_FORMAT: u32 = 3;
 
 /// What a node must not forget: who it is, how often it booted, and what it promised at the
 /// founding. It is logged whole whenever a part changes.
 ///
-/// Invariants, checked when it is read: a founded node has a record; the record names this node's
-/// address under this node's number, and its disk, unless that took the place of another.
+/// Invariants, checked when it is read: a founded node has a record; the record or the map names
+/// this node's first address under its number, and its disk, unless that took the place of another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeState {
@@ -27,7 +29,7 @@ pub(crate) struct NodeState {
     pub(crate) storage_id: StorageId,
     /// The node's number.
     pub(crate) me: NodeId,
-    /// The address it was first started with, `ip:port`.
+    /// The address with which the node founded or joined the cluster, `host:port`.
     pub(crate) address: String,
     /// Counts the boots; 0 before the first.
     pub(crate) incarnation: u64,
@@ -59,6 +61,9 @@ pub(crate) struct NodeState {
     /// serves nobody.
     #[serde(default, skip_serializing_if = "is_none")]
     pub(crate) users: u64,
+    /// The addresses that nodes have announced since. A disk of feature level 0 does not keep them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) addresses: BTreeMap<NodeId, Announced>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -102,6 +107,7 @@ impl NodeState {
             least_level: 0,
             map: None,
             users: 0,
+            addresses: BTreeMap::new(),
         }
     }
 
@@ -123,8 +129,38 @@ impl NodeState {
         self.map.clone().or_else(founded)
     }
 
+    /// The nodes and placements of the newest map that it knows, once there is a record.
+    pub(crate) fn members(&self) -> Option<Membership> {
+        let stored = self.map.as_ref().and_then(|map| map.membership.clone());
+        stored.or_else(|| self.proposed.as_ref().map(Membership::founded))
+    }
+
+    /// Notes the address of this boot. Returns whether the node had another one before.
+    pub(crate) fn announce(&mut self, address: &str) -> bool {
+        let members = self.members().filter(|_| self.founded);
+        let has_moved =
+            members.is_some_and(|it| address_in(&self.addresses, &it, self.me) != address);
+        if has_moved {
+            let announced =
+                Announced { address: address.to_owned(), incarnation: self.incarnation };
+            self.addresses.insert(self.me, announced);
+        }
+        has_moved
+    }
+
+    /// The replicas that live on this disk, in the order of their shards.
+    pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+        let founders = self.record().into_iter().flat_map(|record| record.replicas_on(self.me));
+        let mut all: BTreeMap<_, _> = founders.map(|(shard, it)| (shard, Some(it.id))).collect();
+        all.extend(&self.replicas);
+        all.into_iter().filter_map(|(shard, id)| Some((shard, ReplicaId(id?)))).collect()
+    }
+
     /// The one encoding: JSON without white space.
     pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.format == FORMAT && !self.addresses.is_empty() {
+            return Self { addresses: BTreeMap::new(), ..self.clone() }.encode();
+        }
         serde_json::to_vec(self).expect("a state has only strings, numbers and flags")
     }
 
@@ -149,10 +185,12 @@ impl NodeState {
         if let Some(record) = &state.proposed {
             // Reading it as a record checks it as a record.
             FoundingRecord::decode(&record.encode())?;
-            let is_known = record.storage_id(state.me) == Some(state.storage_id);
-            if is_known != (state.disk == 0)
-                || record.layout.address(state.me) != Some(&state.address)
-            {
+            let members = state.members().unwrap_or_default();
+            let is_named = members.member(state.me).is_some_and(|member| {
+                (member.storage_id == state.storage_id) == (state.disk == 0)
+                    && member.address == state.address
+            });
+            if !is_named {
                 return Err(NodeStateError::NotNamed);
             }
         } else if state.founded {
@@ -164,9 +202,8 @@ impl NodeState {
     /// The replicas that may have forgotten a promise are dead from this boot on: those lost, and,
     /// where anything may be missing, those of which nothing is left.
     pub(crate) fn bury(&mut self, boot: &Boot) {
-        let Some(record) = self.record() else { return };
-        let here: Vec<ShardId> = record.replicas_on(self.me).map(|(shard, _)| shard).collect();
-        for shard in here.into_iter().filter(|shard| is_lost(boot, *shard)) {
+        let here = self.living_replicas().into_iter().map(|(shard, _)| shard);
+        for shard in here.filter(|shard| is_lost(boot, *shard)) {
             self.replicas.insert(shard, None);
         }
     }
@@ -174,15 +211,11 @@ impl NodeState {
     /// Where a shard has no other replica there is nobody to repair it: what is damaged of it is
     /// not gone on with, since it may be read another time, or from a copy of the disk.
     pub(crate) fn check_sole_replicas(&self, boot: &Boot) -> Result<(), String> {
-        let Some(record) = self.record() else { return Ok(()) };
-        for (shard, _) in record.replicas_on(self.me) {
-            if self.replicas.get(&shard) == Some(&None) {
-                // It was given up.
-                continue;
-            }
+        let members = self.members().unwrap_or_default();
+        for (shard, _) in self.living_replicas() {
             let damaged = boot.shards.get(&shard).map_or(0, |found| found.damaged.len());
             let hurt = damaged > 0 || boot.stateless.contains(&shard) || is_lost(boot, shard);
-            if hurt && record.has_one_replica(shard) {
+            if hurt && members.has_one_replica(shard) && members.voters_of(shard) == [self.me] {
                 return Err(format!(
                     "shard {shard} is damaged on this disk, and has no other replica that it could \
                      be repaired from: restore the data directory from a copy, or make the disk \

@@ -127,9 +127,9 @@ fn a_link_left_behind_by_a_wiped_disk_is_not_heard() {
     let node = world.machines[0].running.as_mut().expect("it runs");
     assert_eq!(node.on_hello(&old), Ok(Standing::Peer));
     assert_eq!(node.on_hello(&new), Ok(Standing::Peer));
-    node.on_message(&old, FoundingMessage::Blank(layout(2)));
+    node.on_message(&old, FoundingMessage::Blank(layout(2)), &Default::default());
     assert_eq!(node.waiting_for(), [NodeId(2)]);
-    node.on_message(&new, FoundingMessage::Blank(layout(2)));
+    node.on_message(&new, FoundingMessage::Blank(layout(2)), &Default::default());
     assert_eq!(node.waiting_for(), []);
     let record = node.state.proposed.clone().expect("both are there");
     assert_eq!(record.storage_id(NodeId(2)), Some(new.storage_id));
@@ -224,11 +224,19 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     let hello = world.hello(0, 1);
     let node = world.machines[1].running.as_mut().expect("it runs");
     assert_eq!(node.on_hello(&hello), Ok(Standing::Peer));
-    node.on_message(&hello, FoundingMessage::Founded(record.clone(), vec![ShardId(1)]));
+    node.on_message(
+        &hello,
+        FoundingMessage::Founded(record.clone(), vec![ShardId(1)]),
+        &Default::default(),
+    );
     assert!(!node.is_renewing() && node.record().is_none());
     let said = node.obstacle().expect("it says why it waits");
     assert!(said.contains("for want of a leader of shard 1"), "{said}");
-    node.on_message(&hello, FoundingMessage::Founded(record, vec![ShardId(9)]));
+    node.on_message(
+        &hello,
+        FoundingMessage::Founded(record, vec![ShardId(9)]),
+        &Default::default(),
+    );
     assert!(node.is_renewing() && node.obstacle().is_none());
 }
 
@@ -244,7 +252,7 @@ fn the_only_replica_of_a_shard_outlives_its_disk_becoming_another() {
     let node = world.machines[2].running.as_mut().expect("it runs");
     node.renew((0, StorageId([9; 16])), 1, "it is an older image".to_string());
     assert_eq!(node.replica(META), Here::Dead);
-    assert_eq!(node.replica(ShardId(2)), Here::Founder);
+    assert!(matches!(node.replica(ShardId(2)), Here::Founder(_)));
     let said = format!("{:?}", node.take_outputs());
     assert!(said.contains("no other replica of shard 2"), "{said}");
 }
@@ -362,7 +370,7 @@ fn a_founded_node_only_compares_its_list() {
     assert!(world.machines[0].founded.is_some());
     let warning = &world.machines[0].warnings[0];
     assert!(warning.contains("the cluster's list lacks 127.0.0.1:5003"), "{warning}");
-    assert!(warning.ends_with("A founded cluster takes no more nodes"), "{warning}");
+    assert!(warning.ends_with("More nodes join by `flotilla serve`"), "{warning}");
     world.heal();
     assert!(world.all_founded());
 }
@@ -376,7 +384,7 @@ fn a_new_node_is_told_that_it_comes_late() {
     world.settle();
     let warning = &world.machines[2].warnings[0];
     assert!(warning.contains("127.0.0.1:5003 is not in it"), "{warning}");
-    assert!(warning.contains("takes no more nodes"), "{warning}");
+    assert!(warning.contains("start this node by `flotilla serve`"), "{warning}");
     assert_eq!(world.node(2).record(), None);
     assert!(world.machines[0].warnings[0].contains("started with another list"));
 }

@@ -119,6 +119,8 @@ pub(crate) struct Lead {
     pub(crate) shortage: Shortage,
     /// An entry takes no further batch once it has this many bytes.
     entry_bytes: usize,
+    /// Whether writes wait, so that a replica can catch up.
+    pub(crate) is_delayed: bool,
     intake: Intake,
     /// The Raft core rejected the last proposal as busy; staged batches wait until it has room.
     blocked: bool,
@@ -155,6 +157,7 @@ impl Lead {
             clock: ShardClock::default(),
             ticked_at: Time(0),
             shortage: Shortage::None,
+            is_delayed: false,
             blocked: false,
             intake: Intake::default(),
             staged: Vec::new(),
@@ -250,12 +253,12 @@ impl Lead {
 
     /// Whether staged batches can be proposed now.
     pub(crate) fn has_staged(&self) -> bool {
-        !self.blocked && !self.staged.is_empty()
+        !self.blocked && !self.is_delayed && !self.staged.is_empty()
     }
 
     /// The number of staged commands that can be proposed now.
     pub(crate) fn staged_commands(&self) -> usize {
-        let staged = if self.blocked { &[][..] } else { &self.staged };
+        let staged = if self.blocked || self.is_delayed { &[][..] } else { &self.staged };
         staged.iter().map(|staged| staged.commands).sum()
     }
 

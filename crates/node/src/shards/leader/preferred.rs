@@ -8,8 +8,8 @@
 //! reason; after each attempt, whether it failed or the lead came back, the next one waits twice as
 //! long. Both are forgotten after a while.
 
-use flotilla_raft::{Input, Time};
-use flotilla_shard::ShardId;
+use flotilla_raft::{Input, ReplicaId, Time};
+use flotilla_shard::{Membership, ShardId};
 
 use crate::context::Context;
 use crate::event::{Notice, Now};
@@ -18,6 +18,9 @@ use crate::small_map::SmallMap;
 
 /// However often a lead comes back, it waits at most so many times as long as at first.
 const WAITS_MAX: u64 = 64;
+
+/// After a change of the map a leader waits for one of this many parts of the usual time.
+const SOON_PARTS: u64 = 20;
 
 /// What this node leads in the place of others, or has led.
 #[derive(Debug, Default)]
@@ -92,9 +95,51 @@ impl Shards {
     ) {
         let Some(replica) = self.replicas.get(shard) else { return };
         let first = cx.options.home_ms * 1_000;
-        if first > 0 && replica.home().is_some_and(|home| home != replica.id) {
-            self.away.begin(shard, was_handed, first, now.time);
+        let Some(home) = replica.home(&cx.members).filter(|home| *home != replica.id) else {
+            return;
+        };
+        // A node that hands over since it stops wants its shards back after its restart.
+        let peer = replica.node_of(home).and_then(|node| cx.peers.map.get(&node));
+        let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
+        if first > 0 {
+            self.away.begin(shard, was_handed && !has_stopped, first, now.time);
         }
+    }
+
+    /// The map has changed: shards with a new placement go to their preferred leaders soon.
+    pub(crate) fn follow_preferred_leaders(
+        &mut self,
+        cx: &Context,
+        before: &Membership,
+        now: Time,
+    ) {
+        let soon = cx.options.home_ms * 1_000 / SOON_PARTS;
+        for shard in self.shards_with_lead() {
+            if soon > 0 && cx.members.voters_of(shard) != before.voters_of(shard) {
+                self.away.0.remove(&shard);
+                self.away.begin(shard, false, soon, now);
+            }
+        }
+    }
+
+    /// Transfers the leadership of a shard to the best of the `wanted` voters whose node is fit.
+    /// Returns whether there is one.
+    pub(crate) fn hand_over(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        wanted: impl Fn(ReplicaId) -> bool,
+        now: Now,
+    ) -> bool {
+        let Some(replica) = self.replicas.get_mut(shard) else { return false };
+        let to = replica.raft.best_successor_of(|id| {
+            let peer = replica.node_of(id).and_then(|node| cx.peers.map.get(&node));
+            wanted(id) && peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit)
+        });
+        let (Some(to), Some(lead)) = (to, &mut replica.lead) else { return false };
+        let id = lead.next_id();
+        self.step(cx, shard, Input::TransferLeadership { id, to }, now);
+        true
     }
 
     /// Hands over what is due, to nodes that are fit to lead. Others are asked about again later.
@@ -104,7 +149,7 @@ impl Shards {
         }
         for shard in self.away.take_due(now.time) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            let home = replica.home();
+            let home = replica.home(&cx.members).filter(|home| *home != replica.id);
             let node = home.and_then(|home| replica.node_of(home));
             let (Some(to), Some(lead)) = (home, &mut replica.lead) else {
                 self.away.end(shard);

@@ -9,7 +9,7 @@ use crate::event::{Now, Output, SnapshotChunk, Unchanged};
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::{
-    FULL_FACTOR, HURRY_FACTOR, Making, SENDING_FACTOR, WALK_BYTES, paced,
+    FULL_FACTOR, HURRY_FACTOR, Making, SENDING_FACTOR, STILL_MICROS, WALK_BYTES, paced,
 };
 
 /// How long a log is that makes snapshots due, bytes.
@@ -64,7 +64,7 @@ impl Shards {
             size.filter(|_| !waits).and_then(|size| size.full_from(replicas));
         if self.snapshots.making.is_none() && !waits {
             self.plan_replacements();
-            self.plan_snapshots(size, now);
+            self.plan_snapshots(cx, size, now);
             self.begin_snapshot(cx, now);
         }
         let Some(making) = &mut self.snapshots.making else { return };
@@ -117,7 +117,7 @@ impl Shards {
     }
 
     /// When the log of all shards together has grown enough, every shard is due.
-    fn plan_snapshots(&mut self, size: Option<LogSize>, now: Now) {
+    fn plan_snapshots(&mut self, cx: &Context, size: Option<LogSize>, now: Now) {
         if !self.snapshots.due.is_empty() {
             return;
         }
@@ -129,13 +129,22 @@ impl Shards {
         let Some(size) = size else { return };
         for replica in self.replicas.values() {
             let shard = replica.shard;
-            let travels = self.snapshots.is_sending(shard) && !size.is_times(SENDING_FACTOR);
+            let travels = self.is_travelling(cx, shard, size, now.time);
             let grown = replica.raft.log_bytes() > 0 && replica.applied > replica.snapshot.index;
             if grown && !travels && replica.machine().is_some() {
                 self.snapshots.due.push_back(shard);
                 self.snapshots.round_began = Some(now.time);
             }
         }
+    }
+
+    /// Whether the next snapshot of a shard waits, since it would replace one that is being sent or
+    /// is about to be. It waits while the budget for copies lasts and the disk has room.
+    fn is_travelling(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
+        let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STILL_MICROS;
+        let has_room = || !size.is_early && self.copy_budget(cx).0 > 0;
+        (self.snapshots.is_sending(shard) || self.snapshots.awaited.is_some_and(is_awaited))
+            && (!size.is_times(SENDING_FACTOR) || has_room())
     }
 
     /// How long the log is, if that is enough to make snapshots due. Where it could not grow by as
@@ -183,9 +192,11 @@ impl Shards {
     }
 
     fn begin_snapshot(&mut self, cx: &mut Context, now: Now) {
-        let is_early = self.log_size(cx).is_some_and(|size| size.is_early);
+        let size = self.log_size(cx);
+        let is_early = size.is_some_and(|size| size.is_early);
         while let Some(shard) = self.snapshots.due.pop_front() {
-            if !self.give_up_abandoned(cx, shard, now) {
+            let travels = size.is_some_and(|size| self.is_travelling(cx, shard, size, now.time));
+            if travels || !self.give_up_abandoned(cx, shard, now) {
                 continue;
             }
             let Some(replica) = self.replicas.get_mut(shard) else { continue };

@@ -8,6 +8,7 @@
 //! Invariant: at most one snapshot file per shard is being written on a node; a received one takes
 //! the place of one being made, never of one that is being finished.
 
+pub(crate) mod catch_up;
 pub(crate) mod create;
 pub(crate) mod load;
 pub(crate) mod on_request;
@@ -17,7 +18,7 @@ pub(crate) mod send;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_raft::{Index, ReplicaId, SnapshotMeta, Term, Time};
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::event::{ConnId, SnapshotChunk};
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
@@ -44,6 +45,8 @@ pub(crate) const STILL_MICROS: u64 = 2_000_000;
 pub(crate) const KEPT_MICROS: u64 = 30_000_000;
 /// Whoever has refused a snapshot is offered none for so long, microseconds.
 pub(crate) const REFUSED_PAUSE_MICROS: u64 = 500_000;
+/// A node that receives another shard is offered no snapshot for this long, microseconds.
+pub(crate) const BUSY_PAUSE_MICROS: u64 = 100_000;
 /// A receiver that owes an answer for so many election timeouts, and for the time that the largest
 /// chunk takes on the slowest wire, is given up: the sender begins again on another connection, and
 /// goes on from what the receiver has.
@@ -114,7 +117,9 @@ pub(crate) struct Sending {
     /// Whether the receiver has said where to go on.
     agreed: bool,
     /// The receiver has all chunks below this one.
-    acked: u32,
+    pub(crate) acked: u32,
+    /// The number of all chunks; 0 until the first is read.
+    pub(crate) chunks: u32,
     /// The next chunk to send.
     pub(crate) sent: u32,
     /// The next chunk to ask for.
@@ -147,6 +152,7 @@ impl Sending {
             meta,
             agreed: false,
             acked: 0,
+            chunks: 0,
             sent: 0,
             next_read: 0,
             ended: false,
@@ -348,6 +354,12 @@ pub(crate) struct Snapshots {
     pub(crate) sending: BTreeMap<(ShardId, ReplicaId), Sending>,
     /// When a receiver refused one last.
     pub(crate) refused: BTreeMap<(ShardId, ReplicaId), Time>,
+    /// When a node last said that it receives another shard.
+    pub(crate) busy: BTreeMap<NodeId, Time>,
+    /// The shard whose next snapshot a follower waits for, and when the core last asked for it.
+    pub(crate) awaited: Option<(ShardId, Time)>,
+    /// The snapshots that this node has received since its start.
+    pub(crate) received: u64,
     /// How fast they are sent.
     pub(crate) pace: Pace,
     /// Those being received.
@@ -437,6 +449,11 @@ impl Snapshots {
     pub(crate) fn is_due(&self, shard: ShardId) -> bool {
         self.due.contains(&shard)
             || self.making.as_ref().is_some_and(|making| making.shard == shard)
+    }
+
+    /// Whether a snapshot of this shard arrives over a connection that stands.
+    pub(crate) fn is_receiving(&self, shard: ShardId) -> bool {
+        self.receiving.get(&shard).is_some_and(|receiving| receiving.conn.is_some())
     }
 
     /// Whether a snapshot of this shard is on its way to a follower.

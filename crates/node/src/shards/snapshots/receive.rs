@@ -9,7 +9,7 @@ use flotilla_raft::{Index, Input};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
-use crate::event::{ConnId, Now, Output, ReadChunk, SnapshotChunk};
+use crate::event::{ConnId, Notice, Now, Output, ReadChunk, SnapshotChunk};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::snapshots::{KEPT_MICROS, Making, Receiving, STILL_MICROS, WINDOW_CHUNKS};
@@ -59,6 +59,11 @@ impl Shards {
             let Some(receiving) = self.snapshots.receiving.remove(&shard) else { return };
             let reply = receiving.reply(shard, receiving.number, SnapshotOutcome::Durable);
             let Receiving { conn, from, term, meta, .. } = receiving;
+            self.snapshots.received += 1;
+            cx.notice(Notice::Info(format!(
+                "shard {shard}: received a snapshot at {}",
+                meta.index
+            )));
             let meta = Box::new(meta);
             self.step(cx, shard, Input::SnapshotReceived { from, term, meta }, now);
             cx.reply_snapshot(conn, &reply, now);
@@ -105,7 +110,7 @@ impl Shards {
         abandoned
     }
 
-    fn give_up_receiving(&mut self, cx: &mut Context, shard: ShardId) {
+    pub(crate) fn give_up_receiving(&mut self, cx: &mut Context, shard: ShardId) {
         if self.snapshots.give_up_receiving(shard) {
             cx.outputs.push(Output::SnapshotAbort { shard });
         }
@@ -173,6 +178,14 @@ impl Shards {
         let Some(replica) = replica else { return Some((number, SnapshotOutcome::Refused)) };
         if replica.has_state_at(packet.meta.index) {
             return Some((number, SnapshotOutcome::Durable));
+        }
+        // A node receives one shard at a time, so that its peers keep the log of few shards.
+        let is_arriving = |(shard, other): (&ShardId, &Receiving)| {
+            let moves = other.conn.is_some() && now.time.since(other.moved_at) < STILL_MICROS;
+            *shard != packet.shard && moves && !other.finishing
+        };
+        if number == 0 && self.snapshots.receiving.iter().any(is_arriving) {
+            return Some((number, SnapshotOutcome::Busy));
         }
         let arrival =
             if number == 0 { self.on_first_chunk(cx, conn, packet, now) } else { Arrival::Begins };

@@ -12,12 +12,14 @@
 //! is stored, a window, and that another file takes the place of one only if that stands still.
 
 use flotilla_raft::{Index, Input, ReplicaId, Term, Time};
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, ReadChunk};
 use crate::shards::Shards;
-use crate::shards::snapshots::{PATIENCE_TIMEOUTS, REFUSED_PAUSE_MICROS, Sending};
+use crate::shards::snapshots::{
+    BUSY_PAUSE_MICROS, PATIENCE_TIMEOUTS, REFUSED_PAUSE_MICROS, Sending,
+};
 use crate::transport::codec::{
     ChunkView, LinkError, PacketKind, Purpose, Snapshot, SnapshotOutcome, SnapshotReply,
 };
@@ -46,13 +48,31 @@ impl Shards {
         }
         let refused = self.snapshots.refused.get(&(shard, to));
         let pauses = refused.is_some_and(|at| now.time.since(*at) < REFUSED_PAUSE_MICROS);
+        let node = node.filter(|node| repairs || self.may_send(shard, *node, now.time));
         let dialed = node.filter(|_| !pauses).and_then(|node| cx.dial(node, Purpose::Snapshots));
         let Some(conn) = dialed else {
             self.step(cx, shard, Input::SnapshotSent { to, delivered: None }, now);
             return;
         };
+        self.snapshots.awaited.take_if(|(awaited, _)| *awaited == shard);
         let sending = Sending::new(conn, from, term, meta, now.time);
         self.snapshots.sending.insert((shard, to), sending);
+    }
+
+    /// Whether a copy may begin now. A node sends one shard at a time, so that it keeps the log of
+    /// few shards. It does not begin with a snapshot that the one being made is about to replace.
+    fn may_send(&mut self, shard: ShardId, node: NodeId, now: Time) -> bool {
+        let snapshots = &mut self.snapshots;
+        let is_busy =
+            snapshots.busy.get(&node).is_some_and(|at| now.since(*at) < BUSY_PAUSE_MICROS);
+        if is_busy || snapshots.sending.keys().any(|key| key.0 != shard) {
+            return false;
+        }
+        let is_making = snapshots.making.as_ref().is_some_and(|making| making.shard == shard);
+        if is_making {
+            snapshots.awaited = Some((shard, now));
+        }
+        !is_making
     }
 
     /// A connection for snapshots is ready: the first chunk is read.
@@ -90,16 +110,6 @@ impl Shards {
         }
     }
 
-    /// The rate at which snapshots are sent, bytes per second. None is kept to once the log has
-    /// grown so much that another one is due: that would take the place of the one that travels,
-    /// whose follower would never catch up.
-    fn sending_rate(&self, cx: &Context) -> u64 {
-        match self.log_size(cx) {
-            Some(_) => u64::MAX,
-            None => cx.options.snapshot_bytes_per_second,
-        }
-    }
-
     /// Asks for chunks to be read, as far as the receiver has answered and the rate allows.
     fn read_ahead(&mut self, cx: &mut Context, key: (ShardId, ReplicaId), now: Now) {
         let rate = self.sending_rate(cx);
@@ -126,7 +136,8 @@ impl Shards {
         let (shard, to) = key;
         let Some(sending) = self.snapshots.sending.get_mut(&key) else { return };
         match result {
-            Ok(ReadChunk { digest, chunk, .. }) => {
+            Ok(ReadChunk { digest, chunk, chunks }) => {
+                sending.chunks = *chunks;
                 let number = sending.send(chunk.as_ref(), now.time);
                 let conn = sending.conn;
                 let packet = Snapshot {
@@ -183,9 +194,17 @@ impl Shards {
         match reply.outcome {
             SnapshotOutcome::Next => {
                 sending.answered(reply.number, now.time);
+                if !sending.term.is_of_repair() {
+                    self.catch_up.begin(key, now.time);
+                }
                 self.read_ahead(cx, key, now);
             }
             SnapshotOutcome::Durable => self.end_sending(cx, key, Some(reply.index), now),
+            SnapshotOutcome::Busy => {
+                let node = cx.links.get(conn).and_then(|link| link.node);
+                self.snapshots.busy.extend(node.map(|node| (node, now.time)));
+                self.end_sending(cx, key, None, now);
+            }
             SnapshotOutcome::Refused => {
                 self.snapshots.refused.insert(key, now.time);
                 self.end_sending(cx, key, None, now);

@@ -6,17 +6,32 @@ use flotilla_shard::ShardId;
 use super::LinkError;
 use super::wire::{Reader, put_number};
 
-/// What a node has in the place of replicas that died: nothing, or replicas that are not yet
-/// members as they should be. Sent again and again until they are.
+/// The shards in which a node's replica is missing, is no member as it should be, or is part of a
+/// change. Sent again and again until there is none.
 ///
 /// | field | |
 /// |---|---|
 /// | until the end: shard | number, at most 32 bits, ascending |
-/// | replica | number; 0 for none |
+/// | living | number; 0 for none |
+/// | deleted | number |
+/// | is_ready | flag |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Asking {
-    /// Each shard and the living replica of it there, ascending by shard.
-    pub(crate) shards: Vec<(ShardId, Option<ReplicaId>)>,
+    /// Ascending by shard.
+    pub(crate) shards: Vec<Asked>,
+}
+
+/// A node's replica of one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Asked {
+    /// The shard.
+    pub(crate) shard: ShardId,
+    /// The living replica, if there is one.
+    pub(crate) living: Option<ReplicaId>,
+    /// The last replica that the node has deleted in this boot, or 0: a new id must be higher.
+    pub(crate) deleted: ReplicaId,
+    /// Whether the living replica could vote: its table is loaded, and its disk has room.
+    pub(crate) is_ready: bool,
 }
 
 /// A leader's answer: a replica id that was never used, for the disk at the other end of this very
@@ -37,26 +52,29 @@ pub(crate) struct Admitted {
 impl Asking {
     /// Appends the body of a packet.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for &(shard, replica) in &self.shards {
-            put_number(out, u64::from(shard.0));
-            put_number(out, replica.map_or(0, |replica| replica.0));
+        for asked in &self.shards {
+            put_number(out, u64::from(asked.shard.0));
+            put_number(out, asked.living.map_or(0, |replica| replica.0));
+            put_number(out, asked.deleted.0);
+            out.push(u8::from(asked.is_ready));
         }
     }
 
     /// Reads the body of a packet.
     pub(crate) fn decode(body: &[u8]) -> Result<Self, LinkError> {
         let mut reader = Reader::new(body);
-        let mut shards: Vec<(ShardId, Option<ReplicaId>)> = Vec::new();
+        let mut shards: Vec<Asked> = Vec::new();
         while !reader.is_empty() {
             let shard = ShardId(reader.small("shard asked for")?);
-            if shards.last().is_some_and(|&(last, _)| last >= shard) {
+            if shards.last().is_some_and(|last| last.shard >= shard) {
                 return Err(LinkError::Value { field: "order of shards asked for" });
             }
-            let replica = match reader.number("living replica")? {
+            let living = match reader.number("living replica")? {
                 0 => None,
                 id => Some(ReplicaId(id)),
             };
-            shards.push((shard, replica));
+            let deleted = ReplicaId(reader.number("deleted replica")?);
+            shards.push(Asked { shard, living, deleted, is_ready: reader.flag("readiness")? });
         }
         Ok(Self { shards })
     }
@@ -88,12 +106,16 @@ mod tests {
 
     #[test]
     fn there_and_back() {
-        let asking =
-            Asking { shards: vec![(ShardId(0), None), (ShardId(3), Some(ReplicaId(1 << 40)))] };
+        let none =
+            Asked { shard: ShardId(0), living: None, deleted: ReplicaId(7), is_ready: false };
+        let living = Some(ReplicaId(1 << 40));
+        let asking = Asking {
+            shards: vec![none, Asked { shard: ShardId(3), living, is_ready: true, ..none }],
+        };
         let mut bytes = Vec::new();
         asking.encode(&mut bytes);
         assert_eq!(Asking::decode(&bytes), Ok(asking));
-        assert!(Asking::decode(&[3, 0, 3, 0]).is_err(), "a shard is asked for once");
+        assert!(Asking::decode(&[3, 0, 0, 0, 3, 0, 0, 0]).is_err(), "a shard is asked for once");
         let admitted = Admitted { shard: ShardId(2), replica: ReplicaId(77) };
         let mut bytes = Vec::new();
         admitted.encode(&mut bytes);

@@ -4,13 +4,16 @@ use flotilla_shard::{ClusterId, NodeId, StorageId};
 use serde::{Deserialize, Serialize};
 
 use super::LinkError;
-use super::wire::Reader;
+use super::wire::{Reader, put_bytes};
 
 /// The latest version of the link's format that this code speaks.
-pub(crate) const FORMAT: u16 = 12;
+pub(crate) const FORMAT: u16 = 13;
 
 /// The earliest one. Two nodes speak the latest that both know.
-pub(crate) const OLDEST_FORMAT: u16 = 12;
+pub(crate) const OLDEST_FORMAT: u16 = 13;
+
+/// The longest host name, a colon and a port.
+const ADDRESS_BYTES_MAX: usize = 261;
 
 /// No node ever has more disks.
 const DISKS_MAX: u64 = 1 << 24;
@@ -24,7 +27,7 @@ const DISKS_MAX: u64 = 1 << 24;
 /// |---|---|---|
 /// | 0..2 | format | u16, the latest that the sender speaks |
 /// | 2..4 | oldest_format | u16, the earliest |
-/// | 4 | purpose | u8: 0 turns, 1 snapshots |
+/// | 4 | purpose | u8: 0 turns, 1 snapshots, 2 introduction |
 /// | 5 | known level | u8 |
 /// | 6 | least level | u8 |
 /// | 7..15 | map_version | u64 |
@@ -44,6 +47,7 @@ const DISKS_MAX: u64 = 1 << 24;
 /// | | known: number, storage_id, alive, needed | u64, 16 bytes, two flags, only after the flag |
 /// | | seen follows | flag, only if known follows |
 /// | | seen: incarnation, nonce, durable_through, earlier | u64 each, only after the flag |
+/// | | address, twin | bytes each, UTF-8 |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     /// The latest version of the link's format that the sender speaks.
@@ -81,6 +85,10 @@ pub(crate) struct Hello {
     pub(crate) disk: u64,
     /// What the sender knows of the receiver, once founded.
     pub(crate) known: Option<KnownDisk>,
+    /// Where the sender is reached in this boot, `host:port`.
+    pub(crate) address: String,
+    /// Where another process runs with the receiver's disk; empty if none does.
+    pub(crate) twin: String,
 }
 
 /// What a node says of feature levels.
@@ -129,6 +137,8 @@ pub(crate) enum Purpose {
     Turns,
     /// Snapshots, which must not hold up the turns (P15).
     Snapshots,
+    /// Hellos and directories only, with whichever node is at an address (P21).
+    Introduction,
 }
 
 impl Hello {
@@ -139,6 +149,7 @@ impl Hello {
         let purpose = match self.purpose {
             Purpose::Turns => 0,
             Purpose::Snapshots => 1,
+            Purpose::Introduction => 2,
         };
         out.extend([purpose, self.levels.known, self.levels.least]);
         out.extend_from_slice(&self.map_version.to_le_bytes());
@@ -160,6 +171,8 @@ impl Hello {
         if let Some(known) = &self.known {
             known.encode(out);
         }
+        put_bytes(out, self.address.as_bytes());
+        put_bytes(out, self.twin.as_bytes());
     }
 
     /// Reads the body of a packet. That there is no format that both sides speak is an error of its
@@ -177,6 +190,7 @@ impl Hello {
         let purpose = match reader.byte("purpose")? {
             0 => Purpose::Turns,
             1 => Purpose::Snapshots,
+            2 => Purpose::Introduction,
             _ => return Err(LinkError::Value { field: "purpose" }),
         };
         let hello = Self {
@@ -200,6 +214,8 @@ impl Hello {
             cluster: cluster(&mut reader)?,
             disk: u64::from_le_bytes(reader.array("disk")?),
             known: known(&mut reader)?,
+            address: address(&mut reader, "address")?,
+            twin: address(&mut reader, "address of the twin")?,
         };
         if format <= FORMAT {
             reader.finish()?;
@@ -210,6 +226,12 @@ impl Hello {
         }
         Ok(hello)
     }
+}
+
+fn address(reader: &mut Reader<'_>, field: &'static str) -> Result<String, LinkError> {
+    let text = str::from_utf8(reader.bytes(field)?).ok();
+    let text = text.filter(|it| it.len() <= ADDRESS_BYTES_MAX && !it.contains(char::is_control));
+    text.map(str::to_owned).ok_or(LinkError::Value { field })
 }
 
 fn cluster(reader: &mut Reader<'_>) -> Result<Option<ClusterId>, LinkError> {

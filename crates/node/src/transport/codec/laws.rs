@@ -132,7 +132,7 @@ pub(crate) fn seal_forged(number: u32, bytes: &mut [u8]) {
 }
 
 /// How many kinds of packets there are.
-const KINDS: u8 = 13;
+const KINDS: u8 = 15;
 
 fn written(bytes: &[u8], piece: usize) {
     let mut numbers = Numbers::of(bytes);
@@ -209,6 +209,8 @@ pub(crate) fn packets(input: &[u8]) {
         },
         PacketKind::Founding => return founding(body),
         PacketKind::Map => return map_news(body),
+        PacketKind::Control => return control(body),
+        PacketKind::Challenge => return,
         PacketKind::Claims => Claims::decode(body).map(|claims| claims.encode(&mut again)),
         PacketKind::Raft => decode_raft(&Arc::new(body.to_vec())).map(|packet| {
             begin_raft(&mut again, packet.durable_through);
@@ -271,6 +273,15 @@ fn map_news(body: &[u8]) {
         let mut again = Vec::new();
         news.encode(&mut again);
         assert_eq!(MapNews::decode(&again), Ok(news), "it says the same again");
+    }
+}
+
+/// The same holds for the JSON of a control message.
+fn control(body: &[u8]) {
+    if let Ok(message) = super::Control::decode(body) {
+        let mut again = Vec::new();
+        message.encode(&mut again);
+        assert_eq!(super::Control::decode(&again), Ok(message), "it says the same again");
     }
 }
 

@@ -17,6 +17,10 @@
 //! | 9 | [`Asking`] | one struct | for which shards a node asks to be given a new replica (P4) |
 //! | 10 | [`Admitted`] | one struct | which replica it is given |
 //! | 11 | [`MapNews`] | one struct | the cluster map, and how far a raise of its level is |
+//! | 12 | Bells | [`BellItems`] | which clients wait for keys, and which may go on (P17) |
+//! | 13 | Channels | [`ChannelItems`] | messages, and how many clients listen (P18) |
+//! | 14 | [`Control`] | JSON | addresses, joins, stops, reports for the planner (P21 to P23) |
+//! | 15 | Challenge | a nonce | goes before the hello where links have a secret (P20) |
 //!
 //! In the byte tables `number` is an unsigned LEB128 number of at most 64 bits, `flag` a byte that
 //! is 0 or 1, and `bytes` a number (the length) and so many bytes; every other integer is
@@ -32,6 +36,7 @@
 
 mod admission;
 mod bells;
+mod control;
 mod describe;
 mod founding;
 mod frame;
@@ -50,8 +55,9 @@ pub(crate) mod laws;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use admission::{Admitted, Asking};
+pub(crate) use admission::{Admitted, Asked, Asking};
 pub(crate) use bells::{BellItem, BellItems, BellNews, Since, put_bell};
+pub(crate) use control::{Announced, Control, Directory, Report};
 pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;
 pub(crate) use frame::{FrameNumber, FrameReader, FrameWriter, MAX_BODY, MAX_PACKET};

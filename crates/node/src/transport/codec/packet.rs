@@ -38,6 +38,10 @@ pub(crate) enum PacketKind {
     Bells = 12,
     /// [`super::ChannelNews`], any number.
     Channels = 13,
+    /// A [`super::Control`].
+    Control = 14,
+    /// A nonce, for which the receiver has to prove that it knows the secret.
+    Challenge = 15,
 }
 
 impl PacketKind {
@@ -57,6 +61,8 @@ impl PacketKind {
             11 => Self::Map,
             12 => Self::Bells,
             13 => Self::Channels,
+            14 => Self::Control,
+            15 => Self::Challenge,
             _ => return None,
         };
         Some(kind)

@@ -84,6 +84,8 @@ pub(crate) enum SnapshotOutcome {
     Durable,
     /// The snapshot is not wanted, or a chunk is missing.
     Refused,
+    /// The node receives a snapshot of another shard.
+    Busy,
 }
 
 impl<'a> Snapshot<'a> {
@@ -148,6 +150,7 @@ impl SnapshotReply {
             SnapshotOutcome::Next => 1,
             SnapshotOutcome::Durable => 2,
             SnapshotOutcome::Refused => 3,
+            SnapshotOutcome::Busy => 4,
         });
     }
 
@@ -163,6 +166,7 @@ impl SnapshotReply {
                 1 => SnapshotOutcome::Next,
                 2 => SnapshotOutcome::Durable,
                 3 => SnapshotOutcome::Refused,
+                4 => SnapshotOutcome::Busy,
                 _ => return Err(LinkError::Value { field: "outcome of a snapshot's answer" }),
             },
         };

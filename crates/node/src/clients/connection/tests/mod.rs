@@ -184,6 +184,7 @@ fn node(id: u32) -> NodeStatus {
         cluster_port: if id == 4 { 0 } else { 9000 + id as u16 },
         http_port: 0,
         linked: id != 4,
+        ..NodeStatus::default()
     }
 }
 

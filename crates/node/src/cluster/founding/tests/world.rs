@@ -252,6 +252,8 @@ impl World {
                 cluster: node.record().map(FoundingRecord::cluster_id),
                 cluster_port: 0,
                 http_port: 0,
+                address: node.state.address.clone(),
+                twin: String::new(),
                 disk: node.own_disk().0,
                 known: node.record().and_then(|_| node.disk_of(NodeId::at(to))).map(known),
             };
@@ -293,7 +295,7 @@ impl World {
                 let mut body = Vec::new();
                 message.encode(&mut body);
                 assert_eq!(FoundingMessage::decode(&body), Ok(message.clone()));
-                self.input(to, |node| node.on_message(&hello, message));
+                self.input(to, |node| node.on_message(&hello, message, &Default::default()));
             }
         }
     }

@@ -52,7 +52,7 @@ pub(super) fn hello() -> impl Strategy<Value = Hello> {
     let flags = any::<(bool, bool)>();
     let known = proptest::option::of((number(), any::<[u8; 16]>(), flags, sighting));
     let disk = (number(), known);
-    let purpose = select(vec![Purpose::Turns, Purpose::Snapshots]);
+    let purpose = select(vec![Purpose::Turns, Purpose::Snapshots, Purpose::Introduction]);
     let levels = any::<(u8, u8, u64)>();
     let rest = (any::<u16>(), any::<u16>(), purpose, disk, levels);
     (names, boot, rest).prop_map(|(names, boot, rest)| Hello {
@@ -71,6 +71,8 @@ pub(super) fn hello() -> impl Strategy<Value = Hello> {
         cluster: boot.3.map(ClusterId),
         cluster_port: rest.0,
         http_port: rest.1,
+        address: format!("host-{}:7000", rest.0),
+        twin: if rest.1 % 2 == 0 { String::new() } else { "[::1]:7000".to_owned() },
         disk: rest.3.0,
         known: rest.3.1.map(|(number, id, (alive, needed), seen)| KnownDisk {
             number,
@@ -102,8 +104,11 @@ pub(super) fn claims() -> impl Strategy<Value = Claims> {
 }
 
 pub(super) fn map_news() -> impl Strategy<Value = MapNews> {
-    let map =
-        (any::<u64>(), any::<u8>()).prop_map(|(version, level)| ClusterMap { version, level });
+    let map = (any::<u64>(), any::<u8>()).prop_map(|(version, level)| ClusterMap {
+        version,
+        level,
+        membership: None,
+    });
     let levels = any::<(u8, u8, u8)>();
     let all = (number(), levels, any::<u32>(), proptest::option::of(map));
     all.prop_map(|(version, (least, wished, asked), waits_for, map)| MapNews {
@@ -271,7 +276,12 @@ pub(super) fn snapshot() -> impl Strategy<Value = Snapshot<'static>> {
 }
 
 pub(super) fn snapshot_reply() -> impl Strategy<Value = SnapshotReply> {
-    let outcomes = vec![SnapshotOutcome::Next, SnapshotOutcome::Durable, SnapshotOutcome::Refused];
+    let outcomes = vec![
+        SnapshotOutcome::Next,
+        SnapshotOutcome::Durable,
+        SnapshotOutcome::Refused,
+        SnapshotOutcome::Busy,
+    ];
     (shard(), replica(), index(), any::<u32>(), select(outcomes)).prop_map(
         |(shard, to_replica, index, number, outcome)| SnapshotReply {
             shard,

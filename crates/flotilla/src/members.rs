@@ -1,0 +1,180 @@
+//! `flotilla leave`, `stay` and `set`: an operator changes the planner's goal.
+//!
+//! Meta's leader judges a request at once. The verb repeats it until the cluster map shows it, so
+//! that a change of that leader loses nothing.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+
+use crate::arguments::{Leave, Nodes, Set};
+use crate::login::Login;
+use crate::status::{ANSWER_TIMEOUT, look_at_founded, progress};
+use crate::view::ClusterView;
+
+/// A request is repeated this long while meta has no leader that can judge it.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The time between two looks at the cluster.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Empties nodes, and watches until they have left.
+pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
+    let (mut cluster, mut out) = (Cluster::at(&leave.nodes)?, std::io::stdout());
+    let nodes = cluster.numbers(&leave.nodes.nodes)?;
+    let words: Vec<String> =
+        ["LEAVE".into()].into_iter().chain(nodes.iter().map(u32::to_string)).collect();
+    if leave.dry_run {
+        let moves = cluster.request(&[&["DRYRUN".into()], &words[..]].concat())?;
+        writeln!(out, "{}", if moves.is_empty() { "no data would move" } else { &moves })?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let is_active = |view: &ClusterView| nodes.iter().any(|node| view.is_active(*node));
+    let moves = cluster.request_until(&words, |view| !is_active(view))?;
+    for node in &nodes {
+        writeln!(out, "node {node} leaves")?;
+    }
+    writeln!(out, "{} shards change; Ctrl-C only stops watching", moves.lines().count())?;
+    let mut told = Vec::new();
+    while cluster.view.nodes.iter().any(|node| nodes.contains(&node.id)) {
+        if is_active(&cluster.view) {
+            bail!("the leave was taken back by `flotilla stay`");
+        }
+        let lines = progress(&cluster.view);
+        for line in lines.iter().filter(|line| !told.contains(*line)) {
+            writeln!(out, "{line}")?;
+        }
+        told = lines;
+        cluster.look();
+    }
+    for node in &nodes {
+        writeln!(out, "node {node} has left and can be switched off")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Takes a leave back.
+pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
+    let mut cluster = Cluster::at(stay)?;
+    let nodes = cluster.numbers(&stay.nodes)?;
+    let words: Vec<String> =
+        ["STAY".into()].into_iter().chain(nodes.iter().map(u32::to_string)).collect();
+    cluster.request_until(&words, |view| nodes.iter().all(|node| view.is_active(*node)))?;
+    for node in nodes {
+        let shards = cluster.view.shards.iter().skip(1);
+        let there = shards.filter(|shard| shard.replicas.iter().any(|it| it.node == node)).count();
+        writeln!(std::io::stdout(), "node {node} stays: {there} replicas are still there")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Changes a setting.
+pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
+    let mut cluster = Cluster::new(&set.at, set.login.read()?)?;
+    let words = ["SET".to_owned(), set.name.clone(), set.value.clone()];
+    let wanted = flotilla_server::setting(&set.name, &set.value).map_err(refusal)?;
+    let moves = cluster.request_until(&words, |view| wanted.is_in(&view.settings))?;
+    let (name, value, count) = (&set.name, &set.value, moves.lines().count());
+    let watch = if count > 0 {
+        format!("; {count} shards change: flotilla status --watch")
+    } else {
+        String::new()
+    };
+    writeln!(std::io::stdout(), "{name}: {value}{watch}")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn refusal(text: String) -> anyhow::Error {
+    anyhow::anyhow!("{}", text.strip_prefix("ERR ").unwrap_or(&text))
+}
+
+/// A cluster as it was seen last.
+struct Cluster {
+    view: ClusterView,
+    login: Login,
+}
+
+impl Cluster {
+    fn at(nodes: &Nodes) -> anyhow::Result<Self> {
+        Self::new(&nodes.at, nodes.login.read()?)
+    }
+
+    fn new(at: &str, login: Login) -> anyhow::Result<Self> {
+        Ok(Self { view: look_at_founded(at, &login)?, login })
+    }
+
+    /// Looks again after a moment. The node that was named may have left, so any other will do.
+    fn look(&mut self) {
+        thread::sleep(LOOK_EVERY);
+        let mut nodes: Vec<_> = self.view.nodes.iter().collect();
+        nodes.sort_by_key(|node| (!node.up, !self.view.is_active(node.id)));
+        let at: Vec<&str> = nodes.iter().map(|node| node.address.as_str()).collect();
+        if let Ok(view) = look_at_founded(&at.join(","), &self.login) {
+            self.view = view;
+        }
+    }
+
+    /// The numbers of nodes that are named by number or address.
+    fn numbers(&self, names: &[String]) -> anyhow::Result<Vec<u32>> {
+        let number = |name: &String| {
+            let known = self.view.nodes.iter().find(|node| node.address == *name);
+            known.map(|node| node.id).or(name.parse().ok()).with_context(|| {
+                format!("no node is at '{name}': `flotilla status` shows numbers and addresses")
+            })
+        };
+        names.iter().map(number).collect()
+    }
+
+    /// Makes a request until the map shows it. Returns the moves that follow from it.
+    fn request_until(
+        &mut self,
+        words: &[String],
+        is_done: impl Fn(&ClusterView) -> bool,
+    ) -> anyhow::Result<String> {
+        let (moves, until) = (self.request(words)?, Instant::now() + PATIENCE);
+        loop {
+            self.look();
+            if is_done(&self.view) {
+                return Ok(moves);
+            }
+            if Instant::now() >= until {
+                bail!("the cluster map does not show the request; `flotilla status` may say why");
+            }
+            self.request(words)?;
+        }
+    }
+
+    /// Has meta's leader judge a request. Returns the moves that follow from it, a line each.
+    fn request(&mut self, words: &[String]) -> anyhow::Result<String> {
+        let mut command = vec![&b"FLOTILLA"[..], b"CHANGE"];
+        command.extend(words.iter().map(String::as_bytes));
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let leader = self.view.shards.first().and_then(|meta| meta.leader);
+            let reply =
+                leader.context("shard 0 has no leader: start more nodes").and_then(|node| {
+                    self.login
+                        .connect(&self.view.address(node), 5 * ANSWER_TIMEOUT)?
+                        .command(&command)
+                });
+            let hindrance = match reply {
+                Ok(reply) => match reply.as_error() {
+                    None => {
+                        return Ok(
+                            String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()
+                        );
+                    }
+                    Some(text) if text.starts_with("TRYAGAIN") => refusal(text.to_owned()),
+                    Some(text) => return Err(refusal(text.to_owned())),
+                },
+                Err(error) => error,
+            };
+            if Instant::now() >= until {
+                return Err(hindrance);
+            }
+            self.look();
+        }
+    }
+}

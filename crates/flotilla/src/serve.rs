@@ -1,0 +1,148 @@
+//! `flotilla serve`: a node that finds its cluster by seeds, and founds or joins it.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use flotilla_server::{Config, is_local, resolve};
+use flotilla_shard::{Layout, partitions};
+
+use crate::arguments::Serve;
+use crate::node::{host_and_port, port_of_lane, start};
+
+/// Blank seeds found a cluster when no member of an earlier one has called for this long.
+const FOUNDING_DELAY_MS: u64 = 5_000;
+/// A node waits this long for the names of seeds, any of which may be its own.
+const NAMES_PATIENCE: Duration = Duration::from_secs(10);
+/// The time between two lookups of these names.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Runs the verb until the process is told to stop.
+pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
+    let flags = &serve.node;
+    ensure!(
+        flags.authenticates_links() || flags.insecure,
+        "nodes have to prove to each other that they belong together: give all of them the same \
+         --secret-file, or certificates with --tls-ca; in a network that you trust, --insecure \
+         does without"
+    );
+    let seeds = seeds_in(&serve.seeds)?;
+    let own = match &serve.advertise {
+        Some(address) => address_of(address, "--advertise")?,
+        None => own_address(&seeds, serve.port)?,
+    };
+    let is_seed = seeds.contains(&own);
+    let founders = if is_seed { seeds.clone() } else { vec![own.clone()] };
+    let layout = layout_of(&founders, serve)?;
+    let (host, first_port) = host_and_port(&own);
+    let data = PathBuf::from(format!("flotilla-data/serve-{first_port}"));
+    let node = |lane| {
+        let address = format!("{host}:{}", port_of_lane(first_port, lane)?);
+        let mut config: Config = flags.config(&layout, &address, lane, &data)?;
+        let is_foreign = address.parse().is_ok_and(|it: SocketAddr| !is_local(it.ip()));
+        config.bind = flags.bind.or(is_foreign.then(|| IpAddr::from([0, 0, 0, 0])));
+        config.stop_wait = Duration::from_secs(flags.stop_wait.unwrap_or(20));
+        config.options.serve = Some(flotilla_server::Serve {
+            seeds: seeds.clone(),
+            is_seed,
+            founding_delay_ms: serve.founding_delay_ms.unwrap_or(FOUNDING_DELAY_MS),
+            replicas: Some(serve.replicas),
+        });
+        Ok(config)
+    };
+    start((0..flags.lanes).map(node).collect::<anyhow::Result<_>>()?)
+}
+
+/// The addresses in `a:7000,b:7000`, or in a list of the configuration file.
+fn seeds_in(text: &str) -> anyhow::Result<Vec<String>> {
+    let words = text.trim().strip_prefix("[\"").map_or(text, |list| list.trim_end_matches(']'));
+    let words = words.split(',').map(|word| word.trim().trim_matches('"'));
+    let mut seeds = Vec::new();
+    for word in words.filter(|word| !word.is_empty()) {
+        let seed = address_of(word, "--seeds")?;
+        ensure!(!seeds.contains(&seed), "--seeds: {seed} is named twice");
+        seeds.push(seed);
+    }
+    ensure!(!seeds.is_empty(), "--seeds names no address: give them like a:7000,b:7000,c:7000");
+    Ok(seeds)
+}
+
+fn address_of(text: &str, flag: &str) -> anyhow::Result<String> {
+    partitions::address(text)
+        .map_err(|why| anyhow!("{flag}: '{text}' {why}; an address is host:port, like a:7000"))
+}
+
+/// The shards and nodes that these processes would found a cluster with.
+fn layout_of(processes: &[String], serve: &Serve) -> anyhow::Result<Layout> {
+    let mut nodes = Vec::new();
+    for lane in 0..serve.node.lanes {
+        for (host, port) in processes.iter().map(|address| host_and_port(address)) {
+            nodes.push(format!("{host}:{}", port_of_lane(port, lane)?));
+        }
+    }
+    let replicas = usize::from(serve.replicas).min(processes.len());
+    Ok(Layout::in_processes(&nodes, serve.node.lanes.into(), serve.shards.into(), replicas)?)
+}
+
+/// The seed that this machine is, or else the address by which it reaches the seeds.
+fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
+    let system = rustix::system::uname();
+    let host_name = system.nodename().to_string_lossy().to_lowercase();
+    let until = Instant::now() + NAMES_PATIENCE;
+    let found = loop {
+        let found: Vec<Vec<SocketAddr>> = seeds.iter().map(|seed| resolve(seed)).collect();
+        let is_own = |(seed, addresses): &(&String, &Vec<SocketAddr>)| {
+            let (host, its_port) = host_and_port(seed);
+            let is_named = host == host_name || host.split('.').next() == Some(&host_name);
+            port.is_none_or(|port| port == its_port)
+                && (addresses.iter().any(|it| is_local(it.ip()))
+                    || (addresses.is_empty() && is_named))
+        };
+        match seeds.iter().zip(&found).filter(is_own).collect::<Vec<_>>()[..] {
+            [(seed, _)] => return Ok(seed.clone()),
+            [] if found.iter().all(|it| !it.is_empty()) || Instant::now() >= until => break found,
+            [] => thread::sleep(LOOK_EVERY),
+            _ => bail!("several seeds are on this machine: say by --port which one this node is"),
+        }
+    };
+    // Connecting a UDP socket sends nothing; the system only chooses the way.
+    let source = |seed: &SocketAddr| {
+        let any = if seed.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(any).ok()?;
+        socket.connect(seed).and_then(|()| socket.local_addr()).ok()
+    };
+    let ip = found.iter().flatten().find_map(source).map(|source| source.ip());
+    let ip =
+        ip.context("can't tell by which name others reach this node: give --advertise HOST:PORT")?;
+    let port = port.unwrap_or(host_and_port(&seeds[0]).1);
+    let named = format!("{host_name}:{port}");
+    let is_reached_so = !ip.is_loopback() && resolve(&named).iter().any(|it| it.ip() == ip);
+    Ok(if is_reached_so { named } else { SocketAddr::new(ip, port).to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_read_from_flags_and_from_lists_of_a_file() {
+        let read = |text| seeds_in(text).map_err(|error| error.to_string());
+        let both = Ok(vec!["a:7000".to_owned(), "[::1]:7001".to_owned()]);
+        assert_eq!(read("A:7000, [::1]:7001,"), both);
+        assert_eq!(read(r#"["a:7000","[::1]:7001"]"#), both);
+        assert!(read("a").is_err_and(|text| text.contains("'a' has no port")));
+        assert!(read("a:1,a:1").is_err_and(|text| text.contains("named twice")));
+    }
+
+    #[test]
+    fn a_node_finds_itself_among_the_seeds_or_is_no_seed() {
+        let seeds = ["127.0.0.1:7001", "127.0.0.1:7002"].map(str::to_owned);
+        let own = |port| own_address(&seeds, port).map_err(|error| error.to_string());
+        assert_eq!(own(Some(7002)), Ok(seeds[1].clone()));
+        assert_eq!(own(Some(7009)), Ok("127.0.0.1:7009".to_owned()));
+        assert!(own(None).is_err_and(|text| text.contains("--port")));
+    }
+}

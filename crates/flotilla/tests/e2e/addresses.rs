@@ -1,0 +1,130 @@
+//! A node is its disk: addresses change, disks are lost and copied, and nodes restart.
+
+use std::io::{Read as _, Write as _};
+use std::process::Command;
+
+use redis::Commands as _;
+
+use crate::support::{
+    Counter, Nodes, PortRange, Process, Seeded, client, flotilla, socket, status, wait_for,
+};
+
+fn readyz(port: u16) -> String {
+    let (mut socket, mut answer) = (socket(port + 20_000), String::new());
+    socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").expect("it is connected");
+    socket.read_to_string(&mut answer).expect("it answers");
+    answer
+}
+
+#[test]
+fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
+    let mut cluster = Seeded::start();
+    let () = client(cluster.port(1)).set("kept", "yes").expect("it is stored");
+    (1..=3).for_each(|place| cluster.kill(place));
+    cluster.seeds = vec![4, 5, 6];
+    [(4, 3), (5, 1), (6, 2)].into_iter().for_each(|(place, disk)| cluster.serve(place, disk));
+    cluster.wait_until_well();
+    (4..=5).for_each(|place| cluster.kill(place));
+    [(4, 1), (5, 3)].into_iter().for_each(|(place, disk)| cluster.serve(place, disk));
+    cluster.wait_until_well();
+    assert_eq!([4, 5, 6].map(|place| cluster.status(place).me), [1, 3, 2]);
+
+    // A blank disk under the name of a member takes its place.
+    cluster.kill(5);
+    cluster.serve(5, 9);
+    wait_for("it is node 3", || (cluster.status(5).disk == 1).then_some(()));
+    cluster.wait_until_well();
+    assert_eq!((cluster.status(5).me, cluster.status(4).nodes.len()), (3, 3));
+    assert_eq!(client(cluster.port(5)).get("kept"), Ok("yes".to_owned()));
+}
+
+#[test]
+fn run_takes_a_list_with_new_addresses() {
+    let mut nodes = Nodes::start(3);
+    let () = client(nodes.port(1)).set("kept", "yes").expect("it is stored");
+    (1..=3).for_each(|node| nodes.kill(node));
+    let ports = PortRange::claim(3);
+    let port = |node: usize| ports.first() + 3 - node as u16;
+    let list =
+        format!("[['localhost:{}','localhost:{}','localhost:{}']]", port(1), port(2), port(3));
+    let start = |node| {
+        let mut command = flotilla();
+        command.args(["run", "localhost", &port(node).to_string(), &list, "--data"]);
+        command.arg(nodes.data(node));
+        Process::start(command, &nodes.data(node).with_extension("moved"))
+    };
+    let _processes = [1, 2, 3].map(start);
+    for node in 1..=3 {
+        wait_for("it is ready", || status(port(node))?.ready.then_some(()));
+        assert_eq!(client(port(node)).get("kept"), Ok("yes".to_owned()));
+    }
+}
+
+#[test]
+fn a_copy_of_a_running_disk_waits_and_says_so() {
+    let mut cluster = Seeded::start();
+    cluster.stop(2);
+    let copied = Command::new("cp").arg("-r").arg(cluster.disk(2)).arg(cluster.disk(4)).status();
+    assert!(copied.expect("there is cp").success());
+    cluster.serve(2, 2);
+    cluster.wait_until_well();
+    let (before, counter) = (cluster.status(2), Counter::start(cluster.port(2)));
+    cluster.serve(4, 4);
+    let said =
+        format!("this directory is a copy of node 2's, which runs at {}", cluster.address(2));
+    cluster.wait_until_it_says(4, &said);
+    wait_for("it has been told several times", || {
+        (cluster.status(4).uptime_ms > 4_000).then_some(())
+    });
+    assert!(cluster.status(4).replicas.is_empty() && readyz(cluster.port(4)).contains(&said));
+    assert_eq!((cluster.status(2).incarnation, cluster.status(2).disk), (before.incarnation, 0));
+    counter.finish(cluster.port(1));
+}
+
+#[test]
+fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
+    let mut cluster = Seeded::blank();
+    cluster.seeds = vec![1];
+    cluster.serve(2, 2);
+    cluster.wait_until_it_says(2, &format!("waiting for {}", cluster.address(1)));
+    cluster.serve(1, 1);
+    wait_for("the second node has joined", || (cluster.status(2).nodes.len() == 2).then_some(()));
+    cluster.wait_until_well();
+    cluster.kill(1);
+    cluster.flags = vec!["--shards=4", "--founding-delay-ms=3000"];
+    cluster.serve(1, 9);
+    cluster.wait_until_it_says(1, "can't take that one's place now");
+    wait_for("it could have founded", || (cluster.status(1).uptime_ms > 4_000).then_some(()));
+    assert_eq!(cluster.status(1).cluster, "");
+}
+
+#[test]
+fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
+    let mut cluster = Seeded::start();
+    let counter = Counter::start(cluster.port(3));
+    cluster.flags = vec!["--stop-wait=60"];
+    for place in 1..=2 {
+        cluster.stop(place);
+        let led = cluster.status(3).shards;
+        assert!(
+            led.iter().all(|shard| shard.leader.is_some_and(|it| it != place as u32)),
+            "{led:?}"
+        );
+        cluster.serve(place, place);
+        cluster.wait_until_well();
+    }
+
+    cluster.stop(1);
+    cluster.process(2).terminate();
+    cluster.wait_until_it_says(2, "would have no majority without this node");
+    assert!(readyz(cluster.port(2)).contains("503"));
+    cluster.serve(1, 1);
+    assert!(cluster.process(2).wait().success());
+    counter.finish(cluster.port(1));
+
+    cluster.kill(1);
+    wait_for("a shard without a leader is an alert", || {
+        let answer = readyz(cluster.port(3));
+        (answer.contains("200 OK") && answer.contains("no leader within reach")).then_some(())
+    });
+}

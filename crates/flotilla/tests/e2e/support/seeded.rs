@@ -1,0 +1,131 @@
+//! Nodes of `flotilla serve`, each at a place (a port) with a disk (a directory) that a test picks.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+
+use flotilla_server::Status;
+use tempfile::TempDir;
+
+use super::{PortRange, Process, SEGMENT_BYTES, flotilla, status, wait_for};
+
+/// The most places that a test uses.
+const PLACES: usize = 8;
+
+/// A cluster that finds itself by seeds.
+#[derive(Debug)]
+pub(crate) struct Seeded {
+    /// By place, from 1.
+    processes: BTreeMap<usize, Process>,
+    /// The places of the seeds for nodes that are started from now on.
+    pub(crate) seeds: Vec<usize>,
+    /// The secrets of nodes that are started from now on, a line each.
+    pub(crate) secrets: &'static str,
+    /// Further flags for them.
+    pub(crate) flags: Vec<&'static str>,
+    ports: PortRange,
+    directory: TempDir,
+}
+
+impl Seeded {
+    /// Three seeds with four shards, none of them started.
+    pub(crate) fn blank() -> Self {
+        Self {
+            processes: BTreeMap::new(),
+            seeds: vec![1, 2, 3],
+            secrets: "a secret\n",
+            flags: vec!["--shards=4", "--founding-delay-ms=100", "--stop-wait=0"],
+            ports: PortRange::claim(PLACES),
+            directory: tempfile::tempdir().expect("a directory for the test"),
+        }
+    }
+
+    /// The same, ready to serve.
+    pub(crate) fn start() -> Self {
+        let mut cluster = Self::blank();
+        (1..=3).for_each(|place| cluster.serve(place, place));
+        cluster.wait_until_well();
+        cluster
+    }
+
+    /// Starts a node at a place with a disk. Its address is a host name.
+    pub(crate) fn serve(&mut self, place: usize, disk: usize) {
+        let seeds: Vec<String> = self.seeds.iter().map(|seed| self.address(*seed)).collect();
+        let secrets = self.directory.path().join(format!("secrets-{place}"));
+        std::fs::write(&secrets, self.secrets).expect("a file in the test's directory");
+        let mut command = flotilla();
+        command.args(["serve", "--seeds", &seeds.join(","), "--advertise", &self.address(place)]);
+        command.args(["--segment-bytes", SEGMENT_BYTES]).args(&self.flags);
+        command.arg("--data").arg(self.disk(disk)).arg("--secret-file").arg(secrets);
+        let log = self.directory.path().join(format!("log-{place}"));
+        self.processes.insert(place, Process::start(command, &log));
+    }
+
+    /// Ends the node at a place as by kill -9.
+    pub(crate) fn kill(&mut self, place: usize) {
+        self.processes.remove(&place);
+    }
+
+    /// Stops the node at a place in good order.
+    pub(crate) fn stop(&mut self, place: usize) {
+        assert!(self.process(place).interrupt().success());
+        self.kill(place);
+    }
+
+    pub(crate) fn process(&mut self, place: usize) -> &mut Process {
+        self.processes.get_mut(&place).expect("a node runs there")
+    }
+
+    /// Waits until the node at a place has printed a text.
+    pub(crate) fn wait_until_it_says(&self, place: usize, text: &str) {
+        wait_for(text, || self.processes[&place].printed().contains(text).then_some(()));
+    }
+
+    /// Waits until `flotilla status` ends with 0.
+    pub(crate) fn wait_until_well(&self) {
+        let is_well = || self.verb(&["status"]).output().expect("it starts").status.success();
+        wait_for("all is well", || is_well().then_some(()));
+    }
+
+    /// A verb that asks any running node.
+    pub(crate) fn verb(&self, words: &[&str]) -> Command {
+        let at: Vec<String> = self.processes.keys().map(|place| self.address(*place)).collect();
+        let mut command = flotilla();
+        command.args(words).args(["--at", &at.join(",")]);
+        command
+    }
+
+    /// The exit code of such a verb, and all that it prints.
+    pub(crate) fn run(&self, words: &[&str]) -> (Option<i32>, String) {
+        let output = self.verb(words).output().expect("it starts");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+        )
+    }
+
+    /// The status of the node at a place, which must answer.
+    pub(crate) fn status(&self, place: usize) -> Status {
+        wait_for("the node answers", || status(self.port(place)))
+    }
+
+    pub(crate) fn port(&self, place: usize) -> u16 {
+        self.ports.first() + place as u16 - 1
+    }
+
+    pub(crate) fn address(&self, place: usize) -> String {
+        format!("localhost:{}", self.port(place))
+    }
+
+    pub(crate) fn disk(&self, disk: usize) -> PathBuf {
+        self.directory.path().join(format!("disk-{disk}"))
+    }
+}
+
+impl Drop for Seeded {
+    fn drop(&mut self) {
+        if std::thread::panicking() && !self.processes.is_empty() {
+            eprintln!("{}", self.run(&["status"]).1);
+        }
+    }
+}

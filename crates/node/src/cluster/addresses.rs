@@ -1,0 +1,194 @@
+//! Where the nodes are reached (P21). A node is its disk; its address may change with each start.
+//!
+//! Raft does not decide addresses, since a quorum needs them first. Each hello announces the
+//! sender's address. Nodes store these and pass them on; of two hearsay addresses the later boot's
+//! counts, and a node's own word counts more than hearsay.
+//!
+//! Of two nodes the lower number dials the link. While a node misses a link, it also *introduces*
+//! itself every second at the seeds and at the last addresses of the missing nodes, whichever node
+//! answers there. Both sides exchange hellos and their directories, and close the connection.
+//!
+//! Invariants: a new address never closes a working link; a disk that runs at one address is not
+//! taken for the node at a second address.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::Time;
+use flotilla_shard::NodeId;
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::{ConnId, Notice, Now};
+use crate::shards::Shards;
+use crate::transport::codec::{Announced, Control, Directory, Hello};
+
+/// A node introduces itself this often while it misses a link, microseconds.
+const INTRODUCE_EVERY: u64 = 1_000_000;
+/// An introduction is closed after this time, microseconds. A blank node keeps it open that long.
+const INTRODUCTION_MICROS: u64 = 5_000_000;
+/// A copy of a running node's disk stays out for this long after it was last told so,
+/// microseconds: longer than the time between two introductions.
+const TWIN_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
+
+/// The introductions of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Introductions {
+    /// The addresses from the command line.
+    seeds: Vec<String>,
+    /// The open ones by address: the connection, and when it is closed.
+    open: BTreeMap<String, (ConnId, Time)>,
+    /// When the node looks for missing links next.
+    pub(crate) due: Time,
+}
+
+impl Introductions {
+    /// For a node that was started with these addresses; the first introductions are due then.
+    pub(crate) fn new(seeds: Vec<String>, due: Time) -> Self {
+        Self { seeds, open: BTreeMap::new(), due }
+    }
+}
+
+impl Cluster {
+    /// When introductions are due.
+    pub(crate) fn next_introduction_at(&self, cx: &Context) -> Time {
+        if cx.booted { self.introductions.due } else { Time::NEVER }
+    }
+
+    /// Dials the addresses at which a missing node may be. Returns the connections to be closed.
+    pub(crate) fn introduce(&mut self, cx: &mut Context, now: Time) -> Vec<ConnId> {
+        if now < self.next_introduction_at(cx) {
+            return Vec::new();
+        }
+        self.introductions.due = now + INTRODUCE_EVERY;
+        let open = &mut self.introductions.open;
+        let ended =
+            open.extract_if(.., |_, (conn, until)| *until <= now || cx.links.get(*conn).is_none());
+        let late = ended.map(|(_, (conn, _))| conn).filter(|it| cx.links.get(*it).is_some());
+        let late = late.collect();
+        for address in self.unexplored(cx) {
+            let open = self.introductions.open.entry(address.clone());
+            open.or_insert_with(|| (cx.introduce_at(address), now + INTRODUCTION_MICROS));
+        }
+        late
+    }
+
+    /// The addresses at which this node has no link and wants one.
+    fn unexplored(&self, cx: &Context) -> BTreeSet<String> {
+        let missing = || cx.peers.map.values().filter(|peer| peer.link.is_none());
+        let mut addresses: BTreeSet<String> = self.introductions.seeds.iter().cloned().collect();
+        if cx.record.is_none() {
+            // The founding dials the nodes of its list.
+            addresses.retain(|address| cx.layout.node_at(address).is_none());
+        } else if missing().next().is_none() {
+            addresses.clear();
+        } else {
+            for peer in cx.peers.map.values().filter(|peer| peer.link.is_some()) {
+                addresses.remove(&peer.address);
+            }
+            addresses.extend(missing().map(|peer| peer.address.clone()));
+        }
+        addresses.remove(&cx.address);
+        addresses
+    }
+
+    /// The other side of an introduction has said hello. An error closes the connection.
+    pub(crate) fn on_introduction(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        hello: &Hello,
+        now: Now,
+    ) -> Result<(), String> {
+        if cx.record.is_none() {
+            return Ok(());
+        }
+        if hello.cluster.is_none() {
+            self.tell_founding(cx, conn, now);
+            return Ok(());
+        }
+        self.note_address(cx, hello, now.time);
+        cx.send_control(conn, &Control::Directory(self.directory(cx)), now);
+        if hello.map_version > cx.map_version() {
+            // The newer map follows, and the next hello is judged by that.
+            return Ok(());
+        }
+        self.hear_of_own_disk(cx, shards, hello, now)
+    }
+
+    /// The map and the addresses, for a node without a link.
+    pub(crate) fn directory(&self, cx: &Context) -> Directory {
+        Directory { map: cx.cluster_map.clone(), addresses: self.founding.addresses().clone() }
+    }
+
+    /// Takes the address that a node of this cluster announces itself.
+    pub(crate) fn note_address(&mut self, cx: &mut Context, hello: &Hello, now: Time) {
+        let is_newest = self.founding.disk_of(hello.from).is_some_and(|it| it.0 <= hello.disk);
+        let has_moved = cx.peers.map.get(&hello.from).is_some_and(|it| it.address != hello.address);
+        if is_newest && has_moved && hello.cluster == self.founding.cluster() {
+            let (address, incarnation) = (hello.address.clone(), hello.incarnation);
+            self.store_address(cx, hello.from, Announced { address, incarnation }, now);
+        }
+    }
+
+    /// Takes the map and the addresses that another node of this cluster knows.
+    pub(crate) fn on_directory(&mut self, cx: &mut Context, directory: Directory, now: Time) {
+        if let Some(map) = directory.map {
+            self.learn_map(cx, map);
+        }
+        for (node, announced) in directory.addresses {
+            let known = self.founding.addresses().get(&node);
+            let is_later = known.is_none_or(|known| known.incarnation < announced.incarnation);
+            if is_later && node != cx.me && !cx.peers.is_linked(node) {
+                self.store_address(cx, node, announced, now);
+            }
+        }
+    }
+
+    fn store_address(&mut self, cx: &mut Context, node: NodeId, announced: Announced, now: Time) {
+        if let Some(peer) = cx.peers.map.get_mut(&node)
+            && peer.address != announced.address
+        {
+            peer.move_to(announced.address.clone(), now);
+            cx.notice(Notice::Info(format!("node {node} is at {} now", announced.address)));
+        }
+        self.founding.store_address(node, announced);
+        cx.linked_nodes().into_iter().for_each(|node| self.tell_addresses(cx, node));
+    }
+
+    /// Passes the announced addresses on to a peer, if there are any.
+    pub(crate) fn tell_addresses(&self, cx: &mut Context, node: NodeId) {
+        let addresses = self.founding.addresses();
+        if !addresses.is_empty() {
+            let directory = Directory { map: None, addresses: addresses.clone() };
+            cx.tell(node, &Control::Directory(directory));
+        }
+    }
+
+    /// The address at which another process runs with the disk that this hello names.
+    pub(crate) fn twin_of(&self, cx: &Context, hello: &Hello) -> Option<String> {
+        if hello.storage_id == self.founding.own_disk().1 {
+            let is_first = self.has_begun() && !cx.is_isolated();
+            return (is_first && hello.nonce != cx.origin.nonce).then(|| cx.address.clone());
+        }
+        let peer = cx.peers.map.get(&hello.from).filter(|peer| peer.link.is_some())?;
+        let running = peer.hello.as_ref().filter(|it| it.storage_id == hello.storage_id)?;
+        (running.address != hello.address).then(|| running.address.clone())
+    }
+
+    /// Another process runs with this node's disk, and was there first. Returns the reason to wait.
+    pub(crate) fn wait_for_twin(&mut self, cx: &mut Context, address: &str, now: Now) -> String {
+        let reason = format!(
+            "this directory is a copy of node {}'s, which runs at {address}: this node waits; \
+             empty the directory to join as a new node",
+            cx.me
+        );
+        if !self.has_begun() {
+            self.unsure_until = Some(now.time + TWIN_WAIT_MICROS);
+            self.waits_because = Some(reason.clone());
+        } else if cx.is_isolated() {
+            cx.notice(Notice::Restart(reason.clone()));
+        }
+        reason
+    }
+}

@@ -1,0 +1,163 @@
+//! How a boot was started, and which member a blank node is by that (P21, P22).
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::{FoundingRecord, Membership, NodeId};
+
+use super::{Founding, Output};
+use crate::options::Options;
+use crate::transport::codec::{Announced, Directory, Hello};
+
+/// What the command line says of this boot.
+#[derive(Clone, Debug)]
+pub(crate) struct Start {
+    /// The node's address in this boot.
+    pub(super) address: String,
+    /// Whether the node may propose a founding now.
+    pub(super) may_found: bool,
+    /// Whether the node joins a cluster that does not know it.
+    pub(super) joins: bool,
+    /// The seeds; none for a node that was given a list.
+    seeds: Vec<String>,
+}
+
+/// The founded node from which a blank one hears of the cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Witness {
+    /// Its directory.
+    pub(crate) directory: Directory,
+    /// Whether the blank node has dialled it, at an address from its own command line.
+    pub(crate) was_dialed: bool,
+}
+
+/// Whether an address has a host name and no IP address.
+pub(crate) fn is_name(address: &str) -> bool {
+    address.parse::<core::net::SocketAddr>().is_err()
+}
+
+impl Start {
+    /// That of a node at this address.
+    pub(crate) fn of(options: &Options, address: &str) -> Self {
+        let listed = Self::listed(address.to_owned());
+        match &options.serve {
+            Some(serve) => {
+                Self { may_found: false, joins: true, seeds: serve.seeds.clone(), ..listed }
+            }
+            None => listed,
+        }
+    }
+
+    /// That of a node that was given a list with its address.
+    pub(super) fn listed(address: String) -> Self {
+        Self { address, may_found: true, joins: false, seeds: Vec::new() }
+    }
+
+    /// The member whose place a blank node at this address takes. An IP address may have been
+    /// handed to a stranger, so it counts only where a list of the operator names it.
+    pub(super) fn place_in(
+        &self,
+        members: &Membership,
+        record: &FoundingRecord,
+        witness: &Witness,
+    ) -> Option<NodeId> {
+        let address = &self.address;
+        let is_listed = !self.joins || self.seeds.contains(address);
+        let mut here = members.node_ids().filter(|node| {
+            address_in(&witness.directory.addresses, members, *node) == address
+                && (is_listed || is_name(address) || record.layout.address(*node) == Some(address))
+        });
+        here.next()
+    }
+}
+
+impl Witness {
+    /// The membership as the witness knows it.
+    pub(super) fn members(&self, record: &FoundingRecord) -> Membership {
+        let stored = self.directory.map.as_ref().and_then(|map| map.membership.clone());
+        stored.unwrap_or_else(|| Membership::founded(record))
+    }
+}
+
+impl Founding {
+    /// The same for a boot that was started so.
+    pub(crate) fn at(mut self, start: Start) -> Self {
+        if start.joins {
+            // Seeds are no list of all nodes: there is nothing to compare.
+            self.outputs.retain(|output| !matches!(output, Output::Warning(_)));
+        }
+        Self { start, ..self }
+    }
+
+    /// Lets a blank node propose a founding from now on, or not.
+    pub(crate) fn allow_founding(&mut self, may_found: bool) {
+        self.start.may_found = may_found;
+        self.advance();
+    }
+
+    /// Whether this blank node has met a founded cluster that it is to join.
+    pub(crate) fn wants_to_join(&self) -> bool {
+        self.wants_to_join && !self.state.founded
+    }
+
+    /// Whether a hello comes from a blank node that has just been made a member.
+    pub(super) fn is_joining(&self, hello: &Hello) -> bool {
+        let members = self.state.map.as_ref().and_then(|map| map.membership.as_ref());
+        hello.cluster.is_none() && members.is_some_and(|it| it.node_of(hello.storage_id).is_some())
+    }
+
+    /// The addresses that nodes have announced.
+    pub(crate) fn addresses(&self) -> &BTreeMap<NodeId, Announced> {
+        &self.state.addresses
+    }
+
+    /// The latest address of a member.
+    pub(crate) fn address_of<'a>(&'a self, members: &'a Membership, node: NodeId) -> &'a str {
+        address_in(&self.state.addresses, members, node)
+    }
+
+    /// Stores an address that a node has announced.
+    pub(crate) fn store_address(&mut self, node: NodeId, announced: Announced) {
+        self.state.addresses.insert(node, announced);
+        self.log();
+    }
+
+    /// The node starts anew as soon as all that it remembers is durable.
+    pub(crate) fn restart(&mut self, reason: String) {
+        self.renewing = Some(reason);
+    }
+
+    /// The map names this blank disk: the node starts anew under its number.
+    pub(super) fn join_as(&mut self, me: NodeId, record: FoundingRecord, witness: &Witness) {
+        if !self.state.founded {
+            self.restart(format!("joined cluster {} as node {me}", record.cluster_id()));
+            self.become_member(me, record, witness);
+        }
+    }
+
+    /// Makes this blank node a member of a founded cluster, durably.
+    pub(super) fn become_member(&mut self, me: NodeId, record: FoundingRecord, witness: &Witness) {
+        let members = witness.members(&record);
+        self.state.me = me;
+        self.state.address.clone_from(&members.member(me).expect("it was found there").address);
+        self.state.addresses.clone_from(&witness.directory.addresses);
+        self.layout = record.layout.clone();
+        self.state.agree_to(record);
+        if let Some(map) = witness.directory.map.clone().filter(|map| map.version > 1) {
+            self.state.take_no_less_than(map.level);
+            self.state.map = Some(map);
+        }
+        self.state.clears = self.state.forgot;
+        (self.state.founded, self.state.forgot) = (true, false);
+        self.log();
+    }
+}
+
+/// The address that a member has announced last, or else the one that it joined with.
+pub(super) fn address_in<'a>(
+    addresses: &'a BTreeMap<NodeId, Announced>,
+    members: &'a Membership,
+    node: NodeId,
+) -> &'a str {
+    let announced = addresses.get(&node).map(|announced| &announced.address);
+    announced.or(members.member(node).map(|member| &member.address)).map_or("", String::as_str)
+}

@@ -1,0 +1,123 @@
+//! A blank node joins a founded cluster, and all nodes follow the membership in the map (P22).
+//!
+//! The blank node introduces itself at the seeds, is authenticated, and learns the map. If the map
+//! does not name its disk, it asks to join until the map does. Meta's leader commits one entry for
+//! that, keyed by the disk, so that asking again adds nothing. Data comes last: the planner gives
+//! the new node its share.
+
+use flotilla_raft::Time;
+use flotilla_shard::{Applicant, META, MemberState, Membership, NodeId, Request, Survey, grant};
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::{ConnId, Notice, Now};
+use crate::shards::Shards;
+use crate::transport::codec::Control;
+
+/// A blank node repeats its request this often, microseconds.
+const ASK_EVERY: u64 = 200_000;
+
+impl Cluster {
+    /// When a blank node has something to do: ask to join, or begin to found.
+    pub(crate) fn next_joining_at(&self) -> Time {
+        let asks_at = if self.founding.wants_to_join() { self.join_at } else { Time::NEVER };
+        asks_at.min(self.found_at)
+    }
+
+    /// Lets the founding begin once no founded node has called for a while, or asks to join.
+    pub(crate) fn join_or_found(&mut self, cx: &mut Context, now: Now) {
+        if now.time >= self.found_at && cx.record.is_none() && cx.links.reaches_a_member() {
+            self.postpone_founding(cx, now.time);
+        } else if now.time >= self.found_at {
+            self.found_at = Time::NEVER;
+            self.founding.allow_founding(true);
+        }
+        if !self.founding.wants_to_join() || now.time < self.join_at {
+            return;
+        }
+        self.join_at = now.time + ASK_EVERY;
+        let (storage_id, site) = (self.founding.own_disk().1, cx.options.site.clone());
+        let join = Control::Join(Applicant { storage_id, address: cx.address.clone(), site });
+        for conn in cx.links.dialed_to_members() {
+            cx.send_control(conn, &join, now);
+        }
+    }
+
+    /// A founded node is in touch with this one: blank seeds must not found a second cluster
+    /// while members of the first still hold its data.
+    pub(crate) fn postpone_founding(&mut self, cx: &Context, now: Time) {
+        if let Some(seed) = cx.options.serve.as_ref().filter(|serve| serve.is_seed)
+            && cx.record.is_none()
+        {
+            self.found_at = now + seed.founding_delay_ms * 1_000;
+            self.founding.allow_founding(false);
+        }
+    }
+
+    /// A blank node asks to join over this link.
+    pub(crate) fn on_applicant(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        applicant: Applicant,
+        now: Now,
+    ) {
+        let Some(link) = cx.links.get(conn).filter(|_| cx.record.is_some()) else { return };
+        if link.hello.as_ref().is_none_or(|hello| hello.storage_id != applicant.storage_id) {
+            return;
+        }
+        let request = Request::Join(applicant.clone());
+        let refusal = if !link.is_local && !cx.options.takes_remote_joins {
+            Some("without a secret or TLS nodes join from this machine only".to_owned())
+        } else if cx.level == 0 {
+            Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
+        } else {
+            grant(&cx.members, &Survey::default(), &request).err()
+        };
+        if let Some(reason) = refusal {
+            cx.send_control(conn, &Control::Refused(format!("join refused: {reason}")), now);
+        } else if cx.members.node_of(applicant.storage_id).is_some() {
+            self.send_record(cx, conn, Vec::new(), now);
+        } else if let Some((_, leader)) = shards.target_of(cx, META) {
+            if leader == cx.me {
+                self.planning.take_request(request);
+            } else {
+                cx.tell(leader, &Control::Join(applicant));
+            }
+        }
+    }
+
+    /// Takes the membership of a newer map. The node itself changes its links afterwards.
+    pub(crate) fn adopt_members(&mut self, cx: &mut Context, members: Membership) {
+        let before = std::mem::replace(&mut cx.members, members);
+        for (member, node) in cx.members.nodes.clone().iter().zip((0..).map(NodeId::at)) {
+            let was = before.member(node).map(|member| member.state);
+            let news = match (was, member.state) {
+                (Some(was), state) if was == state => continue,
+                (None, MemberState::Left) => continue,
+                (None, _) => format!("has joined at {}", member.address),
+                (_, MemberState::Active) => "stays".to_owned(),
+                (_, MemberState::Leaving) => "leaves".to_owned(),
+                (_, MemberState::Left) => "has left and can be switched off".to_owned(),
+            };
+            cx.notice(Notice::Info(format!("node {node} {news}")));
+        }
+        let was_serving = !cx.is_draining || !self.has_begun();
+        cx.is_draining = cx.is_emptied();
+        if cx.members.state_of(cx.me) == MemberState::Left && was_serving {
+            self.founding.restart(format!("node {} was removed while it was away", cx.me));
+        }
+        cx.news.members_before.get_or_insert(before);
+        self.admissions.ask_at_once();
+        self.planning.report_at_once();
+    }
+}
+
+impl Context {
+    /// Whether this node leaves or has left, and votes in no shard.
+    pub(crate) fn is_emptied(&self) -> bool {
+        self.members.state_of(self.me) != MemberState::Active
+            && self.members.votes_of(self.me).next().is_none()
+    }
+}

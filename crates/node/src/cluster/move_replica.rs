@@ -1,0 +1,139 @@
+//! A shard's leader brings its configuration to the goal in the cluster map (P22).
+//!
+//! | step | who | when |
+//! |---|---|---|
+//! | ask for a replica | the target | the map places the shard there |
+//! | add a learner with a new id | the leader | its map says the same |
+//! | transfer leadership | the leader | all new voters are ready, and the leader is to go |
+//! | one joint change | the leader | all new voters are ready |
+//! | delete the old replica | the source | a leader confirms that its id is gone for good |
+//!
+//! Invariants: a leader follows a placement only if that was made for its present voters, so that
+//! an old map changes nothing; a learner votes only when its node has said that its table is loaded
+//! and its disk has room; a replica is deleted by its id, and its death is durable first.
+
+use flotilla_raft::{Input, ReplicaId};
+use flotilla_shard::{META, NodeId, Placement, ShardId};
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::{Notice, Now};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+
+impl Cluster {
+    /// Deletes the replica `id` of a shard, if that is the one here.
+    pub(crate) fn delete_replica(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        (shard, id): (ShardId, ReplicaId),
+    ) {
+        if self.founding.living(shard) != Some(id) || !self.has_begun() {
+            return;
+        }
+        cx.notice(Notice::Info(format!("shard {shard}: the replica here is deleted")));
+        self.admissions.deleted.insert(shard, id);
+        self.founding.set_replica(shard, None);
+        shards.retire(cx, shard);
+        self.admissions.ask_at_once();
+    }
+
+    /// Removes from the disk the data of replicas that are durably dead and have no successor.
+    pub(crate) fn remove_leftovers(&self, cx: &mut Context, shards: &mut Shards) {
+        if !self.founding.is_durable() {
+            return;
+        }
+        for shard in shards.leftovers() {
+            let is_needed = cx.members.wants(shard, cx.me) && !shards.is_retired(shard);
+            if self.founding.living(shard).is_none() && !is_needed {
+                shards.remove_data(cx, shard);
+            }
+        }
+    }
+}
+
+impl Shards {
+    /// Whether a leader here may give a node a replica of a shard that has none there.
+    pub(crate) fn may_add(&self, cx: &Context, shard: ShardId, node: NodeId) -> bool {
+        let placement = self.replicas.get(shard).and_then(|it| current_placement(cx, it));
+        cx.members.wants(shard, node) && (shard == META || placement.is_some())
+    }
+
+    /// Adds a learner to a shard that is led here.
+    pub(crate) fn add_learner(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        id: ReplicaId,
+        now: Now,
+    ) {
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let configuration = replica.raft.configuration();
+        let learners = [&configuration.learners[..], &[id]].concat();
+        self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
+    }
+
+    /// Takes the next step towards the goal of a shard that is led here, or removes learners that
+    /// the map does not want.
+    pub(crate) fn approach_goal(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let Some(placement) = current_placement(cx, replica) else { return };
+        let configuration = replica.raft.configuration();
+        let Some(voters) = placement.goal.as_ref().and_then(|it| ready_voters(replica, &it.voters))
+        else {
+            let mut learners = configuration.learners.clone();
+            learners.retain(|id| !is_surplus(cx, replica, *id));
+            if learners != configuration.learners {
+                self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
+            }
+            return;
+        };
+        let is_wanted =
+            |id: &ReplicaId| replica.node_of(*id).is_some_and(|node| cx.members.wants(shard, node));
+        let mut learners = configuration.members();
+        learners.retain(|id| !voters.contains(id) && is_wanted(id));
+        let goes = !voters.contains(&replica.id);
+        if !goes || !self.hand_over(cx, shard, |id| voters.contains(&id), now) {
+            self.change_members(cx, shard, (voters, learners), now);
+        }
+    }
+
+    fn change_members(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        (voters, learners): (Vec<ReplicaId>, Vec<ReplicaId>),
+        now: Now,
+    ) {
+        let Some(lead) = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut()) else {
+            return;
+        };
+        let id = lead.next_id();
+        self.step(cx, shard, Input::ChangeMembership { id, voters, learners }, now);
+    }
+}
+
+/// The placement of a shard that is led here, if it was made for the present voters.
+fn current_placement<'a>(cx: &'a Context, replica: &Replica) -> Option<&'a Placement> {
+    let configuration = replica.raft.configuration();
+    let placement = cx.members.placement(replica.shard)?;
+    let is_current = configuration.voters.iter().map(|id| &id.0).eq(&placement.replicas);
+    (replica.raft.is_leader() && !configuration.is_joint() && is_current).then_some(placement)
+}
+
+/// The replicas on these nodes, if each node has exactly one, which votes or is ready to.
+fn ready_voters(replica: &Replica, nodes: &[NodeId]) -> Option<Vec<ReplicaId>> {
+    let is_ready = |id: &ReplicaId| {
+        replica.raft.configuration().is_voter(*id) || replica.ready_learners.contains(id)
+    };
+    let only = |node: &NodeId| <[ReplicaId; 1]>::try_from(replica.on_node(*node)).ok();
+    nodes.iter().map(|node| only(node).map(|[id]| id).filter(is_ready)).collect()
+}
+
+/// Whether a learner is on a node that the map does not want, and replaces no voter there.
+pub(crate) fn is_surplus(cx: &Context, replica: &Replica, learner: ReplicaId) -> bool {
+    replica.node_of(learner).is_some_and(|node| {
+        !cx.members.wants(replica.shard, node) && !replica.voters().any(|voter| voter == node)
+    })
+}

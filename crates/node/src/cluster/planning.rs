@@ -1,0 +1,274 @@
+//! Runs the planner (P22): nodes report to meta's leader, which commits the next cluster map.
+//!
+//! The planner itself is [`flotilla_shard::next_steps`]. Its input is in the leader's memory and
+//! begins anew with each term, so that a new leader takes no node for dead that it has merely not
+//! heard yet. Clusters of `run` and `up` send no reports before their first join or request.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::{Term, Time};
+use flotilla_shard::{
+    Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId, Survey,
+    grant, is_outage, next_steps,
+};
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::Now;
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::transport::codec::{Control, Report};
+
+/// A node that was not heard, or a report that is older, counts no more; in election timeouts.
+const SILENT_TIMEOUTS: u64 = 8;
+/// A new planner waits this long for the reports of all nodes, in election timeouts.
+const WARM_UP_TIMEOUTS: u64 = 25;
+/// The most requests that wait for the next map; their senders repeat further ones.
+const REQUESTS_MAX: usize = 64;
+
+/// This node's reports, and the planner's memory while this node leads meta.
+#[derive(Debug, Default)]
+pub(crate) struct Planning {
+    /// When this node reports, and plans, next.
+    due: Time,
+    /// The term in which this node leads meta, and since when.
+    began: Option<(Term, Time)>,
+    /// Each node's last report, and when it came.
+    reports: BTreeMap<NodeId, (Time, Report)>,
+    /// When a report last named a node as heard.
+    heard_at: BTreeMap<NodeId, Time>,
+    requests: Vec<Request>,
+}
+
+impl Planning {
+    /// The next report goes at once.
+    pub(crate) fn report_at_once(&mut self) {
+        self.due = Time(0);
+    }
+
+    /// The request goes into the next map, if it can still be granted then.
+    pub(crate) fn take_request(&mut self, request: Request) {
+        if self.requests.len() < REQUESTS_MAX && !self.requests.contains(&request) {
+            self.requests.push(request);
+            self.due = Time(0);
+        }
+    }
+
+    /// Takes a node's report.
+    pub(crate) fn on_report(&mut self, node: NodeId, report: Report, now: Time) {
+        if self.began.is_some() {
+            self.heard_at.extend(report.hears.iter().chain([&node]).map(|heard| (*heard, now)));
+            self.reports.insert(node, (now, report));
+        }
+    }
+
+    /// The planner's input; `None` on a node that does not lead meta or still waits for reports.
+    pub(crate) fn survey(&self, cx: &Context, now: Time) -> Option<Survey> {
+        let (_, began) = self.began?;
+        let timeout = cx.options.election_timeout_ms * 1_000;
+        let has_all = cx.members.node_ids().all(|node| self.reports.contains_key(&node));
+        if !has_all && now.since(began) < WARM_UP_TIMEOUTS * timeout {
+            return None;
+        }
+        let is_recent = |at: Time| now.since(at) < SILENT_TIMEOUTS * timeout;
+        let recent = || self.reports.values().filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
+        let facts = |node: NodeId| {
+            let heard_at = self.heard_at.get(&node).copied().unwrap_or(began);
+            let report = self.reports.get(&node).filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
+            let is_down = now.since(heard_at) / 1_000 >= cx.members.settings.replace_after_ms;
+            let life = match report {
+                Some(_) => Life::Up,
+                None if is_down && !is_recent(heard_at) => Life::Down,
+                None => Life::Silent,
+            };
+            let has_stalled = recent().any(|report| report.stalled.contains(&node));
+            NodeFacts {
+                life,
+                room_bytes: report.map_or(0, |report| report.room_bytes),
+                is_unfit: has_stalled || report.is_some_and(|report| report.is_stopping),
+                is_drained: report.is_some_and(|report| report.is_drained),
+                site: report.map(|report| report.site.clone()),
+            }
+        };
+        let mut shards: Vec<_> = recent().flat_map(|report| report.shards.clone()).collect();
+        // Of two leaders of a shard the later one counts.
+        shards.sort_by_key(|(_, facts)| facts.index);
+        let nodes = cx.members.node_ids().map(|node| (node, facts(node))).collect();
+        Some(Survey { nodes, shards: shards.into_iter().collect() })
+    }
+}
+
+impl Cluster {
+    /// Whether nodes report and meta's leader plans.
+    fn is_planned(&self, cx: &Context) -> bool {
+        let has_members = cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_some());
+        let is_wanted = cx.options.serve.is_some() || !self.planning.requests.is_empty();
+        has_members || (cx.level > 0 && is_wanted)
+    }
+
+    /// When the next report is due.
+    pub(crate) fn next_report_at(&self, cx: &Context) -> Time {
+        if self.is_planned(cx) { self.planning.due } else { Time::NEVER }
+    }
+
+    /// Reports to meta's leader if that is due, and plans if this node is that leader.
+    pub(crate) fn plan(&mut self, cx: &mut Context, shards: &mut Shards, is_idle: bool, now: Now) {
+        if now.time < self.next_report_at(cx) {
+            return;
+        }
+        let timeout = cx.options.election_timeout_ms * 1_000;
+        let is_busy = cx.members.is_changing() || !self.planning.requests.is_empty();
+        self.planning.due = now.time + if is_busy { timeout / 4 } else { 2 * timeout };
+        shards.fence_left_nodes(cx);
+        let report = report(cx, shards, cx.is_draining && is_idle, now.time);
+        let meta = shards.replicas.get(META).filter(|replica| replica.is_open());
+        let Some(term) = meta.map(|replica| replica.raft.term()) else {
+            self.planning = Planning { due: self.planning.due, ..Planning::default() };
+            if let Some((_, leader)) = shards.target_of(cx, META) {
+                cx.tell(leader, &Control::Report(report));
+            }
+            return;
+        };
+        if self.planning.began.is_none_or(|(led, _)| led != term) {
+            self.planning.began = Some((term, now.time));
+            self.planning.reports.clear();
+            self.planning.heard_at.clear();
+        }
+        self.planning.on_report(cx.me, report, now.time);
+        let Some(map) = &cx.cluster_map else { return };
+        let members = self.next_members(cx, map.membership.is_none(), now.time);
+        let next = map.with(members);
+        if next.membership == map.membership || self.propose_map(cx, shards, &next, now) {
+            self.planning.requests.clear();
+        }
+    }
+
+    /// The membership with the waiting requests and the planner's next steps.
+    fn next_members(&self, cx: &Context, is_first: bool, now: Time) -> Membership {
+        let mut members = cx.members.clone();
+        if let Some(serve) = cx.options.serve.as_ref().filter(|_| is_first) {
+            let settings = &mut members.settings;
+            (settings.moves, settings.spreads_leaders) = (true, true);
+            settings.replicas = serve.replicas;
+        }
+        let survey = self.planning.survey(cx, now);
+        let known = survey.clone().unwrap_or_default();
+        for request in &self.planning.requests {
+            members = grant(&members, &known, request).unwrap_or(members);
+        }
+        survey.map(|survey| next_steps(&members, &survey)).unwrap_or(members)
+    }
+
+    /// Judges an operator's request, and takes it unless this is a dry run. Returns the moves that
+    /// will follow, a line each, or the text of an error reply.
+    pub(crate) fn on_request(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        (request, is_dry_run): (Request, bool),
+        now: Time,
+    ) -> Result<Vec<String>, String> {
+        if cx.level == 0 {
+            return Err(
+                "ERR the cluster is at feature level 0: run `flotilla upgrade --finish`".into()
+            );
+        }
+        if !shards.replicas.get(META).is_some_and(Replica::is_open) {
+            return Err("TRYAGAIN this node does not lead shard 0: ask the node that does".into());
+        }
+        let Some(survey) = self.planning.survey(cx, now) else {
+            // A request that changes nothing makes the nodes begin to report.
+            self.planning.take_request(Request::Stay(Vec::new()));
+            return Err("TRYAGAIN the planner waits for the reports of all nodes".into());
+        };
+        let granted = grant(&cx.members, &survey, &request).map_err(|why| format!("ERR {why}"))?;
+        if !is_dry_run {
+            self.planning.take_request(request);
+        }
+        Ok(describe_moves(&cx.members, &flotilla_shard::outcome(&granted, &survey), &survey))
+    }
+
+    /// The reasons for which the planner does less than an operator may expect, on meta's leader.
+    pub(crate) fn planner_notes(&self, cx: &Context, now: Time) -> Vec<String> {
+        let (Some(survey), members) = (self.planning.survey(cx, now), &cx.members) else {
+            return Vec::new();
+        };
+        let mut notes = Vec::new();
+        if is_outage(members, &survey) {
+            let text = "more than a quarter of the nodes are down: none is replaced by itself; \
+                        `flotilla leave NODE` replaces one";
+            notes.push(text.to_owned());
+        }
+        let has_goals = members.shards.iter().any(|placement| placement.goal.is_some());
+        for (&node, facts) in survey.nodes.iter().filter(|_| !has_goals) {
+            let votes = members.votes_of(node).filter(|shard| *shard != META).count();
+            let (shards, replicas) =
+                (members.shards.len() - 1, members.voters_of(ShardId(1)).len());
+            if members.state_of(node) == MemberState::Leaving {
+                let stuck = grant(members, &survey, &Request::Leave(vec![node])).err();
+                let is_off = (!members.settings.moves).then(|| "moves are off".to_owned());
+                notes.extend(stuck.or(is_off));
+            } else if facts.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
+                notes.push(format!(
+                    "node {node} is down, and no other node can take its {votes} replicas: add one"
+                ));
+            } else if facts.life == Life::Up && votes == 0 && survey.nodes.len() > shards * replicas
+            {
+                notes.push(format!(
+                    "node {node} gets no data: {shards} shards with {replicas} replicas fill {} \
+                     nodes; for more shards restore a backup into a new cluster",
+                    shards * replicas
+                ));
+            } else if facts.is_unfit {
+                notes
+                    .push(format!("node {node} gets no replicas for now: it stops or has stalled"));
+            }
+        }
+        notes
+    }
+}
+
+fn report(cx: &Context, shards: &Shards, is_drained: bool, now: Time) -> Report {
+    let silence = cx.options.election_timeout_ms * 1_000 * 2;
+    let heard = cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
+    let heard = heard.filter(|(_, peer)| now.since(peer.heard_at) < silence);
+    let facts = |replica: &Replica| {
+        let configuration = replica.raft.configuration();
+        if !replica.is_open() || configuration.is_joint() {
+            return None;
+        }
+        let voters = configuration.voters.iter().map(|id| Some((id.0, replica.node_of(*id)?)));
+        let (voters, index) = (voters.collect::<Option<_>>()?, replica.raft.commit_index().0);
+        let facts = ShardFacts { voters, index, bytes: replica.known_bytes()? };
+        replica.raft.is_configuration_committed().then_some((replica.shard, facts))
+    };
+    Report {
+        hears: heard.map(|(node, _)| *node).collect(),
+        room_bytes: shards.room_for_replicas(),
+        is_stopping: cx.is_stopping,
+        is_drained,
+        site: cx.options.site.clone(),
+        shards: shards.replicas.values().filter_map(facts).collect(),
+        stalled: shards.catch_up.stalled(now),
+    }
+}
+
+/// A line for each data shard whose voters differ.
+fn describe_moves(before: &Membership, after: &Membership, survey: &Survey) -> Vec<String> {
+    let only = |one: &[NodeId], other: &[NodeId]| {
+        let nodes = one.iter().filter(|node| !other.contains(node));
+        nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+    };
+    let line = |(shard, placement): (ShardId, &flotilla_shard::Placement)| {
+        let voters = after.voters_of(shard);
+        let (from, to) = (only(&placement.voters, voters), only(voters, &placement.voters));
+        let mib = survey.bytes_of(shard) as f64 / f64::from(1 << 20);
+        match (from.is_empty(), to.is_empty()) {
+            (true, true) => None,
+            (false, true) => Some(format!("shard {shard}: removed from node {from}")),
+            (true, false) => Some(format!("shard {shard}: {mib:.1} MiB to node {to}")),
+            _ => Some(format!("shard {shard}: {mib:.1} MiB from node {from} to node {to}")),
+        }
+    };
+    before.placements().skip(1).filter_map(line).collect()
+}

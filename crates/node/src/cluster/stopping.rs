@@ -1,0 +1,112 @@
+//! A node that is told to stop transfers its leaderships, and asks whether it may go (P23).
+//!
+//! A node may go if every shard that has a majority now keeps one without this node and without the
+//! nodes that asked earlier. If all linked nodes ask, all may go. The order comes from tickets
+//! [Lamport 1974, the bakery algorithm]: a node draws one above all that it has seen, tells its
+//! peers, and judges only after all of them have answered. So of two nodes that stop at the same
+//! moment at least one knows of the other, and both agree which is first.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, ShardId};
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::Now;
+use crate::shards::Shards;
+use crate::transport::codec::Control;
+use crate::transport::peers::Peer;
+
+/// The stop of this node.
+#[derive(Debug)]
+pub(crate) struct Stopping {
+    ticket: u64,
+    /// The peers that have seen the ticket.
+    seen_by: BTreeSet<NodeId>,
+    /// When leaderships are offered next.
+    offer_at: Time,
+    /// Whether the last offer has begun a transfer.
+    is_transferring: bool,
+}
+
+impl Cluster {
+    /// The node is to stop.
+    pub(crate) fn begin_stop(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        if std::mem::replace(&mut cx.is_stopping, true) {
+            return;
+        }
+        let ticket = cx.peers.map.values().filter_map(|peer| peer.stop_ticket).max().unwrap_or(0);
+        let (ticket, seen_by) = (ticket.saturating_add(1), BTreeSet::new());
+        self.stopping =
+            Some(Stopping { ticket, seen_by, offer_at: now.time, is_transferring: false });
+        cx.linked_nodes().into_iter().for_each(|node| self.tell_stop(cx, node));
+        self.transfer_leaderships(cx, shards, now);
+    }
+
+    /// Tells a peer this node's ticket, if this node stops.
+    pub(crate) fn tell_stop(&mut self, cx: &mut Context, node: NodeId) {
+        if let Some(stopping) = &mut self.stopping {
+            stopping.seen_by.remove(&node);
+            cx.tell(node, &Control::Stopping(stopping.ticket));
+        }
+    }
+
+    /// A peer has seen this node's ticket.
+    pub(crate) fn on_stop_seen(&mut self, node: NodeId) {
+        if let Some(stopping) = &mut self.stopping {
+            stopping.seen_by.insert(node);
+        }
+    }
+
+    /// When leaderships are offered next.
+    pub(crate) fn next_offer_at(&self) -> Time {
+        self.stopping.as_ref().map_or(Time::NEVER, |stopping| stopping.offer_at)
+    }
+
+    /// Offers every leadership to a voter that is fit; again each heartbeat, since a transfer may
+    /// fail and the node may win an election meanwhile.
+    pub(crate) fn transfer_leaderships(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        let Some(stopping) = self.stopping.as_mut().filter(|it| it.offer_at <= now.time) else {
+            return;
+        };
+        stopping.offer_at = now.time + cx.options.heartbeat_ms * 1_000;
+        stopping.is_transferring = false;
+        for shard in shards.shards_with_lead() {
+            stopping.is_transferring |= shards.hand_over(cx, shard, |_| true, now);
+        }
+    }
+
+    /// Whether this node stops and still leads a shard that another node could lead.
+    pub(crate) fn is_transferring(&self, shards: &Shards) -> bool {
+        self.stopping.as_ref().is_some_and(|stopping| stopping.is_transferring)
+            && !shards.shards_with_lead().is_empty()
+    }
+
+    /// The reason for which this node may not go yet.
+    pub(crate) fn stop_waits_for(&self, cx: &Context) -> Option<String> {
+        let stopping = self.stopping.as_ref()?;
+        let linked = || cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
+        if linked().all(|(_, peer)| peer.stop_ticket.is_some()) {
+            return None;
+        }
+        if let Some((node, _)) = linked().find(|(node, _)| !stopping.seen_by.contains(node)) {
+            return Some(format!("node {node} has not answered"));
+        }
+        let stays = |node: &&NodeId| {
+            let is_later = |ticket| (ticket, **node) > (stopping.ticket, cx.me);
+            let counts = |peer: &Peer| peer.stop_ticket.map_or(peer.is_fit, is_later);
+            cx.peers.map.get(node).is_some_and(|peer| peer.link.is_some() && counts(peer))
+        };
+        let needs_this = |shard: &ShardId| {
+            let voters = cx.members.voters_of(*shard);
+            let linked = voters.iter().filter(|node| cx.peers.is_linked(**node)).count();
+            // With fewer than three voters no stop ever leaves a majority.
+            voters.len() >= 3
+                && linked >= voters.len() / 2
+                && voters.iter().filter(stays).count() <= voters.len() / 2
+        };
+        let shard = cx.members.votes_of(cx.me).find(needs_this)?;
+        Some(format!("shard {shard} would have no majority without this node"))
+    }
+}

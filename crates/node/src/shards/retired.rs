@@ -1,0 +1,86 @@
+//! Replicas that this node has no more, and the sessions of nodes that have left.
+
+use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
+use flotilla_shard::{MemberState, NodeId, ShardId};
+
+use crate::context::Context;
+use crate::event::Output;
+use crate::shards::Shards;
+use crate::shards::forwarded::CutChunk;
+
+/// A session of this boot number refuses every real boot of its node.
+const FENCE: u64 = u64::MAX;
+
+impl Shards {
+    /// Stops a replica for good. Its table is freed in slices; its data stays on disk for now.
+    pub(crate) fn retire(&mut self, cx: &mut Context, shard: ShardId) {
+        if self.snapshots.making.as_ref().is_some_and(|making| making.shard == shard)
+            && self.snapshots.give_up_making(shard)
+        {
+            cx.outputs.push(Output::SnapshotAbort { shard });
+        }
+        if self.snapshots.receiving.get(&shard).is_some_and(|it| !it.finishing) {
+            self.give_up_receiving(cx, shard);
+        }
+        for (_, sending) in self.snapshots.sending.extract_if(.., |key, _| key.0 == shard) {
+            cx.links.remove(sending.conn);
+            cx.outputs.push(Output::Close { conn: sending.conn });
+        }
+        if let Some(mut replica) = self.replicas.remove(shard) {
+            if let Some(lead) = replica.lead.take() {
+                lead.give_up(shard, &mut self.replies);
+            }
+            self.garbage.extend(replica.into_tables());
+        }
+        self.leaders.forget(shard, cx.me);
+        self.retired.insert(shard);
+        self.load_next(cx);
+    }
+
+    /// The shards with data on the disk that no running replica uses.
+    pub(crate) fn leftovers(&self) -> Vec<ShardId> {
+        self.retired.iter().chain(self.recovered.keys()).copied().collect()
+    }
+
+    /// Whether a replica was stopped whose data is not being removed yet.
+    pub(crate) fn is_retired(&self, shard: ShardId) -> bool {
+        self.retired.contains(&shard)
+    }
+
+    /// Has the log forget a shard, unless a snapshot file of it is still being finished.
+    pub(crate) fn remove_data(&mut self, cx: &mut Context, shard: ShardId) {
+        let is_making = self.snapshots.making.as_ref().is_some_and(|it| it.shard == shard);
+        if !is_making && !self.snapshots.receiving.contains_key(&shard) {
+            self.retired.remove(&shard);
+            self.recovered.remove(&shard);
+            self.lost.remove(&shard);
+            self.stateless.remove(&shard);
+            self.holes.remove(&shard);
+            cx.writing.remove(shard);
+        }
+    }
+
+    /// In each shard that is led here, replaces the session of a node that has left by an empty one
+    /// of a boot that never comes. The shard drops the replies that it kept for that node, and
+    /// refuses a delayed write of it instead of applying that a second time.
+    pub(crate) fn fence_left_nodes(&mut self, cx: &Context) {
+        let nodes = (0..cx.members.nodes.len()).map(NodeId::at);
+        for node in nodes.filter(|node| cx.members.state_of(*node) == MemberState::Left) {
+            for shard in self.replicas.shards_of(|it| it.leads) {
+                let Some(replica) = self.replicas.get_mut(shard) else { continue };
+                let least = replica.machine().and_then(|it| it.min_incarnation(node.0));
+                if let Some(lead) =
+                    replica.lead.as_mut().filter(|_| least.is_some_and(|it| it < FENCE))
+                {
+                    let origin = Origin { node: node.0, incarnation: FENCE, nonce: 0, lane: 0 };
+                    let unsettled = Some(Vec::new());
+                    let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 1, unsettled };
+                    let bytes = ChunkWriter::begin(&head).finish();
+                    let chunk =
+                        CutChunk { epoch: 1, begins: true, first_seq: 1, commands: 1, bytes };
+                    lead.take_chunk(shard, origin, chunk, &mut self.replies);
+                }
+            }
+        }
+    }
+}

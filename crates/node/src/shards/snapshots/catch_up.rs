@@ -1,0 +1,243 @@
+//! A replica that gets a snapshot catches up in the end, however much clients write (P24).
+//!
+//! A *copy* lasts from the first chunk of the snapshot until the receiver keeps up with the log and
+//! votes. The leader keeps the log for that long, within one budget for the whole node.
+//!
+//! | the budget is used | the leader |
+//! |---|---|
+//! | less than half | sends at its rate, which it halves while commits take twice their usual time |
+//! | half | sends as fast as it can |
+//! | three quarters | delays the writes of the shards that are copied, the more the less is left |
+//! | completely | drops the log; the receiver needs another snapshot |
+//!
+//! A copy that makes no progress is given up, so that a broken disk costs neither memory nor speed.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::{FollowerState, Index, ReplicaId, Time};
+use flotilla_shard::{NodeId, ShardId};
+
+use crate::context::Context;
+use crate::event::{Notice, Now};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::shards::snapshots::{HURRY_FACTOR, paced};
+
+/// A copy without progress is given up after this many election timeouts: 30 s by default.
+const STALLED_TIMEOUTS: u64 = 75;
+/// Writes are delayed only for a copy that has moved within this many election timeouts.
+const MOVING_TIMEOUTS: u64 = 10;
+/// Delayed writes would use up the rest of the budget in this many seconds.
+const SECONDS_LEFT: u64 = 4;
+/// One entry delays the next by this much at most, microseconds: far less than requests are held.
+const DELAY_MICROS_MAX: u64 = 250_000;
+/// The rate of copies is adapted this often, microseconds.
+const ADAPT_EVERY: u64 = 500_000;
+/// The rate is halved at most this often: from 64 MiB/s to 4.
+const HALVINGS_MAX: u32 = 4;
+
+/// The copies of shards that are led here.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    copies: BTreeMap<(ShardId, ReplicaId), Copy>,
+    /// The shards whose writes are delayed.
+    delays: BTreeMap<ShardId, Delay>,
+    /// When progress is looked at next.
+    look_at: Time,
+    /// The nodes to which a copy has stalled, and until when the planner is told so.
+    stalled: BTreeMap<NodeId, Time>,
+    rate: Rate,
+}
+
+#[derive(Debug)]
+struct Copy {
+    /// Chunks sent and entries matched at the last look.
+    progress: (u32, Index),
+    moved_at: Time,
+    /// The leader's commit index at the last look.
+    commit: Index,
+}
+
+#[derive(Debug)]
+struct Delay {
+    /// The bytes that the shard had appended at the last turn.
+    appended: u64,
+    /// When the next entry may be proposed.
+    until: Time,
+}
+
+/// Adapts the rate of copies to the latency of commits.
+#[derive(Debug, Default)]
+struct Rate {
+    halvings: u32,
+    /// The mean time of a commit while nothing is sent, microseconds.
+    usual_micros: u64,
+    /// The number of commits and the sum of their times, as of `counted_at`.
+    counted: (u64, u64),
+    counted_at: Time,
+}
+
+impl CatchUp {
+    /// A snapshot is on its way to a replica.
+    pub(crate) fn begin(&mut self, key: (ShardId, ReplicaId), now: Time) {
+        let copy = Copy { progress: (0, Index(0)), moved_at: now, commit: Index(u64::MAX) };
+        self.copies.entry(key).or_insert(copy);
+    }
+
+    /// When there is something to do.
+    pub(crate) fn deadline(&self, now: Time) -> Time {
+        if self.copies.is_empty() {
+            return Time::NEVER;
+        }
+        let delays = self.delays.values().map(|delay| delay.until).filter(|until| *until > now);
+        delays.fold(self.look_at, Time::min)
+    }
+
+    /// The nodes to which a copy has stalled lately.
+    pub(crate) fn stalled(&self, now: Time) -> Vec<NodeId> {
+        self.stalled.iter().filter(|(_, until)| **until > now).map(|(node, _)| *node).collect()
+    }
+
+    /// Whether a shard is being copied.
+    pub(crate) fn has(&self, shard: ShardId) -> bool {
+        self.copies.keys().any(|key| key.0 == shard)
+    }
+}
+
+impl Shards {
+    /// Ends copies that are done or hopeless, and delays writes where the budget runs out.
+    pub(crate) fn watch_copies(&mut self, cx: &mut Context, now: Now) {
+        if now.time.since(self.catch_up.rate.counted_at) >= ADAPT_EVERY {
+            self.adapt_rate(now.time);
+        }
+        if self.catch_up.copies.is_empty() {
+            return;
+        }
+        let mut shards: Vec<ShardId> = self.catch_up.copies.keys().map(|key| key.0).collect();
+        shards.dedup();
+        let (left, budget) = self.copy_budget(cx);
+        if left == 0 {
+            let text = "a replica does not catch up: the log that was kept for it is dropped, and \
+                        it gets another snapshot";
+            cx.notice(Notice::Warning(text.to_owned()));
+            self.catch_up.copies.clear();
+        } else if now.time >= self.catch_up.look_at {
+            self.catch_up.look_at = now.time + cx.options.election_timeout_ms * 1_000 / 2;
+            self.look_at_progress(cx, now.time);
+        }
+        let patience = MOVING_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        for shard in shards {
+            let mut copies = self.catch_up.copies.iter().filter(|(key, _)| key.0 == shard);
+            let is_moving = copies.any(|(_, copy)| now.time.since(copy.moved_at) < patience);
+            let rate = (is_moving && left <= budget / 4).then_some(left / SECONDS_LEFT);
+            self.delay_writes(shard, rate, now.time);
+            let held = match left {
+                0 => 0,
+                _ if self.catch_up.has(shard) => usize::MAX,
+                _ => cx.held_bytes_per_shard(),
+            };
+            if let Some(replica) = self.replicas.get_mut(shard) {
+                replica.raft.set_max_held_bytes(held);
+                replica.raft.set_max_held_bytes(held.max(cx.held_bytes_per_shard()));
+            }
+        }
+    }
+
+    /// The bytes that are left of the budget, and the budget: the log may be so much longer than
+    /// it gets without any copy.
+    pub(crate) fn copy_budget(&self, cx: &Context) -> (u64, u64) {
+        let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
+        let budget = cx.options.catch_up_bytes.max(data / 4);
+        let usual = HURRY_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
+        let kept: u64 = self.replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
+        ((usual + budget).saturating_sub(kept), budget)
+    }
+
+    /// The rate at which this node sends snapshots, bytes per second. There is no limit once the
+    /// next snapshots are due or half of the budget is used.
+    pub(crate) fn sending_rate(&self, cx: &Context) -> u64 {
+        let (left, budget) = self.copy_budget(cx);
+        if self.log_size(cx).is_some() || left <= budget / 2 {
+            return u64::MAX;
+        }
+        let rate = cx.members.settings.copy_rate.unwrap_or(cx.options.snapshot_bytes_per_second);
+        rate >> self.catch_up.rate.halvings
+    }
+
+    /// Panics unless only the writes of shards that are being copied are delayed.
+    pub(crate) fn check_copies(&self) {
+        for replica in self.replicas.values() {
+            let is_delayed = replica.lead.as_ref().is_some_and(|lead| lead.is_delayed);
+            assert!(!is_delayed || self.catch_up.has(replica.shard), "only a copy delays writes");
+        }
+    }
+
+    fn adapt_rate(&mut self, now: Time) {
+        let rate = &mut self.catch_up.rate;
+        let counted = (self.commit_times.count(), self.commit_times.sum_micros());
+        let (count, micros) = std::mem::replace(&mut rate.counted, counted);
+        rate.counted_at = now;
+        let mean = (counted.1 - micros).checked_div(counted.0 - count);
+        if self.catch_up.copies.is_empty() {
+            (rate.usual_micros, rate.halvings) = (mean.unwrap_or(0), 0);
+        } else if rate.usual_micros > 0 && mean.is_some_and(|mean| mean > 2 * rate.usual_micros) {
+            rate.halvings = (rate.halvings + 1).min(HALVINGS_MAX);
+        } else {
+            rate.halvings = rate.halvings.saturating_sub(1);
+        }
+    }
+
+    fn look_at_progress(&mut self, cx: &mut Context, now: Time) {
+        let patience = STALLED_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let CatchUp { copies, stalled, .. } = &mut self.catch_up;
+        copies.retain(|&(shard, to), copy| {
+            let Some(replica) = self.replicas.get(shard) else { return false };
+            let status = replica.raft.status();
+            let follower = status.followers.iter().find(|follower| follower.id == to);
+            let node = replica.node_of(to).filter(|node| cx.peers.is_linked(*node));
+            let (Some(follower), Some(node)) = (follower, node) else { return false };
+            let keeps_up = follower.state == FollowerState::Replicate
+                && follower.matched >= std::mem::replace(&mut copy.commit, status.commit);
+            let is_to_vote =
+                cx.members.placement(shard).is_some_and(|it| it.wanted().contains(&node));
+            if keeps_up && (replica.raft.configuration().is_voter(to) || !is_to_vote) {
+                return false;
+            }
+            let chunks = self.snapshots.sending.get(&(shard, to)).map_or(0, |it| it.acked);
+            if keeps_up || chunks > copy.progress.0 || follower.matched > copy.progress.1 {
+                copy.progress = (chunks.max(copy.progress.0), follower.matched);
+                copy.moved_at = now;
+            }
+            let has_stalled = now.since(copy.moved_at) >= patience;
+            if has_stalled {
+                stalled.insert(node, now + patience);
+                let text = format!("shard {shard}: the copy to node {node} has stalled; given up");
+                cx.notice(Notice::Warning(text));
+            }
+            !has_stalled
+        });
+    }
+
+    /// Lets a shard append so many bytes per second; any number if there is no rate.
+    fn delay_writes(&mut self, shard: ShardId, bytes_per_second: Option<u64>, now: Time) {
+        let delays = &mut self.catch_up.delays;
+        let replica = self.replicas.get_mut(shard);
+        let (Some(rate), Some(Replica { raft, lead: Some(lead), .. })) =
+            (bytes_per_second, replica)
+        else {
+            if delays.remove(&shard).is_some()
+                && let Some(lead) = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut())
+            {
+                lead.is_delayed = false;
+            }
+            return;
+        };
+        let appended = raft.appended_bytes();
+        let delay = delays.entry(shard).or_insert(Delay { appended, until: now });
+        let bytes = appended.saturating_sub(std::mem::replace(&mut delay.appended, appended));
+        if bytes > 0 {
+            delay.until = paced(delay.until, bytes, rate, now).min(now + DELAY_MICROS_MAX);
+        }
+        lead.is_delayed = now < delay.until;
+    }
+}

@@ -1,0 +1,112 @@
+//! Authenticates links by a shared secret: challenge and response (P20).
+//!
+//! | from | packet |
+//! |---|---|
+//! | the dialling node | Challenge: a nonce |
+//! | the other node | Challenge: a nonce |
+//! | the dialling node | Hello, followed by its proof |
+//! | the other node | Hello, followed by its proof; or an empty Challenge, which refuses the link |
+//!
+//! A proof is the HMAC of the sender's role, both nonces and the hello, which names cluster, node
+//! and disk. So no proof is valid on another link or in the other direction. A node checks the
+//! proof before it acts on a hello. The secret does not encrypt or protect later packets; TLS does.
+
+use flotilla_access::PROOF_BYTES;
+
+use crate::context::Context;
+use crate::event::{ConnId, Now, Output};
+use crate::transport::codec::{PREFACE, PacketKind};
+use crate::transport::links::Link;
+
+/// The length of a nonce, in hexadecimal digits.
+const NONCE_BYTES: usize = 32;
+
+/// The nonces of a link; each is empty until it was sent.
+#[derive(Debug, Default)]
+pub(crate) struct Nonces {
+    own: Vec<u8>,
+    other: Vec<u8>,
+}
+
+impl Context {
+    /// Opens a link that this node has dialled. Returns whether the hello may follow at once.
+    pub(crate) fn open_link(&mut self, conn: ConnId, now: Now) -> bool {
+        self.outputs.push(Output::Send { conn, bytes: PREFACE.to_vec() });
+        let is_open = self.options.link_secrets.is_empty();
+        if !is_open {
+            self.challenge(conn, now);
+        }
+        is_open
+    }
+
+    /// Takes the other side's challenge. Returns whether this node's hello is due.
+    pub(crate) fn on_challenge(
+        &mut self,
+        conn: ConnId,
+        nonce: &[u8],
+        now: Now,
+    ) -> Result<bool, String> {
+        if nonce.is_empty() {
+            return Err("wrong secret: the other node refuses this node; give all nodes the same \
+                        --secret-file"
+                .to_owned());
+        }
+        if self.options.link_secrets.is_empty() {
+            return Err(self.refuse_link(
+                conn,
+                "the other node has a secret and this one none",
+                now,
+            ));
+        }
+        let Some(link) = self.links.get_mut(conn) else { return Ok(false) };
+        if nonce.len() != NONCE_BYTES || !link.nonces.other.is_empty() {
+            return Err("the other side sent a malformed challenge".to_owned());
+        }
+        link.nonces.other = nonce.to_vec();
+        let was_dialed = link.dialed;
+        if !was_dialed {
+            self.challenge(conn, now);
+        }
+        Ok(was_dialed)
+    }
+
+    /// Appends this node's proof to its hello, if links need one.
+    pub(crate) fn sign_hello(&self, conn: ConnId, hello: &mut Vec<u8>) {
+        let Some(Link { nonces, dialed, .. }) = self.links.get(conn) else { return };
+        let parts = [&[u8::from(*dialed)][..], &nonces.own, &nonces.other, hello];
+        hello.extend(self.options.link_secrets.prove(&parts).into_iter().flatten());
+    }
+
+    /// The hello in the body of a packet, once its proof is checked.
+    pub(crate) fn verify_hello<'a>(
+        &mut self,
+        conn: ConnId,
+        body: &'a [u8],
+        now: Now,
+    ) -> Result<&'a [u8], String> {
+        let secrets = &self.options.link_secrets;
+        let link = self.links.get(conn).filter(|_| !secrets.is_empty());
+        let Some(Link { nonces, dialed, .. }) = link else { return Ok(body) };
+        if nonces.other.is_empty() {
+            return Err(self.refuse_link(conn, "the other node has no secret", now));
+        }
+        let proven = body.split_last_chunk::<PROOF_BYTES>().filter(|(hello, proof)| {
+            secrets.accepts(&[&[u8::from(!*dialed)], &nonces.other, &nonces.own, hello], proof)
+        });
+        proven.map(|(hello, _)| hello).ok_or_else(|| self.refuse_link(conn, "wrong secret", now))
+    }
+
+    fn challenge(&mut self, conn: ConnId, now: Now) {
+        let nonce = self.secrets.password(NONCE_BYTES).into_bytes();
+        self.send_packet(conn, PacketKind::Challenge, now, |out| out.extend(&nonce));
+        if let Some(link) = self.links.get_mut(conn) {
+            link.nonces.own = nonce;
+        }
+    }
+
+    /// Tells the other side that it is refused. Returns the reason for this node's log.
+    fn refuse_link(&mut self, conn: ConnId, reason: &str, now: Now) -> String {
+        self.send_packet(conn, PacketKind::Challenge, now, |_| {});
+        format!("{reason}; give all nodes the same --secret-file")
+    }
+}

@@ -1,0 +1,78 @@
+//! Messages about the cluster's nodes: addresses, joins, stops, and reports for the planner.
+//!
+//! They are rare and small, so the body of a packet is the JSON of one [`Control`].
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
+use serde::{Deserialize, Serialize};
+
+use super::LinkError;
+
+/// One message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Control {
+    /// The sender's knowledge of the nodes.
+    Directory(Directory),
+    /// A blank node asks to join; the receiver passes that on to meta's leader.
+    Join(Applicant),
+    /// The receiver may not join or take a member's place, for this reason.
+    Refused(String),
+    /// The sender stops. Lower tickets go first.
+    Stopping(u64),
+    /// The sender has seen the receiver's ticket.
+    StopSeen,
+    /// For meta's leader.
+    Report(Report),
+    /// This replica of the receiver is in no configuration of the shard any more, for good.
+    Removed(ShardId, u64),
+}
+
+/// Who the nodes are, and where.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Directory {
+    /// The newest committed cluster map; left out between linked members, who exchange it anyway.
+    pub(crate) map: Option<ClusterMap>,
+    /// The nodes that have announced another address than the one they joined with.
+    pub(crate) addresses: BTreeMap<NodeId, Announced>,
+}
+
+/// An address that a node has announced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Announced {
+    /// `host:port`.
+    pub(crate) address: String,
+    /// The boot that announced it; the highest counts.
+    pub(crate) incarnation: u64,
+}
+
+/// A node's report to the planner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The nodes that the sender has heard lately.
+    pub(crate) hears: Vec<NodeId>,
+    /// The data that the sender can take in addition, bytes.
+    pub(crate) room_bytes: u64,
+    /// Whether the sender stops.
+    pub(crate) is_stopping: bool,
+    /// Whether the sender leaves and has answered its last client.
+    pub(crate) is_drained: bool,
+    /// Where the sender runs.
+    pub(crate) site: Site,
+    /// The shards that the sender leads.
+    pub(crate) shards: Vec<(ShardId, ShardFacts)>,
+    /// The nodes to which a copy has stalled lately.
+    pub(crate) stalled: Vec<NodeId>,
+}
+
+impl Control {
+    /// Appends the body of a packet.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        serde_json::to_writer(out, self).expect("a message has only strings, numbers and lists");
+    }
+
+    /// Reads the body of a packet.
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, LinkError> {
+        serde_json::from_slice(body).map_err(|_| LinkError::Value { field: "control message" })
+    }
+}

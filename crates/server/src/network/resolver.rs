@@ -1,0 +1,154 @@
+//! Resolves host names for connections to other nodes: anew for each, and outside the lane.
+//!
+//! Each lookup has a thread of its own, since the system's resolver blocks; a name has at most one
+//! at a time. A connection waits two seconds for its answer, and takes the addresses of the last
+//! answer if there is none by then or the lookup fails. The addresses of a name take turns, and
+//! those that did not connect are left out until none is left.
+
+use std::collections::HashMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+use flotilla_node::ConnId;
+use mio::Waker;
+
+use crate::console::{Level, say};
+
+/// A connection waits this long for a lookup.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A name and its addresses, or the reason why there are none.
+type Answer = (String, Result<Vec<SocketAddr>, String>);
+
+/// The lookups of a lane.
+#[derive(Debug)]
+pub(super) struct Resolver {
+    /// By `host:port`.
+    names: HashMap<String, Name>,
+    /// The connections that wait: for which name, and until when.
+    waiting: Vec<(ConnId, String, Instant)>,
+    answers: (Sender<Answer>, Receiver<Answer>),
+    waker: Arc<Waker>,
+}
+
+#[derive(Debug, Default)]
+struct Name {
+    is_asked: bool,
+    /// Whether the operator was told that the last lookup failed.
+    has_failed: bool,
+    /// The last answer, the next address first.
+    addresses: Vec<SocketAddr>,
+    /// The addresses that were dialled and have not connected since.
+    untrusted: Vec<SocketAddr>,
+}
+
+impl Resolver {
+    pub(super) fn new(waker: Arc<Waker>) -> Self {
+        Self { names: HashMap::new(), waiting: Vec::new(), answers: channel(), waker }
+    }
+
+    /// Begins to resolve `host:port` for a connection.
+    pub(super) fn ask(&mut self, conn: ConnId, address: &str) {
+        self.waiting.push((conn, address.to_owned(), Instant::now() + PATIENCE));
+        let name = self.names.entry(address.to_owned()).or_default();
+        if name.is_asked {
+            return;
+        }
+        let (address, answers) = (address.to_owned(), self.answers.0.clone());
+        let waker = Arc::clone(&self.waker);
+        let lookup = std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
+            let found = address.to_socket_addrs().map(Iterator::collect);
+            // The lane may have ended.
+            let _ = answers.send((address, found.map_err(|error| error.to_string())));
+            let _ = waker.wake();
+        });
+        name.is_asked = lookup.is_ok();
+    }
+
+    /// A connection is not wanted any more.
+    pub(super) fn cancel(&mut self, conn: ConnId) {
+        self.waiting.retain(|(waits, ..)| *waits != conn);
+    }
+
+    /// A connection to this address of a name was made.
+    pub(super) fn on_connected(&mut self, name: &str, address: SocketAddr) {
+        if let Some(name) = self.names.get_mut(name) {
+            name.untrusted.retain(|other| *other != address);
+        }
+    }
+
+    /// When the first connection has waited long enough.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.waiting.first().map(|(_, _, until)| *until)
+    }
+
+    /// The connections that wait no longer, each with its name and the address to dial, if any.
+    pub(super) fn take_resolved(&mut self) -> Vec<(ConnId, String, Option<SocketAddr>)> {
+        if self.waiting.is_empty() {
+            return Vec::new();
+        }
+        for (address, found) in self.answers.1.try_iter() {
+            self.names.entry(address.clone()).or_default().take_answer(&address, found);
+        }
+        let (now, names) = (Instant::now(), &mut self.names);
+        let is_over = |(_, address, until): &mut (ConnId, String, Instant)| {
+            *until <= now || !names[address.as_str()].is_asked
+        };
+        let over: Vec<_> = self.waiting.extract_if(.., is_over).collect();
+        let resolved = over.into_iter().map(|(conn, address, _)| {
+            let next = names.get_mut(&address).and_then(Name::next_address);
+            (conn, address, next)
+        });
+        resolved.collect()
+    }
+}
+
+impl Name {
+    fn take_answer(&mut self, address: &str, found: Result<Vec<SocketAddr>, String>) {
+        self.is_asked = false;
+        match found {
+            Ok(mut addresses) => {
+                addresses.sort_by_key(|new| self.addresses.iter().position(|old| old == new));
+                self.untrusted.retain(|old| addresses.contains(old));
+                (self.addresses, self.has_failed) = (addresses, false);
+            }
+            Err(_) if self.has_failed => {}
+            Err(reason) => {
+                self.has_failed = true;
+                say(Level::Warning, format_args!("can't resolve {address}: {reason}"));
+            }
+        }
+    }
+
+    fn next_address(&mut self) -> Option<SocketAddr> {
+        if self.addresses.iter().all(|address| self.untrusted.contains(address)) {
+            self.untrusted.clear();
+        }
+        let at = self.addresses.iter().position(|address| !self.untrusted.contains(address))?;
+        let address = self.addresses.remove(at);
+        self.addresses.push(address);
+        self.untrusted.push(address);
+        Some(address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_addresses_are_tried_and_the_last_answer_outlives_a_failed_lookup() {
+        let [one, two] = ["127.0.0.1:1", "127.0.0.2:1"].map(|it| it.parse().expect("an address"));
+        let mut name = Name::default();
+        assert_eq!(name.next_address(), None);
+        name.take_answer("a:1", Ok(vec![one, two]));
+        assert_eq!(name.next_address(), Some(one));
+        name.take_answer("a:1", Ok(vec![one, two]));
+        assert_eq!(name.next_address(), Some(two), "the first did not connect");
+        name.untrusted.retain(|address| *address != two);
+        name.take_answer("a:1", Err("the resolver is down".to_owned()));
+        assert_eq!(name.next_address(), Some(two), "the second did");
+    }
+}

@@ -1,0 +1,47 @@
+//! Which addresses are this machine's, and on which of them a node listens.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+
+/// The addresses for which `host:port` stands now; none if the name is not known.
+pub fn resolve(address: &str) -> Vec<SocketAddr> {
+    address.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+}
+
+/// Whether an IP address belongs to this machine.
+pub fn is_local(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// The IP address on which the node at `address` listens, in a cluster with the nodes `others`.
+///
+/// A host name may come to stand for another address, and many systems map their own name to a
+/// loopback address. So a node with a name listens on all addresses, unless all names of its
+/// cluster stand for loopback addresses.
+pub(crate) fn listening_ip(address: &str, others: &[String]) -> IpAddr {
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return address.ip();
+    }
+    let is_loopback = |address: &String| {
+        let found = resolve(address);
+        !found.is_empty() && found.iter().all(|it| it.ip().is_loopback())
+    };
+    let own = resolve(address).into_iter().map(|it| it.ip()).min();
+    match own {
+        Some(ip) if ip.is_loopback() && others.iter().all(is_loopback) => ip,
+        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_served_on_all_addresses_unless_the_cluster_is_local() {
+        let ip = |own, other: &str| listening_ip(own, &[other.to_owned()]).to_string();
+        assert_eq!(ip("127.0.0.2:1", "127.0.0.1:2"), "127.0.0.2");
+        assert_eq!(ip("localhost:1", "localhost:2"), "127.0.0.1");
+        assert_eq!(ip("localhost:1", "192.0.2.1:2"), "0.0.0.0");
+    }
+}

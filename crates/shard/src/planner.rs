@@ -1,0 +1,494 @@
+//! The planner: a pure function from a [`Membership`] and a [`Survey`] to the next membership.
+//!
+//! | priority | situation | goal |
+//! |--:|---|---|
+//! | 1 | a leader reports other voters | the placement follows; a goal that is reached ends |
+//! | 2 | a goal's target is unusable, or its reason is gone | the goal is cancelled |
+//! | 3 | a voter is on a node that is down or leaves | a live voter takes its place |
+//! | 4 | a shard has another number of voters than the settings say | one joint change |
+//! | 5 | two voters share a failure domain and could be apart | one of them moves |
+//! | 6 | a node has two replicas more than another node | one replica moves |
+//! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers |
+//!
+//! Invariants: a shard has one goal at a time; a voter is replaced, never just dropped, unless the
+//! number of voters changes; a target is active, up, and has room; no two voters of a shard come
+//! into one process.
+
+mod leaders;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{Goal, META, META_VOTERS, MemberState, Membership, NodeId, Reason, ShardId, Site};
+
+pub use requests::{Applicant, Request, Setting, grant};
+
+/// A node is the target of at most this many moves at a time. It receives one snapshot after the
+/// other; the further moves hide the time between two of them.
+const INCOMING_MAX: usize = 4;
+
+/// The planner's knowledge of the cluster at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The nodes; a missing one counts as silent.
+    pub nodes: BTreeMap<NodeId, NodeFacts>,
+    /// The shards whose leaders have reported lately; the others get no goal.
+    pub shards: BTreeMap<ShardId, ShardFacts>,
+}
+
+/// The facts about a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeFacts {
+    /// Whether other nodes hear the node.
+    pub life: Life,
+    /// The data that the node can take in addition, bytes.
+    pub room_bytes: u64,
+    /// Whether the node is unfit as a target for now: it stops, or a copy to it has stalled.
+    pub is_unfit: bool,
+    /// Whether the node leaves and has answered its last client.
+    pub is_drained: bool,
+    /// Where the node runs, if it has reported that.
+    pub site: Option<Site>,
+}
+
+/// Whether other nodes hear a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Life {
+    /// They do.
+    Up,
+    /// They have not for some seconds.
+    #[default]
+    Silent,
+    /// They have not for [`crate::Settings::replace_after_ms`].
+    Down,
+}
+
+/// A leader's report of its shard, whose configuration is committed and not joint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ShardFacts {
+    /// The voters: replica id and node, ascending by id.
+    pub voters: Vec<(u64, NodeId)>,
+    /// The leader's commit index.
+    pub index: u64,
+    /// The size of the shard's data, bytes.
+    pub bytes: u64,
+}
+
+/// The membership with the next steps; equal to `members` if there is nothing to do.
+pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
+    let mut planner = Planner::new(members.clone(), survey);
+    planner.follow_reports();
+    planner.cancel_goals();
+    planner.count();
+    if planner.members.settings.moves {
+        planner.replace_voters();
+        planner.resize();
+        planner.spread();
+        while planner.balance() {}
+    }
+    planner.end_leaves();
+    if planner.members.settings.spreads_leaders && !planner.members.is_changing() {
+        leaders::even_out(&mut planner.members, |node| survey.is_up(node));
+    }
+    planner.members
+}
+
+/// The membership at which the planner ends if every move succeeds and nothing else changes.
+pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
+    let (mut members, mut survey) = (members.clone(), survey.clone());
+    survey.nodes.values_mut().for_each(|facts| facts.is_drained = true);
+    loop {
+        let next = next_steps(&members, &survey);
+        if next == members && !survey.finish_moves(&next) {
+            return next;
+        }
+        members = next;
+    }
+}
+
+/// Whether so many nodes with replicas are silent that the planner replaces none of them: a rack
+/// that fails would make the other nodes copy until they fail too.
+pub fn is_outage(members: &Membership, survey: &Survey) -> bool {
+    let active = || members.node_ids().filter(|it| members.state_of(*it) == MemberState::Active);
+    let holds_data = |node: &NodeId| members.votes_of(*node).next().is_some();
+    let silent = active().filter(|node| !survey.is_up(*node)).filter(holds_data).count();
+    silent >= 2 && 4 * silent > active().count()
+}
+
+impl Survey {
+    fn life(&self, node: NodeId) -> Life {
+        self.nodes.get(&node).map_or(Life::Silent, |facts| facts.life)
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        self.life(node) == Life::Up
+    }
+
+    /// The size of a shard's data, bytes; 0 if its leader has not reported.
+    pub fn bytes_of(&self, shard: ShardId) -> u64 {
+        self.shards.get(&shard).map_or(0, |facts| facts.bytes)
+    }
+
+    /// Reports every goal as reached. Returns whether there was one.
+    fn finish_moves(&mut self, members: &Membership) -> bool {
+        let mut any = false;
+        for (shard, placement) in members.placements().filter(|(_, it)| it.goal.is_some()) {
+            let Some(facts) = self.shards.get_mut(&shard) else { continue };
+            any = true;
+            facts.index = placement.index.max(facts.index) + 1;
+            facts.voters = (facts.index..).zip(placement.wanted().iter().copied()).collect();
+            for target in placement.targets() {
+                if let Some(node) = self.nodes.get_mut(&target) {
+                    node.room_bytes = node.room_bytes.saturating_sub(facts.bytes);
+                }
+            }
+        }
+        any
+    }
+}
+
+/// One run of the planner.
+struct Planner<'a> {
+    members: Membership,
+    survey: &'a Survey,
+    /// By the position of a node.
+    loads: Vec<Load>,
+}
+
+/// A node's share once all goals are reached.
+#[derive(Clone, Copy, Debug, Default)]
+struct Load {
+    /// Voters of data shards.
+    replicas: usize,
+    /// Moves to the node.
+    incoming: usize,
+    incoming_bytes: u64,
+}
+
+impl<'a> Planner<'a> {
+    fn new(members: Membership, survey: &'a Survey) -> Self {
+        Self { members, survey, loads: Vec::new() }
+    }
+
+    /// Takes over the sites and the voters that nodes have reported.
+    fn follow_reports(&mut self) {
+        for (member, node) in self.members.nodes.iter_mut().zip((0..).map(NodeId::at)) {
+            if let Some(site) = self.survey.nodes.get(&node).and_then(|it| it.site.as_ref()) {
+                member.site.clone_from(site);
+            }
+        }
+        for (shard, facts) in &self.survey.shards {
+            let Some(placement) = self.members.shards.get_mut(shard.0 as usize) else { continue };
+            let replicas = || facts.voters.iter().map(|(replica, _)| *replica);
+            if facts.index < placement.index || replicas().eq(placement.replicas.iter().copied()) {
+                continue;
+            }
+            let mut voters: Vec<NodeId> = facts.voters.iter().map(|(_, node)| *node).collect();
+            let rank = |node: &NodeId| placement.wanted().iter().position(|it| it == node);
+            voters.sort_by_key(|node| rank(node).unwrap_or(usize::MAX));
+            placement.goal.take_if(|goal| goal.voters == voters);
+            (placement.voters, placement.index) = (voters, facts.index);
+            placement.replicas = replicas().collect();
+        }
+    }
+
+    /// Cancels the goals that can't be reached or have lost their reason. A leader that has begun
+    /// its joint change finishes it, and the placement follows its report.
+    fn cancel_goals(&mut self) {
+        let is_void = |(shard, placement): &(ShardId, &crate::Placement)| {
+            let Some(goal) = &placement.goal else { return false };
+            let mut sources = placement.sources();
+            let has_reason = match goal.reason {
+                Reason::Down => sources.any(|node| !self.survey.is_up(node)),
+                Reason::Leave => sources.any(|node| !self.is_active(node)),
+                Reason::Replicas => self.size_of(*shard) == goal.voters.len(),
+                Reason::Spread | Reason::Balance => true,
+            };
+            !has_reason
+                || !self.members.settings.moves
+                || !placement.targets().all(|node| self.is_usable(node))
+                || !self.has_live_majority(&goal.voters)
+        };
+        let void: Vec<ShardId> = self.members.placements().filter(is_void).map(|it| it.0).collect();
+        for shard in void {
+            self.members.shards[shard.0 as usize].goal = None;
+        }
+    }
+
+    fn count(&mut self) {
+        self.loads = vec![Load::default(); self.members.nodes.len()];
+        for (shard, placement) in self.members.placements().skip(1) {
+            for node in placement.wanted() {
+                self.loads[position(*node)].replicas += 1;
+            }
+            for node in placement.targets() {
+                self.loads[position(node)].incoming += 1;
+                self.loads[position(node)].incoming_bytes += self.survey.bytes_of(shard);
+            }
+        }
+    }
+
+    /// Replaces voters on nodes that are down or leave: meta's first, then those of the shards with
+    /// the fewest live voters, and of these the smallest.
+    fn replace_voters(&mut self) {
+        let replaces_dead = !is_outage(&self.members, self.survey);
+        let mut shards = self.idle_shards();
+        shards.sort_by_key(|shard| {
+            let voters = self.members.voters_of(*shard);
+            let live = voters.iter().filter(|node| self.survey.is_up(**node)).count();
+            (*shard != META, live.saturating_sub(voters.len() / 2), self.survey.bytes_of(*shard))
+        });
+        for shard in shards {
+            let reason_of = |node: NodeId| {
+                if self.is_active(node) {
+                    (replaces_dead && self.survey.life(node) == Life::Down).then_some(Reason::Down)
+                } else {
+                    (shard != META || self.may_leave_meta(node)).then_some(Reason::Leave)
+                }
+            };
+            let voters = self.members.voters_of(shard).iter();
+            let going = voters.filter_map(|node| Some((*node, reason_of(*node)?)));
+            let Some((from, reason)) = going.min_by_key(|(node, _)| self.survey.is_up(*node))
+            else {
+                continue;
+            };
+            if self.size_of(shard) >= self.members.voters_of(shard).len()
+                && let Some(to) = self.best_target(shard, &self.without(shard, from))
+            {
+                self.try_move(shard, (from, to), reason);
+            }
+        }
+    }
+
+    /// A live node keeps its vote in meta until its data has moved: it may run the planner.
+    fn may_leave_meta(&self, node: NodeId) -> bool {
+        !self.survey.is_up(node) || self.members.votes_of(node).all(|shard| shard == META)
+    }
+
+    /// Changes the number of voters in one step, so that no shard passes through an even number.
+    fn resize(&mut self) {
+        for shard in self.idle_shards() {
+            let (mut voters, size) = (self.members.voters_of(shard).to_vec(), self.size_of(shard));
+            let waits = |node: &NodeId| !self.is_active(*node) && !self.may_leave_meta(*node);
+            if voters.len() == size || (shard == META && voters.iter().any(waits)) {
+                continue;
+            }
+            while voters.len() > size {
+                let surplus = self.worst_voter(&voters);
+                voters.retain(|node| *node != surplus);
+            }
+            while voters.len() < size
+                && let Some(target) = self.best_target(shard, &voters)
+            {
+                voters.push(target);
+            }
+            if voters.len() == size {
+                self.try_goal(shard, Goal { voters, reason: Reason::Replicas });
+            }
+        }
+    }
+
+    /// Moves voters apart that share a process, a zone or a machine.
+    fn spread(&mut self) {
+        for shard in self.healthy_shards() {
+            let voters = self.members.voters_of(shard);
+            let before = self.crowding(voters);
+            if before == [0; 3] {
+                continue;
+            }
+            let from = self.worst_voter(voters);
+            let rest = self.without(shard, from);
+            if let Some(to) = self.best_target(shard, &rest)
+                && self.crowding_with(&rest, to) < before
+            {
+                self.try_move(shard, (from, to), Reason::Spread);
+            }
+        }
+    }
+
+    /// Moves one replica from a node with at least two more than the target, to no worse spread.
+    /// Returns whether it found one.
+    fn balance(&mut self) -> bool {
+        let mut nodes: Vec<NodeId> = self.usable_nodes().collect();
+        nodes.sort_by_key(|node| self.load(*node).replicas);
+        let pairs = nodes.iter().flat_map(|to| nodes.iter().rev().map(|from| (*from, *to)));
+        let mut pairs = pairs.filter(|(from, to)| {
+            let target = self.load(*to);
+            self.load(*from).replicas >= target.replicas + 2 && target.incoming < INCOMING_MAX
+        });
+        let mut shards = None;
+        let found = pairs.find_map(|(from, to)| {
+            let improves = |shard: &&ShardId| {
+                let voters = self.members.voters_of(**shard);
+                **shard != META && voters.contains(&from) && {
+                    let rest = self.without(**shard, from);
+                    self.fits(**shard, &rest, to)
+                        && self.crowding_with(&rest, to) <= self.crowding(voters)
+                }
+            };
+            let shards = shards.get_or_insert_with(|| self.healthy_shards());
+            shards.iter().find(improves).map(|shard| (*shard, (from, to)))
+        });
+        found.is_some_and(|(shard, nodes)| self.try_move(shard, nodes, Reason::Balance))
+    }
+
+    /// A leaving node has left once it votes nowhere and has no client.
+    fn end_leaves(&mut self) {
+        for node in self.members.node_ids().collect::<Vec<_>>() {
+            let is_drained = self.survey.nodes.get(&node).is_some_and(|facts| facts.is_drained);
+            if !self.is_active(node)
+                && self.members.votes_of(node).next().is_none()
+                && (is_drained || !self.survey.is_up(node))
+            {
+                self.members.nodes[position(node)].state = MemberState::Left;
+            }
+        }
+    }
+
+    fn try_move(&mut self, shard: ShardId, (from, to): (NodeId, NodeId), reason: Reason) -> bool {
+        let voters = self.members.voters_of(shard).iter();
+        let voters = voters.map(|node| if *node == from { to } else { *node }).collect();
+        self.try_goal(shard, Goal { voters, reason })
+    }
+
+    /// Sets a goal unless a target is busy or the new voters would have no live majority.
+    fn try_goal(&mut self, shard: ShardId, goal: Goal) -> bool {
+        let voters = self.members.voters_of(shard);
+        let mut targets = goal.voters.iter().filter(|node| !voters.contains(node));
+        let is_busy = targets.any(|node| self.load(*node).incoming >= INCOMING_MAX);
+        if (is_busy && shard != META) || !self.has_live_majority(&goal.voters) {
+            return false;
+        }
+        self.members.shards[shard.0 as usize].goal = Some(goal);
+        self.count();
+        true
+    }
+}
+
+/// Questions.
+impl Planner<'_> {
+    fn load(&self, node: NodeId) -> Load {
+        self.loads[position(node)]
+    }
+
+    fn site(&self, node: NodeId) -> &Site {
+        &self.members.nodes[position(node)].site
+    }
+
+    fn is_active(&self, node: NodeId) -> bool {
+        self.members.state_of(node) == MemberState::Active
+    }
+
+    /// Whether a node may be a target.
+    fn is_usable(&self, node: NodeId) -> bool {
+        let is_fit = |facts: &NodeFacts| facts.life == Life::Up && !facts.is_unfit;
+        self.is_active(node) && self.survey.nodes.get(&node).is_some_and(is_fit)
+    }
+
+    fn usable_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.members.node_ids().filter(|node| self.is_usable(*node))
+    }
+
+    fn has_live_majority(&self, voters: &[NodeId]) -> bool {
+        2 * voters.iter().filter(|node| self.survey.is_up(**node)).count() > voters.len()
+    }
+
+    /// The shards without a goal whose leaders have reported the voters of the placement.
+    fn idle_shards(&self) -> Vec<ShardId> {
+        let is_idle = |(shard, placement): &(ShardId, &crate::Placement)| {
+            let is_current = |facts: &ShardFacts| facts.index >= placement.index;
+            placement.goal.is_none() && self.survey.shards.get(shard).is_some_and(is_current)
+        };
+        self.members.placements().filter(is_idle).map(|(shard, _)| shard).collect()
+    }
+
+    /// The idle shards whose voters are all on nodes that are up and stay.
+    fn healthy_shards(&self) -> Vec<ShardId> {
+        let is_well = |node: &NodeId| self.is_active(*node) && self.survey.is_up(*node);
+        let mut shards = self.idle_shards();
+        shards.retain(|shard| self.members.voters_of(*shard).iter().all(is_well));
+        shards
+    }
+
+    /// The number of voters that a shard is to have. A node that is down counts as a place for one:
+    /// its voters are replaced, not dropped.
+    fn size_of(&self, shard: ShardId) -> usize {
+        let (present, places) = (self.members.voters_of(shard).len(), processes(&self.members));
+        let odd_places = (places.max(1) - 1) | 1;
+        match self.members.settings.replicas.map(usize::from) {
+            _ if shard == META && present > places => odd_places,
+            _ if shard == META => present.max(META_VOTERS.min(odd_places)),
+            Some(wanted) if wanted < present => wanted,
+            Some(wanted) => present.max(wanted.min(odd_places)),
+            None => present,
+        }
+    }
+
+    fn without(&self, shard: ShardId, node: NodeId) -> Vec<NodeId> {
+        self.members.voters_of(shard).iter().copied().filter(|it| *it != node).collect()
+    }
+
+    /// Whether a node can get a voter of a shard beside the voters `rest`.
+    fn fits(&self, shard: ShardId, rest: &[NodeId], node: NodeId) -> bool {
+        let room = self.survey.nodes.get(&node).map_or(0, |facts| facts.room_bytes);
+        let needed = self.load(node).incoming_bytes + self.survey.bytes_of(shard);
+        let shares_process = |other: &NodeId| shared(self.site(*other), self.site(node))[0] > 0;
+        !self.members.voters_of(shard).contains(&node)
+            && !rest.contains(&node)
+            && !rest.iter().any(shares_process)
+            && (shard == META || needed < room)
+    }
+
+    /// The node that spreads a shard best beside the voters `rest`; of several, the emptiest.
+    fn best_target(&self, shard: ShardId, rest: &[NodeId]) -> Option<NodeId> {
+        let fitting = self.usable_nodes().filter(|node| self.fits(shard, rest, *node));
+        fitting.min_by_key(|node| (self.crowding_with(rest, *node), self.load(*node).replicas))
+    }
+
+    /// The voter that a shard misses least: a silent one, a leaving one, one that crowds a failure
+    /// domain, or the one on the fullest node.
+    fn worst_voter(&self, voters: &[NodeId]) -> NodeId {
+        let worth = |node: &NodeId| {
+            let rest: Vec<NodeId> = voters.iter().copied().filter(|it| it != node).collect();
+            let (is_up, load) = (self.survey.is_up(*node), self.load(*node).replicas);
+            (is_up, self.is_active(*node), self.crowding(&rest), Reverse(load))
+        };
+        voters.iter().rev().copied().min_by_key(worth).expect("a shard has a voter")
+    }
+
+    /// The pairs of these nodes that share a process, a zone, and a machine.
+    fn crowding(&self, nodes: &[NodeId]) -> [usize; 3] {
+        nodes.split_last().map_or([0; 3], |(last, rest)| self.crowding_with(rest, *last))
+    }
+
+    fn crowding_with(&self, rest: &[NodeId], node: NodeId) -> [usize; 3] {
+        rest.iter().fold(self.crowding(rest), |sum, other| {
+            let shared = shared(self.site(*other), self.site(node));
+            std::array::from_fn(|domain| sum[domain] + shared[domain])
+        })
+    }
+}
+
+/// 1 for each of process, zone and machine that two sites share.
+fn shared(one: &Site, other: &Site) -> [usize; 3] {
+    let same = |one: &String, other: &String| usize::from(!one.is_empty() && one == other);
+    [
+        same(&one.process, &other.process),
+        same(&one.zone, &other.zone),
+        same(&one.machine, &other.machine),
+    ]
+}
+
+/// The number of processes with active nodes.
+fn processes(members: &Membership) -> usize {
+    let active = members.nodes.iter().filter(|member| member.state == MemberState::Active);
+    let mut named = BTreeSet::new();
+    active.filter(|it| it.site.process.is_empty() || named.insert(&it.site.process)).count()
+}
+
+fn position(node: NodeId) -> usize {
+    node.position().expect("members count from 1")
+}

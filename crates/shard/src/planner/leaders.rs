@@ -1,0 +1,56 @@
+//! Evens out the preferred leaders of the data shards. No data is copied for that.
+//!
+//! The node with the fewest leaders may have no replica of any shard that the node with the most
+//! leads. A chain of transfers gets there: each node on the way takes one shard and gives one.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::{Membership, NodeId};
+
+/// Changes preferred leaders until no chain leads from a node to one with two fewer. Shards that
+/// prefer a node that is not up keep their preference, since that node may come back.
+pub(super) fn even_out(members: &mut Membership, is_up: impl Fn(NodeId) -> bool) {
+    let nodes = members.node_ids().filter(|node| is_up(*node));
+    let mut led: BTreeMap<NodeId, Vec<usize>> = nodes.map(|node| (node, Vec::new())).collect();
+    for (at, placement) in members.shards.iter().enumerate().skip(1) {
+        led.entry(placement.voters[0]).and_modify(|shards| shards.push(at));
+    }
+    loop {
+        let mut nodes: Vec<NodeId> = led.keys().copied().collect();
+        nodes.sort_by_key(|node| led[node].len());
+        let fewest = nodes.first().map_or(0, |node| led[node].len());
+        let mut givers = nodes.iter().rev().filter(|node| led[node].len() >= fewest + 2);
+        let Some(chain) = givers.find_map(|node| chain_from(members, &led, *node)) else { return };
+        for (at, to) in chain {
+            let voters = &mut members.shards[at].voters;
+            led.entry(voters[0]).and_modify(|shards| shards.retain(|shard| *shard != at));
+            led.entry(to).or_default().push(at);
+            voters.sort_by_key(|node| *node != to);
+        }
+    }
+}
+
+/// The shortest chain from `first` to a node that leads at least two shards fewer: the position of
+/// each shard, and its new leader.
+fn chain_from(
+    members: &Membership,
+    led: &BTreeMap<NodeId, Vec<usize>>,
+    first: NodeId,
+) -> Option<Vec<(usize, NodeId)>> {
+    let mut chains = BTreeMap::from([(first, Vec::new())]);
+    let mut queue = VecDeque::from([first]);
+    while let Some(from) = queue.pop_front() {
+        if led[&from].len() + 2 <= led[&first].len() {
+            return chains.remove(&from);
+        }
+        for &at in &led[&from] {
+            for &to in &members.shards[at].voters {
+                if led.contains_key(&to) && !chains.contains_key(&to) {
+                    chains.insert(to, [&chains[&from][..], &[(at, to)]].concat());
+                    queue.push_back(to);
+                }
+            }
+        }
+    }
+    None
+}

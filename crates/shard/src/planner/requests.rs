@@ -1,0 +1,166 @@
+//! Requests that change the planner's goal: a node joins, an operator lets nodes leave or stay, or
+//! changes a setting. Granting a request twice changes nothing more.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Survey, outcome, position, processes};
+use crate::{MAX_NODES, META, Member, MemberState, Membership, NodeId, Settings, Site, StorageId};
+
+/// Replica ids have 16 bits for the number of their node.
+const NUMBERS_MAX: usize = u16::MAX as usize;
+
+/// A change of the goal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// A blank node becomes a member.
+    Join(Applicant),
+    /// These nodes give their replicas to others and leave.
+    Leave(Vec<NodeId>),
+    /// These nodes do not leave after all.
+    Stay(Vec<NodeId>),
+    /// A setting changes.
+    Set(Setting),
+}
+
+/// A node that wants to join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its disk.
+    pub storage_id: StorageId,
+    /// Its address.
+    pub address: String,
+    /// Where it runs.
+    pub site: Site,
+}
+
+/// A new value for one of the [`Settings`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    /// 1, 3 or 5 voters for each data shard.
+    Replicas(u8),
+    /// Milliseconds of silence after which a node's replicas are replaced.
+    ReplaceAfter(u64),
+    /// Bytes per second at which a node sends snapshots.
+    CopyRate(u64),
+    /// Whether the planner moves replicas.
+    Moves(bool),
+    /// Whether the planner evens out the preferred leaders.
+    SpreadLeaders(bool),
+}
+
+impl Setting {
+    /// Whether the settings have this value.
+    pub fn is_in(self, settings: &Settings) -> bool {
+        match self {
+            Self::Replicas(count) => settings.replicas == Some(count),
+            Self::ReplaceAfter(millis) => settings.replace_after_ms == millis,
+            Self::CopyRate(rate) => settings.copy_rate == Some(rate),
+            Self::Moves(moves) => settings.moves == moves,
+            Self::SpreadLeaders(spreads) => settings.spreads_leaders == spreads,
+        }
+    }
+}
+
+/// The membership after a request. An error says why the request can't be granted, and what to do.
+pub fn grant(
+    members: &Membership,
+    survey: &Survey,
+    request: &Request,
+) -> Result<Membership, String> {
+    let mut next = members.clone();
+    match request {
+        Request::Join(applicant) => join(&mut next, applicant)?,
+        Request::Leave(nodes) => leave(&mut next, survey, nodes)?,
+        Request::Stay(nodes) => set_state(&mut next, nodes, MemberState::Active)?,
+        Request::Set(setting) => set(&mut next, *setting)?,
+    }
+    Ok(next)
+}
+
+fn join(members: &mut Membership, applicant: &Applicant) -> Result<(), String> {
+    let Applicant { storage_id, address, site } = applicant.clone();
+    if members.node_of(storage_id).is_some() {
+        return Ok(());
+    }
+    if members.node_ids().count() >= MAX_NODES {
+        return Err(format!("the cluster has {MAX_NODES} nodes, which is the limit"));
+    }
+    if members.nodes.len() >= NUMBERS_MAX {
+        return Err("the cluster has used all node numbers: restore a backup into a new one".into());
+    }
+    members.nodes.push(Member { address, storage_id, state: MemberState::Active, site });
+    members.settings.moves = true;
+    Ok(())
+}
+
+fn set_state(members: &mut Membership, nodes: &[NodeId], state: MemberState) -> Result<(), String> {
+    for &node in nodes {
+        match members.member(node).map(|member| member.state) {
+            None => return Err(format!("there is no node {node}")),
+            Some(MemberState::Left) if state == MemberState::Leaving => {}
+            Some(MemberState::Left) => {
+                return Err(format!(
+                    "node {node} has left: restart it by `flotilla serve`, and it joins anew"
+                ));
+            }
+            Some(_) => members.nodes[position(node)].state = state,
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a leave that could not end as things are.
+fn leave(members: &mut Membership, survey: &Survey, nodes: &[NodeId]) -> Result<(), String> {
+    set_state(members, nodes, MemberState::Leaving)?;
+    members.settings.moves = true;
+    let end = outcome(members, survey);
+    let Some(&node) = nodes.iter().find(|node| end.state_of(**node) != MemberState::Left) else {
+        return Ok(());
+    };
+    let shards: Vec<_> = end.votes_of(node).collect();
+    let shard = shards.iter().copied().find(|shard| *shard != META).unwrap_or(META);
+    let (needed, staying) = (end.voters_of(shard).len(), processes(members));
+    let silent: Vec<String> =
+        end.node_ids().filter(|it| !survey.is_up(*it)).map(|it| it.to_string()).collect();
+    Err(if staying == 0 {
+        format!("node {node} can't leave: no node would stay")
+    } else if staying < needed && shard != META {
+        let fewer = (staying - 1) | 1;
+        format!(
+            "node {node} can't leave: {needed} replicas need {needed} nodes and {staying} would \
+             stay; add one, or: flotilla set replicas {fewer}"
+        )
+    } else if !survey.shards.contains_key(&shard) {
+        format!("node {node} can't leave now: shard {shard} has no leader")
+    } else if silent.iter().any(|it| *it != node.to_string()) {
+        let silent = silent.join(", ");
+        format!("node {node} can't leave now: shard {shard} needs it while nodes {silent} are down")
+    } else {
+        let mib: u64 = shards.iter().map(|shard| survey.bytes_of(*shard)).sum::<u64>() >> 20;
+        format!(
+            "node {node} can't leave: no other node has room for shard {shard}, and {mib} MiB \
+             would remain; add a node, or free memory and disk on the others"
+        )
+    })
+}
+
+fn set(members: &mut Membership, setting: Setting) -> Result<(), String> {
+    let places = processes(members);
+    let settings = &mut members.settings;
+    match setting {
+        Setting::Replicas(count) if ![1, 3, 5].contains(&count) => {
+            return Err(format!("a shard has 1, 3 or 5 replicas, not {count}"));
+        }
+        Setting::Replicas(count) if usize::from(count) > places => {
+            return Err(format!(
+                "{count} replicas need {count} nodes and the cluster has {places}: add nodes first"
+            ));
+        }
+        Setting::Replicas(count) => (settings.replicas, settings.moves) = (Some(count), true),
+        Setting::ReplaceAfter(millis) => settings.replace_after_ms = millis,
+        Setting::CopyRate(rate) => settings.copy_rate = Some(rate),
+        Setting::Moves(moves) => settings.moves = moves,
+        Setting::SpreadLeaders(spreads) => settings.spreads_leaders = spreads,
+    }
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! The families of runs in which machines move to other addresses, stop, join and leave.
+
+use crate::config::{Config, Ending};
+use crate::fault::Fault;
+use crate::random::Random;
+use crate::scenario::{MILLI, Mix, SECOND, local};
+
+/// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
+/// disks, with a budget for copies that clients can use up.
+pub(crate) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    let nodes = *random.pick(&[3, 3, 5]);
+    config.layout = local(nodes, random.between(1, 3) as usize, 3);
+    config.ending = Ending::Whole;
+    config.node.snapshot_log_bytes = random.between(3, 24) << 10;
+    config.node.snapshot_bytes_per_second = random.between(96, 400) << 10;
+    config.node.catch_up_bytes = *random.pick(&[8 << 10, 32 << 10, 256 << 20]);
+    config.workload.filler = 600;
+    config.workload.cluster_clients = 0;
+    config.faults_until = random.between(8, 14) * SECOND;
+    mix.add(&[
+        (Fault::NewAddress, 8),
+        (Fault::Stop, 6),
+        (Fault::WipedDisk, 8),
+        (Fault::CrashLeader, 2),
+        (Fault::Isolate, 1),
+    ]);
+}
+
+/// A cluster of `serve` that machines join and leave while others crash, move and are cut off.
+pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    let nodes = *random.pick(&[1, 3, 3, 3]);
+    config.layout = local(nodes, random.between(1, 5) as usize, nodes);
+    config.joiners = random.between(4, 6) as usize - nodes;
+    config.ending = Ending::Whole;
+    config.node.snapshot_log_bytes = *random.pick(&[6 << 10, 24 << 10, 1 << 20]);
+    config.node.election_timeout_ms = random.between(120, 200);
+    config.node.heartbeat_ms = 30;
+    config.workload.filler = 300;
+    config.workload.cluster_clients = 0;
+    config.faults_until = random.between(10, 20) * SECOND;
+    mix.every = random.between(150, 600) * MILLI;
+    mix.add(&[
+        (Fault::Join, 8),
+        (Fault::Leave, 8),
+        (Fault::ChangeSetting, 3),
+        (Fault::NewAddress, 1),
+        (Fault::Stop, 1),
+        (Fault::Crash, 2),
+        (Fault::CrashLeader, 3),
+        (Fault::CrashWriter, 2),
+        (Fault::Isolate, 2),
+        (Fault::IsolateLeader, 2),
+        (Fault::Halves, 1),
+        (Fault::LongPause, 1),
+        (Fault::Clog, 1),
+        (Fault::SlowDisk, 1),
+    ]);
+    // A disk is lost only where no shard ever has a single replica.
+    if nodes == 3 && random.chance(60) {
+        config.replica_counts = &[3, 5];
+        mix.add(&[(Fault::WipedDisk, 6)]);
+    } else {
+        config.replica_counts = &[1, 3, 5];
+    }
+}

@@ -1,0 +1,200 @@
+//! `cargo xtask elastic`: how long it takes to replace, restart, add, remove and move nodes under
+//! load, and what the clients of the other nodes see of it.
+
+mod load;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+
+use crate::cluster::{flotilla, use_program};
+use crate::{cargo, target};
+use load::Load;
+
+/// The port of the first place.
+const FIRST_PORT: u16 = 7_400;
+/// No event may take longer.
+const PATIENCE: Duration = Duration::from_mins(5);
+const MB: u64 = 1_000_000;
+
+const EVENTS: [&str; 5] = ["wiped-16", "wiped-1", "restart", "join", "move"];
+
+/// Runs the events that are named, or all.
+pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
+    let mut events: Vec<&str> = options.iter().map(String::as_str).collect();
+    if let Some(at) = events.iter().position(|word| *word == "--program") {
+        use_program(Path::new(events.get(at + 1).context("--program names a file")?));
+        events.drain(at..at + 2);
+    } else {
+        ensure!(cargo("build --quiet --release --bin flotilla").status()?.success(), "no binary");
+    }
+    for event in if events.is_empty() { EVENTS.to_vec() } else { events } {
+        match event {
+            "wiped-16" => wiped(16)?,
+            "wiped-1" => wiped(1)?,
+            "restart" => restart()?,
+            "join" => join_leave_and_die()?,
+            "move" => move_all()?,
+            other => bail!("there is no event '{other}', but {}", EVENTS.join(", ")),
+        }
+    }
+    Ok(())
+}
+
+/// A node comes back with an empty disk while clients overwrite 600 MB at 44 MB/s.
+fn wiped(shards: u16) -> anyhow::Result<()> {
+    let mut cluster = Cluster::filled(shards, 600 * MB)?;
+    let load = Load::start(&[port(1), port(2)], 600 * MB, 44 * MB);
+    cluster.wait("the log is as long as it gets", |_| load.bytes() > 600 * MB)?;
+    eprintln!("{shards} shards before: {}", load.take_figures());
+    cluster.kill(3);
+    let began = Instant::now();
+    cluster.serve(3, 9)?;
+    let node = |status: &Value| status["nodes"][2].clone();
+    let status = cluster.wait("node 3 votes everywhere", |status| {
+        node(status)["disk"] == 1 && node(status)["ready"] == true
+    })?;
+    let (took, snapshots) = (began.elapsed(), &node(&status)["snapshots_received"]);
+    eprintln!("wiped node votes after {took:.1?}, {snapshots} snapshots: {}", load.take_figures());
+    load.finish()
+}
+
+/// Each node is restarted while clients use the other two.
+fn restart() -> anyhow::Result<()> {
+    let mut cluster = Cluster::filled(16, 100 * MB)?;
+    for place in 1..=3 {
+        let others: Vec<u16> = (1..=3).filter(|other| *other != place).map(port).collect();
+        let load = Load::start(&others, 100 * MB, 4 * MB);
+        cluster.wait("the load runs", |_| load.bytes() > 4 * MB)?;
+        cluster.terminate(place)?;
+        cluster.serve(place, place)?;
+        cluster.wait("the node leads again", |status| {
+            is_well(status, 3) && status["nodes"][usize::from(place) - 1]["leads"][3].is_u64()
+        })?;
+        eprintln!("restart of node {place}: {}", load.take_figures());
+        load.finish()?;
+    }
+    Ok(())
+}
+
+/// A fourth node joins 64 shards with 1 GB under load; another one leaves; a third one dies.
+fn join_leave_and_die() -> anyhow::Result<()> {
+    let mut cluster = Cluster::filled(64, 1_000 * MB)?;
+    let load = Load::start(&[port(1)], 1_000 * MB, 10 * MB);
+    cluster.wait("the load runs", |_| load.bytes() > 50 * MB)?;
+    eprintln!("64 shards before: {}", load.take_figures());
+    let began = Instant::now();
+    cluster.serve(4, 4)?;
+    let status = cluster.wait("node 4 has its share", |status| {
+        is_well(status, 4) && status["nodes"][3]["leads"][15].is_u64()
+    })?;
+    let (took, copies) = (began.elapsed(), &status["nodes"][3]["snapshots_received"]);
+    eprintln!("join: balanced after {took:.1?}, {copies} snapshots: {}", load.take_figures());
+    let began = Instant::now();
+    let left =
+        flotilla().args(["leave", "2", "--at", &address(1)]).stdout(Stdio::null()).status()?;
+    ensure!(left.success(), "node 2 has not left");
+    eprintln!("leave: {:.1?}: {}", began.elapsed(), load.take_figures());
+    cluster.kill(3);
+    let bytes = load.bytes();
+    cluster.wait("the load goes on", |_| load.bytes() > bytes + 30 * MB)?;
+    eprintln!("death of a node: {}", load.take_figures());
+    load.finish()
+}
+
+/// All nodes start at new addresses.
+fn move_all() -> anyhow::Result<()> {
+    let mut cluster = Cluster::filled(16, 100 * MB)?;
+    (1..=3).for_each(|place| cluster.kill(place));
+    cluster.seeds = [4, 5, 6];
+    let began = Instant::now();
+    (1..=3).try_for_each(|disk| cluster.serve(disk + 3, disk))?;
+    cluster.wait("the cluster serves", |status| is_well(status, 3))?;
+    eprintln!("all nodes at new addresses serve after {:.1?}", began.elapsed());
+    Ok(())
+}
+
+/// Whether so many nodes are ready, every shard has a leader, and nothing moves.
+fn is_well(status: &Value, nodes: usize) -> bool {
+    let all = status["nodes"].as_array().filter(|all| all.len() == nodes);
+    all.is_some_and(|all| all.iter().all(|node| node["ready"] == true))
+        && status["moves"][0].is_null()
+}
+
+fn port(place: u16) -> u16 {
+    FIRST_PORT + place
+}
+
+fn address(place: u16) -> String {
+    format!("127.0.0.1:{}", port(place))
+}
+
+/// Processes of `flotilla serve` by their places. Their logs stay in the target's directory.
+struct Cluster {
+    nodes: BTreeMap<u16, Child>,
+    seeds: [u16; 3],
+    shards: u16,
+    data: tempfile::TempDir,
+}
+
+impl Cluster {
+    /// Three nodes with so many bytes of values.
+    fn filled(shards: u16, bytes: u64) -> anyhow::Result<Self> {
+        let data = tempfile::tempdir_in(target())?;
+        let mut cluster = Self { nodes: BTreeMap::new(), seeds: [1, 2, 3], shards, data };
+        (1..=3).try_for_each(|place| cluster.serve(place, place))?;
+        cluster.wait("the cluster is founded", |status| is_well(status, 3))?;
+        load::fill(port(1), bytes)?;
+        Ok(cluster)
+    }
+
+    fn serve(&mut self, place: u16, disk: u16) -> anyhow::Result<()> {
+        let log = std::fs::File::create(target().join(format!("elastic-{place}.log")))?;
+        let mut node = flotilla();
+        node.args(["serve", "--insecure", "--seeds", &self.seeds.map(address).join(",")]);
+        node.args(["--port", &port(place).to_string(), "--shards", &self.shards.to_string()]);
+        node.arg("--data").arg(self.data.path().join(disk.to_string()));
+        self.nodes.insert(place, node.stdin(Stdio::null()).stderr(log).spawn()?);
+        Ok(())
+    }
+
+    fn terminate(&mut self, place: u16) -> anyhow::Result<()> {
+        let mut node = self.nodes.remove(&place).context("no node runs there")?;
+        Command::new("sh").args(["-c", &format!("kill {}", node.id())]).status()?;
+        ensure!(node.wait()?.success(), "the node has not stopped in good order");
+        Ok(())
+    }
+
+    fn kill(&mut self, place: u16) {
+        if let Some(mut node) = self.nodes.remove(&place) {
+            let _ = node.kill();
+            let _ = node.wait();
+        }
+    }
+
+    /// Waits until `flotilla status` says something, and returns that.
+    fn wait(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let output =
+                flotilla().args(["status", "--json", "--at", &address(self.seeds[0])]).output()?;
+            let status = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            if is_so(&status) {
+                return Ok(status);
+            }
+            ensure!(Instant::now() < until, "waited {PATIENCE:?} in vain: {what}");
+            thread::sleep(Duration::from_millis(300));
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.nodes.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.kill(it));
+    }
+}

@@ -1,0 +1,142 @@
+//! Clients that overwrite values at a fixed rate, and increment a counter with each batch.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+const VALUE_BYTES: u64 = 4_000;
+/// `SET`s that a connection sends at once.
+const BATCH: u64 = 16;
+const CONNECTIONS: u64 = 8;
+/// A prime, so that a connection walks through all keys in no particular order.
+const STRIDE: u64 = 7_919;
+
+/// The clients. An error reply ends its client, and [`Load::finish`] reports it.
+pub(super) struct Load {
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<anyhow::Result<()>>>,
+}
+
+struct Shared {
+    ends: AtomicBool,
+    bytes: AtomicU64,
+    /// Since when batches are timed, and how long each took.
+    times: Mutex<(Instant, Vec<Duration>)>,
+}
+
+impl Load {
+    /// Overwrites values of `bytes` in all at `bytes_per_second`, on the nodes at these ports.
+    pub(super) fn start(ports: &[u16], bytes: u64, bytes_per_second: u64) -> Self {
+        let times = Mutex::new((Instant::now(), Vec::new()));
+        let shared = Arc::new(Shared { ends: false.into(), bytes: 0.into(), times });
+        let every =
+            Duration::from_micros(CONNECTIONS * BATCH * VALUE_BYTES * 1_000_000 / bytes_per_second);
+        let client = |(number, &port): (u64, &u16)| {
+            let shared = Arc::clone(&shared);
+            thread::spawn(move || write(Client::connect(port, number)?, bytes, every, &shared))
+        };
+        let clients = (0..CONNECTIONS).zip(ports.iter().cycle()).map(client).collect();
+        Self { shared, clients }
+    }
+
+    /// The bytes that were written; `u64::MAX` once a client has failed.
+    pub(super) fn bytes(&self) -> u64 {
+        let has_failed = self.clients.iter().any(JoinHandle::is_finished);
+        if has_failed { u64::MAX } else { self.shared.bytes.load(Ordering::Relaxed) }
+    }
+
+    /// Rate and latencies since the last call.
+    pub(super) fn take_figures(&self) -> String {
+        let mut times = self.shared.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, mut times) = std::mem::replace(&mut *times, (Instant::now(), Vec::new()));
+        times.sort_unstable();
+        let bytes = times.len() as u64 * BATCH * VALUE_BYTES;
+        let rate = bytes as f64 / since.elapsed().as_secs_f64() / 1e6;
+        let [p99, longest] = [times.get(times.len() * 99 / 100), times.last()]
+            .map(|time| time.copied().unwrap_or_default());
+        format!("{rate:.1} MB/s, p99 {p99:.0?}, longest wait {longest:.0?}")
+    }
+
+    /// Ends the clients. Fails if one got an error, or its counter was not exact.
+    pub(super) fn finish(self) -> anyhow::Result<()> {
+        self.shared.ends.store(true, Ordering::Relaxed);
+        let join =
+            |client: JoinHandle<_>| client.join().map_err(|_| anyhow!("a client panicked"))?;
+        self.clients.into_iter().try_for_each(join)
+    }
+}
+
+/// Writes each key once.
+pub(super) fn fill(port: u16, bytes: u64) -> anyhow::Result<()> {
+    let (mut client, keys) = (Client::connect(port, 0)?, bytes / VALUE_BYTES);
+    (0..keys).step_by(256).try_for_each(|first| client.set(first..keys.min(first + 256)))
+}
+
+fn write(mut client: Client, bytes: u64, every: Duration, shared: &Shared) -> anyhow::Result<()> {
+    let keys = bytes / VALUE_BYTES;
+    let (mut next, mut due) = (client.number * keys / CONNECTIONS, Instant::now());
+    while !shared.ends.load(Ordering::Relaxed) {
+        let began = Instant::now();
+        client.set((next..next + BATCH).map(|key| key * STRIDE % keys))?;
+        shared.times.lock().unwrap_or_else(PoisonError::into_inner).1.push(began.elapsed());
+        shared.bytes.fetch_add(BATCH * VALUE_BYTES, Ordering::Relaxed);
+        // A client that was held up makes good a second at most.
+        due = (due + every).max(began.checked_sub(Duration::from_secs(1)).unwrap_or(began));
+        next += BATCH;
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+    }
+    Ok(())
+}
+
+struct Client {
+    stream: BufReader<TcpStream>,
+    number: u64,
+    /// The last value of its counter.
+    count: Option<u64>,
+    /// Does not compress.
+    value: Vec<u8>,
+}
+
+impl Client {
+    fn connect(port: u16, number: u64) -> anyhow::Result<Self> {
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream: BufReader::new(stream), number, count: None, value: Vec::new() })
+    }
+
+    /// Sets these keys, and increments the client's counter, which must rise by exactly one.
+    fn set(&mut self, keys: impl Iterator<Item = u64>) -> anyhow::Result<()> {
+        let (mut request, mut line, mut count) = (Vec::new(), String::new(), 0);
+        for key in keys {
+            let mut state = key + 1;
+            self.value.clear();
+            for _ in 0..VALUE_BYTES / 8 {
+                state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+                self.value.extend(state.to_le_bytes());
+            }
+            write!(request, "*3\r\n$3\r\nSET\r\n$10\r\n{key:010}\r\n${VALUE_BYTES}\r\n")?;
+            request.extend(&self.value);
+            request.extend(b"\r\n");
+            count += 1;
+        }
+        write!(request, "INCR counter:{}\r\n", self.number)?;
+        self.stream.get_mut().write_all(&request)?;
+        for _ in 0..=count {
+            line.clear();
+            self.stream.read_line(&mut line)?;
+            ensure!(line.starts_with(['+', ':']), "a client was answered '{}'", line.trim());
+        }
+        let counted = line[1..].trim().parse().context("the counter is no number")?;
+        let before = self.count.replace(counted);
+        ensure!(
+            before.is_none_or(|it| it + 1 == counted),
+            "a counter went from {before:?} to {counted}"
+        );
+        Ok(())
+    }
+}
