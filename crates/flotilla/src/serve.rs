@@ -47,7 +47,7 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
         config.stop_wait = Duration::from_secs(flags.stop_wait.unwrap_or(20));
         config.options.serve = Some(flotilla_server::Serve {
             seeds: seeds.clone(),
-            is_seed,
+            may_found: is_seed,
             founding_delay_ms: serve.founding_delay_ms.unwrap_or(FOUNDING_DELAY_MS),
             replicas: Some(serve.replicas),
         });

@@ -88,7 +88,7 @@ pub struct Serve {
     /// The addresses of the seeds.
     pub seeds: Vec<String>,
     /// Whether this node may found the cluster, with the other nodes of its layout.
-    pub is_seed: bool,
+    pub may_found: bool,
     /// Blank seeds found a cluster when no founded node has called for this long, milliseconds.
     pub founding_delay_ms: u64,
     /// The voters that each shard of a new cluster gets as soon as there are enough nodes.

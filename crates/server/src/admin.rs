@@ -152,9 +152,9 @@ async fn healthz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     }
 }
 
-/// 200 when this node knows the map, has loaded its replicas and does not stop; else the reasons.
-/// Shards without a leader and a lack of room are alerts in the lines that follow: another node
-/// would serve no better, and this one takes the deletes that make room.
+/// 200 when this node knows the map, has loaded its replicas, is not cut off and does not stop;
+/// else the reasons. Shards without a leader and a lack of room are alerts in the lines that
+/// follow: another node would serve no better, and this one takes the deletes that make room.
 async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     match watched.status() {
         _ if watched.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),

@@ -179,6 +179,10 @@ fn start_node(
     for part in secret.chunks_exact_mut(8) {
         part.copy_from_slice(&random()?.to_le_bytes());
     }
+    let mut serve = config.options.serve.clone();
+    if let Some(serve) = &mut serve {
+        serve.may_found &= !config.data.join(HAS_LEFT).exists();
+    }
     let boot = Boot {
         layout: config.layout.clone(),
         me: config.me,
@@ -197,6 +201,7 @@ fn start_node(
         durable: probe.durability,
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
+            serve,
             ..config.options.clone()
         },
     };
@@ -214,8 +219,14 @@ fn start_node(
     }
 }
 
+/// This file marks the directory of a node that has left. Such a node only joins: a single seed
+/// would found a second cluster while the members of the first are out of reach.
+const HAS_LEFT: &str = "has-left-a-cluster";
+
 /// Removes the log and the snapshots; other files in the directory stay.
 fn remove_data(directory: &Path) -> std::io::Result<()> {
+    std::fs::write(directory.join(HAS_LEFT), "")?;
+    std::fs::File::open(directory)?.sync_all()?;
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(flotilla_storage::is_own_file) {

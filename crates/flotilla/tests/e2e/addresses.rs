@@ -121,9 +121,19 @@ fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
     cluster.serve(1, 1);
     assert!(cluster.process(2).wait().success());
     counter.finish(cluster.port(1));
+}
 
-    cluster.kill(1);
-    wait_for("a shard without a leader is an alert", || {
+#[test]
+fn a_shard_without_a_leader_is_an_alert_and_the_node_stays_ready() {
+    let mut cluster = Seeded::start();
+    cluster.serve(4, 4);
+    wait_for("the fourth node has its share", || {
+        let status = cluster.status(4);
+        (status.data_replicas().count() == 3 && status.moves.is_empty()).then_some(())
+    });
+    cluster.wait_until_well();
+    (1..=2).for_each(|place| cluster.kill(place));
+    wait_for("the node says so", || {
         let answer = readyz(cluster.port(3));
         (answer.contains("200 OK") && answer.contains("no leader within reach")).then_some(())
     });

@@ -6,7 +6,8 @@
 //!
 //! Of two nodes the lower number dials the link. While a node misses a link, it also *introduces*
 //! itself every second at the seeds and at the last addresses of the missing nodes, whichever node
-//! answers there. Both sides exchange hellos and their directories, and close the connection.
+//! answers there. Both sides exchange hellos and their directories, and close the connection. Nodes
+//! of `serve` always call the seeds at which no member runs, so that a blank node there joins.
 //!
 //! Invariants: a new address never closes a working link; a disk that runs at one address is not
 //! taken for the node at a second address.
@@ -19,6 +20,7 @@ use flotilla_shard::NodeId;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::options::Serve;
 use crate::shards::Shards;
 use crate::transport::codec::{Announced, Control, Directory, Hello};
 
@@ -35,6 +37,8 @@ const TWIN_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 pub(crate) struct Introductions {
     /// The addresses from the command line.
     seeds: Vec<String>,
+    /// The member that has called this blank seed last: the other seeds may all have left.
+    caller: Option<String>,
     /// The open ones by address: the connection, and when it is closed.
     open: BTreeMap<String, (ConnId, Time)>,
     /// When the node looks for missing links next.
@@ -44,7 +48,7 @@ pub(crate) struct Introductions {
 impl Introductions {
     /// For a node that was started with these addresses; the first introductions are due then.
     pub(crate) fn new(seeds: Vec<String>, due: Time) -> Self {
-        Self { seeds, open: BTreeMap::new(), due }
+        Self { seeds, due, ..Self::default() }
     }
 }
 
@@ -79,7 +83,8 @@ impl Cluster {
         if cx.record.is_none() {
             // The founding dials the nodes of its list.
             addresses.retain(|address| cx.layout.node_at(address).is_none());
-        } else if missing().next().is_none() {
+            addresses.extend(self.introductions.caller.clone());
+        } else if missing().next().is_none() && cx.options.serve.is_none() {
             addresses.clear();
         } else {
             for peer in cx.peers.map.values().filter(|peer| peer.link.is_some()) {
@@ -101,6 +106,10 @@ impl Cluster {
         now: Now,
     ) -> Result<(), String> {
         if cx.record.is_none() {
+            let is_seed = |serve: &Serve| serve.seeds.contains(&cx.address);
+            if hello.cluster.is_some() && cx.options.serve.as_ref().is_some_and(is_seed) {
+                self.introductions.caller = Some(hello.address.clone());
+            }
             return Ok(());
         }
         if hello.cluster.is_none() {

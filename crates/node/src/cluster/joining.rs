@@ -46,7 +46,7 @@ impl Cluster {
     /// A founded node is in touch with this one: blank seeds must not found a second cluster
     /// while members of the first still hold its data.
     pub(crate) fn postpone_founding(&mut self, cx: &Context, now: Time) {
-        if let Some(seed) = cx.options.serve.as_ref().filter(|serve| serve.is_seed)
+        if let Some(seed) = cx.options.serve.as_ref().filter(|serve| serve.may_found)
             && cx.record.is_none()
         {
             self.found_at = now + seed.founding_delay_ms * 1_000;

@@ -79,7 +79,7 @@ impl Cluster {
         let seeds = serve.map_or(&boot.layout.nodes, |serve| &serve.seeds).clone();
         let is_blank = founding.record().is_none();
         let waits = if has_moved || is_blank { 0 } else { FIRST_INTRODUCTION_MICROS };
-        let seed = serve.filter(|serve| serve.is_seed && is_blank);
+        let seed = serve.filter(|serve| serve.may_found && is_blank);
         Self {
             founding,
             objections: Objections::default(),
@@ -126,7 +126,7 @@ impl Cluster {
 
     /// The addresses at which a blank node waits for an answer.
     pub(crate) fn missing_addresses(&self, cx: &Context) -> Vec<String> {
-        match cx.options.serve.as_ref().filter(|serve| !serve.is_seed) {
+        match cx.options.serve.as_ref().filter(|serve| !serve.may_found) {
             Some(_) if self.founding.wants_to_join() => Vec::new(),
             Some(serve) => serve.seeds.clone(),
             None => {

@@ -367,6 +367,11 @@ impl Checkers {
         Ok(())
     }
 
+    /// The machines of a shard's voters: the present set, and the sets just before it.
+    pub(crate) fn recent_voters(&self, shard: ShardId) -> impl Iterator<Item = &Vec<usize>> {
+        self.former_voters.get(&shard).into_iter().flatten().chain([&self.voters[&shard]])
+    }
+
     /// A leader of a shard counts on the voters on these machines.
     pub(crate) fn on_voters(&mut self, shard: ShardId, mut voters: Vec<usize>) {
         voters.sort_unstable();

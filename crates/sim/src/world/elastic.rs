@@ -35,6 +35,8 @@ pub(crate) struct Places {
     pub(crate) machines: BTreeMap<NodeId, usize>,
     /// The machines that are not started before they join.
     pub(crate) spare: BTreeSet<usize>,
+    /// The machines that have left once, and so found no cluster.
+    have_left: BTreeSet<usize>,
     /// The machines that were told to stop.
     stopping: BTreeSet<usize>,
     /// The replicas that were seen able to vote.
@@ -49,6 +51,7 @@ impl Places {
             given: all,
             machines: layout.node_ids().zip(0..).collect(),
             spare: (founders..all).collect(),
+            have_left: BTreeSet::new(),
             stopping: BTreeSet::new(),
             were_ready: BTreeSet::new(),
         }
@@ -70,8 +73,9 @@ impl World {
             return (layout, NodeId::at(at), options);
         }
         let is_seed = at < founders;
+        let may_found = is_seed && !self.places.have_left.contains(&at);
         let serve =
-            Serve { seeds, is_seed, founding_delay_ms: FOUNDING_DELAY_MS, replicas: Some(3) };
+            Serve { seeds, may_found, founding_delay_ms: FOUNDING_DELAY_MS, replicas: Some(3) };
         let site = Site { process: format!("machine {at}"), ..Site::default() };
         let options = Options { serve: Some(serve), takes_remote_joins: true, site, ..options };
         let alone =
@@ -243,6 +247,7 @@ impl World {
         (machine.disk, machine.founded, machine.spoiled) = (MemoryDisk::new(), false, false);
         machine.files.clear();
         machine.recent.clear();
+        self.places.have_left.insert(at);
         self.checkers.forget_disk(at);
         self.after(DARK_MIN, Happening::SwitchOn { at });
     }

@@ -72,8 +72,9 @@ impl World {
         let Inspection { shard, clock_ms, ahead_ms, .. } = *replica;
         let drift = self.config.drift_ppm;
         let reckoned = |at: &usize| self.machines[*at].clocks.furthest_ms(self.now, drift);
-        let voters: Vec<u64> = self.checkers.voters[&shard].iter().map(reckoned).collect();
-        let mut furthest = furthest_median_ms(voters);
+        let median =
+            |voters: &Vec<usize>| furthest_median_ms(voters.iter().map(reckoned).collect());
+        let mut furthest = self.checkers.recent_voters(shard).map(median).max().unwrap_or(0);
         if self.counters.fault(Fault::ClocksAhead) == 0 {
             let right = Clocks::new(0, self.config.skew_ms as i64);
             furthest = furthest.min(right.furthest_ms(self.now, drift));
