@@ -7,8 +7,12 @@
 //! with a waiting client removes an element.
 //!
 //! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
-//! leader, so no element is lost between a shard and a connected client. A client that times out
-//! gets a null reply or, if an attempt is in flight, that attempt's result.
+//! leader, so no element is lost between a shard and a connected client.
+//!
+//! A missing wake-up does not prove that the keys are empty: the wake-up may be in flight, or the
+//! shard may have no leader. So a client that times out gets a null reply only after an attempt has
+//! found nothing, or after a *probe*: a read of the keys' types, which costs no log entry. If the
+//! probe finds a value of the command's type, a last attempt follows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +41,10 @@ use crate::transport::codec::{BellNews, Since};
 /// The reply to a command that `CLIENT UNBLOCK ERROR` interrupts.
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
+/// The part numbers of an attempt's reply and a probe's replies. Lower numbers belong to `$` ids.
+const ATTEMPT: u32 = 1 << 30;
+const PROBE: u32 = ATTEMPT + 1;
+
 /// The blocked clients.
 #[derive(Debug, Default)]
 pub(crate) struct Sleepers {
@@ -45,6 +53,8 @@ pub(crate) struct Sleepers {
     due: BTreeSet<(Time, u64)>,
     /// The replies of finished attempts.
     tried: Vec<(u64, Vec<u8>)>,
+    /// The replies to probes, one per key.
+    probed: Vec<(u64, Vec<u8>)>,
     /// Clients whose `$` stream ids were just resolved.
     opened: Vec<u64>,
     /// For each shard, the term and node of the leader that holds the registrations.
@@ -64,7 +74,11 @@ struct Sleeper {
     is_first: bool,
     /// Whether an attempt is in flight.
     is_trying: bool,
-    /// The timeout or unblock reply, sent if the attempt in flight finds nothing.
+    /// Whether the keys may have had data all along: no attempt has found them empty.
+    needs_look: bool,
+    /// The number of keys for which the probe still lacks a reply.
+    probes: usize,
+    /// The timeout or unblock reply, sent if the probe or the attempt in flight finds nothing.
     end: Option<Vec<u8>>,
     /// The command's `$` stream ids. The client registers only after they are resolved.
     ends: Ends,
@@ -93,13 +107,25 @@ impl Sleepers {
         trying.is_some()
     }
 
-    /// Stores a stream's last id and returns true if client `number` waits for one.
-    pub(crate) fn take_end(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
-        let sleeper = self.all.get_mut(&number).filter(|it| !it.ends.are_known());
-        let Some(Sleeper { ends, args, .. }) = sleeper else { return false };
-        if let Some(named) = ends.learn(part, reply, args) {
-            *args = named;
-            self.opened.push(number);
+    /// Stores a shard's reply and returns true if `number` is a blocked client.
+    pub(crate) fn take_part(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
+        let Some(Sleeper { ends, args, is_trying, probes, .. }) = self.all.get_mut(&number) else {
+            return false;
+        };
+        match part {
+            ATTEMPT => self.tried.push((number, reply.to_vec())),
+            PROBE => self.probed.push((number, reply.to_vec())),
+            // An unresolved `$` ends the wait like a failed probe.
+            _ if reply.starts_with(b"-") && !*is_trying => {
+                *probes += 1;
+                self.probed.push((number, reply.to_vec()));
+            }
+            _ => {
+                if let Some(named) = ends.learn(part, reply, args) {
+                    *args = named;
+                    self.opened.push(number);
+                }
+            }
         }
         true
     }
@@ -111,9 +137,9 @@ impl Sleepers {
         }
     }
 
-    /// Whether finished attempts or resolved ids await processing.
+    /// Whether finished attempts, probes or resolved ids await processing.
     pub(crate) fn has_replies(&self) -> bool {
-        !self.tried.is_empty() || !self.opened.is_empty()
+        !self.tried.is_empty() || !self.probed.is_empty() || !self.opened.is_empty()
     }
 }
 
@@ -163,6 +189,8 @@ impl Clients {
             shards: concerned.into_iter().collect(),
             is_first: true,
             is_trying: false,
+            needs_look: true,
+            probes: 0,
             end: None,
             ends: Ends::default(),
         };
@@ -172,7 +200,7 @@ impl Clients {
         }
         let ends = Ends::of(cx, &sleeper.args);
         if !ends.are_known() {
-            self.ask_for_ends(number, &ends, sleeper.args.as_args().database());
+            self.ask_for_ends(cx, number, &ends, sleeper.args.as_args().database());
         }
         self.sleepers.all.insert(number, Sleeper { ends, ..sleeper });
         self.hang_bells(cx, shards, number, None, now.time);
@@ -220,7 +248,7 @@ impl Clients {
         }
     }
 
-    /// Processes resolved ids and finished attempts, and starts attempts for woken clients.
+    /// Processes resolved ids, attempts and probes, and starts attempts for woken clients.
     pub(crate) fn wake_sleepers(&mut self, cx: &mut Context, shards: &mut Shards) {
         for number in std::mem::take(&mut self.sleepers.opened) {
             self.hang_bells(cx, shards, number, None, cx.last_now.time);
@@ -229,28 +257,69 @@ impl Clients {
             self.on_attempt_reply(cx, shards, number, &reply);
         }
         for (_, since) in std::mem::take(&mut cx.news.rung) {
-            let Some(sleeper) = self.sleepers.all.get_mut(&since.number) else { continue };
-            let map = cx.map.as_ref().filter(|_| !sleeper.is_trying);
-            let request = map.and_then(|map| whole_request(sleeper.spec, &sleeper.args, map));
-            let Some(request) = request else { continue };
-            (sleeper.is_trying, sleeper.is_first) = (true, false);
-            let client = sleeper.client.clone();
-            if request.is_spread {
-                let requests = Requests::from_iter([request]);
-                let members = vec![Member::Parts(1, None)];
-                let positions = positions_of(&requests);
-                let gather = Gather::of_row(client.places[0], client.is_write, members, positions);
-                self.begin_over_shards(cx, client, requests, &[], gather);
-                continue;
-            }
-            let (shard, slot) = (request.shard, request.slot);
+            self.begin_attempt(cx, since.number);
+        }
+        for (number, reply) in std::mem::take(&mut self.sleepers.probed) {
+            self.on_probe_reply(cx, shards, number, &reply);
+        }
+    }
+
+    /// Executes a blocked client's command, unless an attempt is in flight. Supersedes a probe.
+    fn begin_attempt(&mut self, cx: &mut Context, number: u64) {
+        let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
+        let map = cx.map.as_ref().filter(|_| !sleeper.is_trying);
+        let request = map.and_then(|map| whole_request(sleeper.spec, &sleeper.args, map));
+        let Some(request) = request else { return };
+        (sleeper.is_trying, sleeper.is_first, sleeper.probes) = (true, false, 0);
+        let client = sleeper.client.clone();
+        if request.is_spread {
+            let requests = Requests::from_iter([request]);
+            let members = vec![Member::Parts(1, None)];
+            let positions = positions_of(&requests);
+            let gather = Gather::of_row(client.places[0], client.is_write, members, positions);
+            return self.begin_over_shards(cx, client, requests, &[], gather);
+        }
+        let (shard, slot) = (request.shard, request.slot);
+        let Some(stream) = self.streams.get_mut(shard) else { return };
+        let reply_to = ReplyTo::Transaction { number, shard, part: ATTEMPT };
+        let way = if client.is_write { Way::Write } else { Way::Read };
+        let deadline = if client.is_write { Time::NEVER } else { cx.hold_until() };
+        let args = request.into_args();
+        let ask = Ask { slot, joined: false, args, reply_to, deadline };
+        stream.ask(way, ask, &mut OpenRequests::default(), &mut self.last_seq);
+    }
+
+    /// Reads the type of each key that a client waits for. Returns false if no shard can be asked.
+    fn begin_probe(&mut self, cx: &Context, number: u64) -> bool {
+        let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return false };
+        for key in awaited_keys(sleeper.spec, sleeper.args.as_args()) {
+            let slot = slot_of(key);
+            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) else { continue };
             let Some(stream) = self.streams.get_mut(shard) else { continue };
-            let reply_to = ReplyTo::Transaction { number: since.number, shard, part: 0 };
-            let way = if client.is_write { Way::Write } else { Way::Read };
-            let deadline = if client.is_write { Time::NEVER } else { cx.hold_until() };
-            let args = request.into_args();
-            let ask = Ask { slot, joined: false, args, reply_to, deadline };
-            stream.ask(way, ask, &mut OpenRequests::default(), &mut self.last_seq);
+            let args =
+                ArgsBuf::from_slices(&[b"TYPE", key]).with_context_of(sleeper.args.as_args());
+            let reply_to = ReplyTo::Transaction { number, shard, part: PROBE };
+            let deadline = cx.hold_until();
+            let ask = Ask { slot: slot.0, joined: false, args, reply_to, deadline };
+            stream.ask(Way::Read, ask, &mut OpenRequests::default(), &mut self.last_seq);
+            sleeper.probes += 1;
+        }
+        sleeper.probes > 0
+    }
+
+    /// Starts a last attempt if the probed key may have data. Replies to the client if the probe
+    /// has failed, or if no key has data.
+    fn on_probe_reply(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, reply: &[u8]) {
+        let sleeper = self.sleepers.all.get_mut(&number).filter(|it| it.probes > 0);
+        let Some(sleeper) = sleeper else { return };
+        sleeper.probes -= 1;
+        let now = cx.last_now.time;
+        if reply == awaited_type(sleeper.spec) {
+            self.begin_attempt(cx, number);
+        } else if reply.starts_with(b"-") {
+            self.end_sleep(cx, shards, number, reply, now);
+        } else if let Some(end) = sleeper.end.take_if(|_| sleeper.probes == 0) {
+            self.end_sleep(cx, shards, number, &end, now);
         }
     }
 
@@ -265,11 +334,14 @@ impl Clients {
         let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
         sleeper.is_trying = false;
         let now = cx.last_now.time;
-        // An attempt that reached no leader counts as having found nothing.
-        if !is_out_of_reach(reply) && !found_nothing(sleeper.spec, reply) {
+        if found_nothing(sleeper.spec, reply) {
+            sleeper.needs_look = false;
+        } else if !is_out_of_reach(reply) {
             return self.end_sleep(cx, shards, number, reply, now);
         }
         match sleeper.end.take() {
+            // No attempt has reached a leader, so a null reply could be false.
+            Some(_) if sleeper.needs_look => self.end_sleep(cx, shards, number, reply, now),
             Some(end) => self.end_sleep(cx, shards, number, &end, now),
             None => self.hang_bells(cx, shards, number, None, now),
         }
@@ -290,13 +362,15 @@ impl Clients {
         shards: &mut Shards,
         (id, by_error): (u64, bool),
     ) {
-        let sleeper = self.sleepers.all.iter().find(|(_, it)| it.client.number == id);
-        if let Some((&number, _)) = sleeper {
+        let sleeper = self.sleepers.all.iter_mut().find(|(_, it)| it.client.number == id);
+        if let Some((&number, sleeper)) = sleeper {
+            // The operator ends the wait, whatever the keys hold.
+            sleeper.needs_look = false;
             self.wake(cx, shards, number, by_error, cx.last_now.time);
         }
     }
 
-    /// Unblocks a client with a null reply, an error, or the result of its attempt in flight.
+    /// Unblocks a client with a null reply, an error, or the result of a probe or an attempt.
     fn wake(
         &mut self,
         cx: &mut Context,
@@ -312,10 +386,11 @@ impl Clients {
             Some(Protocol::Resp3) => b"_\r\n".to_vec(),
             _ => b"*-1\r\n".to_vec(),
         };
+        let (is_trying, needs_look) = (sleeper.is_trying, sleeper.needs_look);
+        let must_wait = is_trying || (needs_look && self.begin_probe(cx, number));
         match self.sleepers.all.get_mut(&number) {
-            Some(sleeper) if sleeper.is_trying => sleeper.end = Some(end),
-            Some(_) => self.end_sleep(cx, shards, number, &end, now),
-            None => {}
+            Some(sleeper) if must_wait => sleeper.end = Some(end),
+            _ => self.end_sleep(cx, shards, number, &end, now),
         }
     }
 
@@ -374,6 +449,15 @@ impl Clients {
         self.on_closed(cx, shards, conn, now);
         cx.outputs.push(Output::Close { conn });
         true
+    }
+}
+
+/// The reply of `TYPE` for the values that a blocking command waits for.
+fn awaited_type(spec: &Spec) -> &'static [u8] {
+    match spec.group {
+        "list" => b"+list\r\n",
+        "sorted-set" => b"+zset\r\n",
+        _ => b"+stream\r\n",
     }
 }
 
@@ -509,5 +593,64 @@ mod tests {
         host.ask("SWAPDB 0 1");
         assert_eq!(host.take_answer_of(OTHERS[0]), "*2\r\n$5\r\nqueue\r\n$1\r\nb\r\n");
         assert_eq!(CLIENT, ConnId(1));
+    }
+
+    /// Hides the leader of the only data shard from the clients, and returns the leader's term.
+    fn lose_leader(host: &mut Host) -> u64 {
+        let leaders = &mut host.node.shards.leaders;
+        leaders.forget(ShardId(1), host.node.cx.me);
+        leaders.get(ShardId(1)).0
+    }
+
+    #[test]
+    fn a_timeout_does_not_hide_data_that_was_there() {
+        for (command, expected) in [
+            ("BLPOP none list 0.001", "*2\r\n$4\r\nlist\r\n$1\r\na\r\n"),
+            ("BZPOPMIN zset 0.001", "*3\r\n$4\r\nzset\r\n"),
+            ("XREAD BLOCK 1 STREAMS s 0", "*1\r\n*2\r\n$1\r\ns\r\n"),
+            ("XREAD BLOCK 1 STREAMS none s $ 0", "*1\r\n*2\r\n$1\r\ns\r\n"),
+            ("XREAD BLOCK 1 STREAMS s $", "*-1\r\n"),
+            ("BLPOP none 0.001", "*-1\r\n"),
+        ] {
+            let mut host = host(1);
+            for write in ["RPUSH list a", "ZADD zset 1 a", "XADD s 1-1 f v"] {
+                host.ask(write);
+            }
+            let term = lose_leader(&mut host);
+            host.ask_as(OTHERS[0], command);
+            host.wait(20_000);
+            host.node.shards.leaders.learn(ShardId(1), term, host.node.cx.me);
+            host.wait(100_000);
+            let answer = host.take_answer_of(OTHERS[0]);
+            assert!(answer.starts_with(expected), "{command}: {answer}");
+            assert!(host.node.clients.sleepers.all.is_empty(), "{command}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_without_a_leader_is_an_error() {
+        let mut host = host(1);
+        lose_leader(&mut host);
+        let commands = ["XREAD BLOCK 0 STREAMS s $", "BLPOP queue 0.1", "GET behind"];
+        for (conn, command) in OTHERS.into_iter().zip(commands) {
+            host.ask_as(conn, command);
+        }
+        host.wait((host.node.cx.options.hold_ms + 200) * 1_000);
+        for conn in OTHERS {
+            let answer = host.take_answer_of(conn);
+            assert!(answer.starts_with("-CLUSTERDOWN "), "{answer}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_on_an_empty_key_writes_no_log_entry() {
+        let mut host = host(1);
+        host.ask("SET a x");
+        let entries = |host: &Host| host.disk[&ShardId(1)].entries.len();
+        let before = entries(&host);
+        host.ask_as(OTHERS[0], "BLPOP queue 0.001");
+        host.wait(10_000);
+        assert_eq!(host.take_answer_of(OTHERS[0]), "*-1\r\n");
+        assert_eq!(entries(&host), before);
     }
 }

@@ -5,7 +5,6 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_words};
-use flotilla_raft::Time;
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
@@ -56,15 +55,16 @@ impl Ends {
 }
 
 impl Clients {
-    /// Requests the ids without a deadline: waiting for a leader loses nothing.
-    pub(crate) fn ask_for_ends(&mut self, number: u64, ends: &Ends, database: u8) {
+    /// Requests the ids. The reads need the usual deadline, because a shard's reads time out in
+    /// their order: a read without a deadline would keep all later reads waiting.
+    pub(crate) fn ask_for_ends(&mut self, cx: &Context, number: u64, ends: &Ends, database: u8) {
         for (end, part) in ends.0.iter().zip(0..) {
             let Some(stream) = self.streams.get_mut(end.shard) else { continue };
             let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", b"LASTID", &end.key]);
             args.set_database(database);
             let reply_to = ReplyTo::Transaction { number, shard: end.shard, part };
             let slot = slot_of(&end.key).0;
-            let ask = Ask { slot, joined: false, args, reply_to, deadline: Time::NEVER };
+            let ask = Ask { slot, joined: false, args, reply_to, deadline: cx.hold_until() };
             stream.ask(Way::Read, ask, &mut OpenRequests::default(), &mut self.last_seq);
         }
     }

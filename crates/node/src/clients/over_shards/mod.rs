@@ -297,8 +297,7 @@ impl Clients {
         (number, shard, part): (u64, ShardId, u32),
         reply: &[u8],
     ) {
-        if self.sleepers.take_end(number, part, reply)
-            || self.sleepers.take_reply(Some(number), reply)
+        if self.sleepers.take_part(number, part, reply)
             || self.take_versions(number, reply)
             || self.take_answer_about_users(cx, number, reply)
         {
