@@ -585,7 +585,7 @@ fn a_stream_has_something_for_who_has_not_read_it() {
     let read = "XREAD BLOCK 0 STREAMS s 1";
     let take = "XREADGROUP GROUP g c COUNT 2 BLOCK 0 STREAMS s >";
     assert_eq!(supply(&single, read), Supply::Nothing);
-    assert_eq!(supply(&single, take), Supply::WrongKind);
+    assert_eq!(supply(&single, take), Supply::For(usize::MAX), "the reply is an error");
     single.line("XADD s 1-0 a 1");
     single.line("XGROUP CREATE s g 1");
     assert_eq!([read, take].map(|line| supply(&single, line)), [Supply::WrongKind; 2]);

@@ -653,4 +653,37 @@ mod tests {
         assert_eq!(host.take_answer_of(OTHERS[0]), "*-1\r\n");
         assert_eq!(entries(&host), before);
     }
+
+    #[test]
+    fn a_consumer_gets_an_error_when_its_group_is_gone() {
+        for (removal, code) in [
+            ("DEL d", "-NOGROUP "),
+            ("PEXPIRE d 5", "-NOGROUP "),
+            ("RENAME d e", "-NOGROUP "),
+            ("FLUSHALL", "-NOGROUP "),
+            ("SWAPDB 0 1", "-NOGROUP "),
+            ("XGROUP DESTROY d g", "-NOGROUP "),
+            ("SET d x", "-WRONGTYPE "),
+        ] {
+            let mut host = host(1);
+            host.ask("XGROUP CREATE d g $ MKSTREAM");
+            host.ask_as(OTHERS[0], "XREAD BLOCK 0 STREAMS d 0");
+            for conn in &OTHERS[1..] {
+                host.ask_as(*conn, "XREADGROUP GROUP g c BLOCK 0 STREAMS d >");
+            }
+            host.wait(10_000);
+            host.ask(removal);
+            host.wait(200_000);
+            let [reader, consumers @ ..] = OTHERS.map(|conn| host.take_answer_of(conn));
+            assert_eq!(reader, "", "{removal}: XREAD waits on");
+            assert!(consumers.iter().all(|it| it.starts_with(code)), "{removal}: {consumers:?}");
+        }
+    }
+
+    #[test]
+    fn an_id_that_the_command_does_not_take_is_an_error_at_once() {
+        let mut host = host(1);
+        host.ask("XREAD BLOCK 500 STREAMS a >");
+        assert!(host.take_answer().starts_with("-ERR The > ID can be specified only"));
+    }
 }

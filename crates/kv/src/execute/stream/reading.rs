@@ -149,6 +149,15 @@ impl<'a> Asked<'a> {
         self.keys
     }
 
+    /// Whether the command accepts this id.
+    fn accepts(self, id: &[u8]) -> bool {
+        match id {
+            b"$" | b"+" => self.group.is_none(),
+            b">" => self.group.is_some(),
+            _ => strict_id(id).is_ok(),
+        }
+    }
+
     /// The keys, each with the argument number of its id and the id.
     pub(crate) fn streams(self) -> impl Iterator<Item = (&'a [u8], usize, &'a [u8])> {
         let (first, count) = self.keys;
@@ -198,15 +207,18 @@ pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
 /// Whether a key with this value can serve a client that is blocked on a stream read.
 pub(crate) fn supply(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Supply {
     let Ok(asked) = Asked::parse(args) else { return Supply::Nothing };
-    if !asked.streams().all(|(.., id)| matches!(id, b"$" | b"+" | b">") || strict_id(id).is_ok()) {
+    if !asked.streams().all(|(.., id)| asked.accepts(id)) {
         return Supply::WrongKind;
     }
     let stream = value.and_then(stream_of);
     let id = asked.streams().find(|(name, ..)| *name == key).map(|(.., id)| id);
     let (Some(stream), Some(id)) = (stream, id) else {
-        // Without its group a consumer gets an error.
-        let is_nothing = value.is_none() && asked.group.is_none();
-        return if is_nothing { Supply::Nothing } else { Supply::WrongKind };
+        return match (asked.group, value) {
+            // Without its stream a consumer gets an error, even if the consumer is blocked.
+            (Some(_), _) => Supply::For(usize::MAX),
+            (None, Some(_)) => Supply::WrongKind,
+            (None, None) => Supply::Nothing,
+        };
     };
     let entries = stream.entries();
     let Some((group, _)) = asked.group else {

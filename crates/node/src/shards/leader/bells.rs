@@ -36,6 +36,8 @@ pub(crate) type Sleeper = (Since, NodeId);
 pub(crate) struct Bells {
     all: BTreeMap<Sleeper, Bell>,
     by_key: BTreeMap<AwaitedKey, BTreeSet<Sleeper>>,
+    /// The clients in `by_key` that run `XREADGROUP`. A missing key wakes them, for an error.
+    consumers: BTreeMap<AwaitedKey, BTreeSet<Sleeper>>,
     /// The next timeout of a woken client; may be stale.
     late_at: Option<Time>,
 }
@@ -71,6 +73,9 @@ impl Bells {
         for (key, _) in &keys {
             machine.set_awaited(*key, true);
             self.by_key.entry(*key).or_default().insert(sleeper);
+            if spec.name == "xreadgroup" {
+                self.consumers.entry(*key).or_default().insert(sleeper);
+            }
         }
         let awaited: Vec<AwaitedKey> = keys.iter().map(|(key, _)| *key).collect();
         self.all.insert(sleeper, Bell { args, keys, rung: None });
@@ -95,6 +100,12 @@ impl Bells {
         let Some(bell) = self.all.remove(&sleeper) else { return Vec::new() };
         let mut left = Vec::new();
         for (key, _) in bell.keys {
+            if let Some(consumers) = self.consumers.get_mut(&key) {
+                consumers.remove(&sleeper);
+                if consumers.is_empty() {
+                    self.consumers.remove(&key);
+                }
+            }
             let Some(sleepers) = self.by_key.get_mut(&key) else { continue };
             sleepers.remove(&sleeper);
             if sleepers.is_empty() {
@@ -164,6 +175,7 @@ impl Bells {
                 }
                 // Later clients may wait for another type of value.
                 Some(Supply::WrongKind) => {}
+                Some(Supply::Nothing) if self.consumers.contains_key(&key) => {}
                 _ => break,
             }
         }
