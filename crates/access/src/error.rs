@@ -62,11 +62,26 @@ pub enum RulesError {
     TooLong(usize),
 }
 
-/// A rule as an error repeats it: what may be a password is left out.
+/// The first bytes of rules about passwords.
+const SECRET_SIGNS: &[u8] = b"><#!";
+/// The first bytes of rules about commands, keys and channels, and the end of a selector.
+const OPEN_SIGNS: &[u8] = b"+-~%&)";
+
+/// A rule as an error repeats it, with possible passwords redacted. A word without a sign may be a
+/// password whose `>` was forgotten.
 pub(crate) fn without_passwords(rule: &[u8]) -> String {
-    let words = shown(rule).split(|byte| *byte == b' ').map(|word| {
-        let secret = word.iter().position(|byte| b"><#!".contains(byte));
-        let (open, hidden) = word.split_at(secret.map_or(word.len(), |at| at + 1));
+    // A password may contain spaces.
+    let is_password = rule.first().is_some_and(|sign| SECRET_SIGNS.contains(sign));
+    let words = shown(rule).split(|byte| *byte == b' ' && !is_password).map(|word| {
+        let start = usize::from(word.starts_with(b"("));
+        let is_sign = |sign: &u8| OPEN_SIGNS.contains(sign) || SECRET_SIGNS.contains(sign);
+        let open_bytes = if word.get(start).is_some_and(is_sign) {
+            let secret = word.iter().position(|byte| SECRET_SIGNS.contains(byte));
+            secret.map_or(word.len(), |at| at + 1)
+        } else {
+            start
+        };
+        let (open, hidden) = word.split_at(open_bytes);
         let hidden = if hidden.is_empty() { "" } else { "(redacted)" };
         String::from_utf8_lossy(open).into_owned() + hidden
     });
@@ -85,7 +100,11 @@ mod tests {
             ("#2c26", "#(redacted)"),
             ("(+get >secret ~a)", "(+get >(redacted) ~a)"),
             ("(>secret)", "(>(redacted)"),
-            ("x\0>secret", "x"),
+            ("+x\0>secret", "+x"),
+            ("secret", "(redacted)"),
+            ("sec>ret", "(redacted)"),
+            ("<a -long secret", "<(redacted)"),
+            ("(secret +get secret)", "((redacted) +get (redacted)"),
         ];
         for (rule, expected) in cases {
             assert_eq!(without_passwords(rule.as_bytes()), expected);

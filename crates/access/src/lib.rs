@@ -33,7 +33,7 @@
 //!   key is compared with the patterns.
 //!
 //! # Differences from Redis
-//! - `ACL SETUSER` tells no passwords in errors.
+//! - `ACL SETUSER` tells no passwords in errors, nor words without a sign, which may be passwords.
 //! - The rules about commands are described as they were given, in their order. Redis 7.0 finds
 //!   others that allow the same.
 //! - `%~pattern`, which allows nothing, is a syntax error.

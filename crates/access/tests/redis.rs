@@ -104,10 +104,16 @@ fn outcome(reply: Value) -> String {
         other => panic!("{other:?}"),
     };
     let Some((before, rest)) = text.split_once(" '") else { return text };
-    let (rule, behind) = rest.rsplit_once('\'').expect("a quote is closed");
-    let words = rule.split(' ').map(|word| match word.find(['<', '>', '#', '!']) {
-        Some(at) if at + 1 < word.len() => format!("{}(redacted)", &word[..=at]),
-        _ => word.to_owned(),
+    let (rule, behind) = rest.split_once('\'').expect("a quote is closed");
+    let words = rule.split(' ').map(|word| {
+        let bare = word.strip_prefix('(').unwrap_or(word);
+        if bare.starts_with(char::is_alphabetic) {
+            return format!("{}(redacted)", &word[..word.len() - bare.len()]);
+        }
+        match word.find(['<', '>', '#', '!']) {
+            Some(at) if at + 1 < word.len() => format!("{}(redacted)", &word[..=at]),
+            _ => word.to_owned(),
+        }
     });
     format!("{before} '{}'{behind}", words.collect::<Vec<_>>().join(" "))
 }

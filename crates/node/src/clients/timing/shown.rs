@@ -15,28 +15,64 @@ const SECRET_SETTINGS: [&[u8]; 2] = [b"pass", b"masterauth"];
 
 /// The arguments, with each password redacted.
 pub(crate) fn secrets_left_out(args: Args<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
-    let is = |word: &[u8], name: &[u8]| word.eq_ignore_ascii_case(name);
-    let name = args.name().unwrap_or_default();
-    let (is_auth, is_hello, is_config) =
-        (is(name, b"auth"), is(name, b"hello"), is(name, b"config"));
-    // As in Redis, `ACL SETUSER` hides even the user's name.
-    let is_rules = is(name, b"acl") && args.get(1).is_some_and(|verb| is(verb, b"setuser"));
-    let mut secrets = if is_auth { usize::MAX } else { 0 };
-    args.iter().enumerate().map(move |(at, word)| {
-        if at == 0 {
-            return word;
+    let mut scan = Scan::default();
+    args.iter().map(move |word| if scan.is_secret(word) { REDACTED } else { word })
+}
+
+/// Finds the passwords of a command, word by word.
+#[derive(Debug, Default)]
+struct Scan<'a> {
+    /// The name and the first argument of the innermost command so far.
+    name: &'a [u8],
+    verb: &'a [u8],
+    /// The index of the next word in that command.
+    at: usize,
+    /// How many of the next words are secret.
+    secrets: usize,
+}
+
+impl<'a> Scan<'a> {
+    /// Takes the next word, and returns whether the word may be a password.
+    fn is_secret(&mut self, word: &'a [u8]) -> bool {
+        let is_secret = self.secrets > 0;
+        self.secrets = self.secrets.saturating_sub(1);
+        match self.at {
+            0 => (self.name, self.verb) = (word, b""),
+            1 => self.verb = word,
+            _ => {}
         }
-        if secrets > 0 || (is_rules && at > 1) {
-            secrets = secrets.saturating_sub(1);
-            return REDACTED;
+        self.secrets = self.secrets.max(self.secrets_after(word));
+        self.at = if self.is_before_command() { 0 } else { self.at + 1 };
+        is_secret
+    }
+
+    /// How many secret words follow the current word.
+    fn secrets_after(&self, word: &[u8]) -> usize {
+        let Self { name, verb, at, .. } = *self;
+        // As in Redis, `ACL SETUSER` hides even the user's name.
+        if is(name, "auth") || (is(name, "acl") && is(verb, "setuser")) {
+            usize::MAX
+        } else if is(name, "hello") || is(name, "migrate") {
+            // Each `AUTH` counts, even as a value: the request may be malformed.
+            if is(word, "auth") || is(word, "auth2") { 2 } else { 0 }
+        } else {
+            usize::from(is(name, "config") && at.is_multiple_of(2) && is_secret_setting(word))
         }
-        if is_hello && is(word, b"auth") {
-            secrets = 2;
-        } else if is_config && at % 2 == 0 && is_secret_setting(word) {
-            secrets = 1;
+    }
+
+    /// Whether the remaining words are another command, as in `ACL DRYRUN user AUTH password`.
+    fn is_before_command(&self) -> bool {
+        let Self { name, verb, at, .. } = *self;
+        match at {
+            1 => is(name, "command") && (is(verb, "getkeys") || is(verb, "getkeysandflags")),
+            2 => is(name, "acl") && is(verb, "dryrun"),
+            _ => false,
         }
-        word
-    })
+    }
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 fn is_secret_setting(name: &[u8]) -> bool {
@@ -99,6 +135,17 @@ mod tests {
             ("ACL setuser ann >pw", "ACL setuser (redacted) (redacted)"),
             ("ACL GETUSER ann", "ACL GETUSER ann"),
             ("SET auth secret", "SET auth secret"),
+            (
+                "HELLO 2 SETNAME auth AUTH a b",
+                "HELLO 2 SETNAME auth (redacted) (redacted) (redacted)",
+            ),
+            ("ACL DRYRUN auth GET a", "ACL DRYRUN auth GET a"),
+            (
+                "ACL DRYRUN a CONFIG SET requirepass b",
+                "ACL DRYRUN a CONFIG SET requirepass (redacted)",
+            ),
+            ("COMMAND GETKEYS ACL DRYRUN a AUTH b", "COMMAND GETKEYS ACL DRYRUN a AUTH (redacted)"),
+            ("COMMAND GETKEYS MIGRATE h AUTH b", "COMMAND GETKEYS MIGRATE h AUTH (redacted)"),
         ] {
             assert_eq!(shown(line), expected);
         }
