@@ -9,6 +9,7 @@ use flotilla_kv::command::{NUMBERS, Spec, all, by_full_name};
 
 use crate::category::{category, is_of};
 use crate::error::RuleError;
+use crate::missing_commands::is_rule_of_redis;
 
 /// Words of the set.
 const WORDS: usize = NUMBERS.div_ceil(u64::BITS as usize);
@@ -16,7 +17,7 @@ const WORDS: usize = NUMBERS.div_ceil(u64::BITS as usize);
 /// What is done with rules about commands and categories that this version does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// They are an error: somebody has just typed them.
+    /// They are an error: somebody has just typed them. Commands of Redis are exempt.
     Refused,
     /// They are kept without an effect: another version knows them.
     Kept,
@@ -71,7 +72,8 @@ impl Commands {
             return Ok(());
         }
         match self.change(allows, &name) {
-            Err(RuleError::UnknownCommand) if unknown == Unknown::Kept => {}
+            Err(RuleError::UnknownCommand)
+                if unknown == Unknown::Kept || is_rule_of_redis(allows, &name) => {}
             outcome => outcome?,
         }
         self.remember(allows, name);
@@ -206,5 +208,19 @@ mod tests {
         assert_eq!(out, b"-@all +get +future +@future +config|future");
         let wrong = commands.apply(true, b"config|get|x", Unknown::Kept);
         assert_eq!(wrong, Err(RuleError::FirstArgumentOfSubcommand));
+    }
+
+    #[test]
+    fn rules_may_name_commands_that_only_redis_has() {
+        let rules = "-shutdown -save -replicaof +migrate +role -config|rewrite +module|list \
+                     +replicaof|no +debug|jmap";
+        assert_eq!(described(rules), format!("-@all {rules}"));
+        let mut commands = Commands::none();
+        commands.apply(true, b"config|rewrite", Unknown::Refused).expect("Redis has it");
+        assert_eq!(commands.allowed, Commands::none().allowed);
+        for rule in ["+shutdwn", "+module|nosuch", "-replicaof|no", "+role|", "+config|rewrite|x"] {
+            let (sign, name) = rule.as_bytes().split_at(1);
+            assert!(commands.apply(sign == b"+", name, Unknown::Refused).is_err(), "{rule}");
+        }
     }
 }

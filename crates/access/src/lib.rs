@@ -36,6 +36,7 @@
 //! - `ACL SETUSER` tells no passwords in errors, nor words without a sign, which may be passwords.
 //! - The rules about commands are described as they were given, in their order. Redis 7.0 finds
 //!   others that allow the same.
+//! - A rule about a command of Redis that Flotilla lacks is kept, and has no effect.
 //! - `%~pattern`, which allows nothing, is a syntax error.
 //! - A user has at most 64 KiB of rules, and a pattern 1 KiB.
 
@@ -45,6 +46,7 @@ mod denied;
 mod error;
 mod http;
 mod log;
+mod missing_commands;
 mod password;
 mod pattern;
 mod secrets;

@@ -111,7 +111,8 @@ const ACL_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of rules",
         difference: "Counts on every node, also for connected clients; those of a user that is \
                      `off` are closed. Not inside `MULTI`. A user has at most 64 KiB of rules, a \
-                     pattern 1 KiB. Errors repeat no passwords.",
+                     pattern 1 KiB. Errors repeat no passwords. A rule about a command that only \
+                     Redis has, such as `-shutdown`, is kept and has no effect.",
         level: 1,
         ..ACL_ADMIN
     },

@@ -1,0 +1,79 @@
+//! The commands of Redis 7.4 that Flotilla lacks.
+//!
+//! Rules copied from Redis often name them, as in `-shutdown`. Such a rule is accepted and has no
+//! effect, while a misspelled name remains an error.
+
+/// The full names of the missing commands and subcommands.
+const MISSING: &[&str] = &[
+    "bgrewriteaof",
+    "bgsave",
+    "cluster|addslots",
+    "cluster|addslotsrange",
+    "cluster|bumpepoch",
+    "cluster|count-failure-reports",
+    "cluster|delslots",
+    "cluster|delslotsrange",
+    "cluster|failover",
+    "cluster|flushslots",
+    "cluster|forget",
+    "cluster|getkeysinslot",
+    "cluster|meet",
+    "cluster|replicate",
+    "cluster|reset",
+    "cluster|saveconfig",
+    "cluster|set-config-epoch",
+    "cluster|setslot",
+    "cluster|slaves",
+    "command|getkeysandflags",
+    "config|rewrite",
+    "failover",
+    "lastsave",
+    "migrate",
+    "module",
+    "module|help",
+    "module|list",
+    "module|load",
+    "module|loadex",
+    "module|unload",
+    "pfdebug",
+    "pfselftest",
+    "psync",
+    "replconf",
+    "replicaof",
+    "restore-asking",
+    "role",
+    "save",
+    "script|debug",
+    "shutdown",
+    "slaveof",
+    "sync",
+];
+
+/// Whether Redis accepts a rule with this lower-case name, for a command that Flotilla lacks.
+pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
+    let is_missing = |name: &[u8]| MISSING.iter().any(|it| it.as_bytes() == name);
+    let parts: Vec<&[u8]> = name.split(|byte| *byte == b'|').collect();
+    match parts[..] {
+        _ if is_missing(name) => true,
+        // A rule may allow a first argument of a command without subcommands. In Redis, `MODULE`
+        // has subcommands and `DEBUG` has none.
+        [command, [_, ..]] if allows => {
+            command == b"debug" || (is_missing(command) && command != b"module")
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::command::by_full_name;
+
+    use super::*;
+
+    #[test]
+    fn the_command_table_has_none_of_them() {
+        for name in MISSING {
+            assert!(by_full_name(name.as_bytes()).is_none(), "{name}");
+        }
+    }
+}
