@@ -42,6 +42,8 @@ pub(crate) struct Wanted<'a> {
 pub(crate) enum Refused {
     /// Another backup is being taken from this node.
     Busy,
+    /// The node rejects the user's password or rights: in words.
+    Denied(String),
     /// The node has no copy now, or the connection broke: in words.
     Failed(String),
 }
@@ -64,6 +66,7 @@ pub(crate) fn fetch(
         let _ = answer.stream.take(HEAD_BYTES_MAX).read_to_string(&mut text);
         return Ok(Err(match answer.code {
             409 => Refused::Busy,
+            code @ (401 | 403) => Refused::Denied(format!("{} ({code})", text.trim())),
             code => Refused::Failed(format!("{} ({code})", text.trim())),
         }));
     }

@@ -17,14 +17,14 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use flotilla_resp::Value;
 use flotilla_shard::{Slot, slot_of};
 
 use self::fetch::{Refused, Wanted, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
-use crate::login::Login;
+use crate::login::{self, Login};
 use crate::progress::{Progress, mib};
 use crate::restore::Pipe;
 use crate::status::{look_at_founded, table};
@@ -38,6 +38,13 @@ pub(crate) use self::manifest::{Manifest, ShardCopy};
 const PATIENCE: Duration = Duration::from_mins(1);
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
+/// How long a node may take to answer the check of the user's rights.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node's HTTP port may lag behind a change of the users. A later refusal is final.
+const USERS_LAG: Duration = Duration::from_secs(2);
+/// The advice after a node has refused the user.
+const RIGHTS: &str = "a backup needs a user (--user, --password-file) with these ACL rules: \
+                      +flotilla|status +dump %R~* +function|list +function|dump";
 
 /// What the name of the key begins with that stands in a cluster while a restore fills it. Its end
 /// is the id of the backup. By its tag it is always in the same slot: where that slot's shard is
@@ -54,7 +61,8 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     }
     let to = backup.to.as_deref().context("--to is missing")?;
     let login = backup.login.read()?;
-    let view = look_at_founded(&backup.at, &login)?;
+    let view = look_at_founded(&backup.at, &login).map_err(with_advice)?;
+    check_function_rights(&view, &login)?;
     let folder = Folder::begin(to)?;
     let nodes = view.nodes.iter().map(|node| node.address.clone());
     let others = nodes.filter(|address| *address != backup.at);
@@ -62,6 +70,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         nodes: std::iter::once(backup.at.clone()).chain(others).collect(),
         login,
         folder: &folder,
+        began: Instant::now(),
         bytes_per_second: backup.mib_per_second << 20,
     };
     let mut manifest = task.copy_all(&view, &mut progress)?;
@@ -80,6 +89,7 @@ struct Task<'a> {
     nodes: Vec<String>,
     login: Login,
     folder: &'a Folder,
+    began: Instant,
     bytes_per_second: u64,
 }
 
@@ -119,17 +129,11 @@ impl Task<'_> {
         Ok(manifest)
     }
 
-    /// Copies the function libraries. A cluster of the first release has none, nor the command.
+    /// Copies the function libraries.
     fn copy_functions(&self, manifest: &mut Manifest) -> anyhow::Result<()> {
         let mut pipe = Pipe::new(self.nodes.clone(), self.login.clone(), 0);
-        match pipe.ask(&[b"FUNCTION", b"LIST"])? {
-            Value::Array(libraries) if libraries.is_empty() => {}
-            Value::Array(_) => match pipe.ask(&[b"FUNCTION", b"DUMP"])? {
-                Value::Bulk(payload) => manifest.set_functions(&payload),
-                other => bail!("the functions can't be copied: {other:?}"),
-            },
-            Value::Error(text) if !text.starts_with("NOPERM ") => {}
-            other => bail!("the functions can't be listed: {other:?}"),
+        if let Some(payload) = functions(&mut |words| pipe.ask(words)).map_err(with_advice)? {
+            manifest.set_functions(&payload);
         }
         Ok(())
     }
@@ -168,13 +172,14 @@ impl Task<'_> {
         let not_now = |reasons| Ok(Attempt::NotNow { busy: false, reasons });
         let mut reasons = Vec::new();
         let found = self.nodes.iter().find_map(|node| match look_at_founded(node, &self.login) {
-            Ok(view) => Some((node, view)),
+            Ok(view) => Some(Ok((node, view))),
+            Err(error) if error.is::<login::Refused>() => Some(Err(with_advice(error))),
             Err(error) => {
                 reasons.push(format!("{error:#}"));
                 None
             }
         });
-        let Some((node, view)) = found else { return not_now(reasons) };
+        let Some((node, view)) = found.transpose()? else { return not_now(reasons) };
         if view.cluster != cluster {
             bail!("{node} is of another cluster now");
         }
@@ -191,7 +196,12 @@ impl Task<'_> {
                     busy = true;
                     reasons.push(format!("another backup is taken from {}", node.address));
                 }
-                Err(Refused::Failed(why)) => reasons.push(format!("{}: {why}", node.address)),
+                Err(Refused::Denied(why)) if self.began.elapsed() >= USERS_LAG => {
+                    bail!("{} refuses a copy of shard {shard}: {why}; {RIGHTS}", node.address)
+                }
+                Err(Refused::Failed(why) | Refused::Denied(why)) => {
+                    reasons.push(format!("{}: {why}", node.address));
+                }
             }
         }
         Ok(Attempt::NotNow { busy, reasons })
@@ -250,6 +260,44 @@ impl Task<'_> {
         file.name = name;
         Ok(Ok((ShardCopy::new(&file, &audited, address), audited.hash_seed)))
     }
+}
+
+/// Fails before any shard is copied if the user may not copy the functions. Other failures may
+/// pass until the functions are copied.
+fn check_function_rights(view: &ClusterView, login: &Login) -> anyhow::Result<()> {
+    let connect = |node: &NodeView| login.connect(&node.address, CHECK_TIMEOUT).ok();
+    let Some(mut client) = view.nodes.iter().find_map(connect) else { return Ok(()) };
+    match functions(&mut |words| client.command(words)) {
+        Err(error) if error.is::<login::Refused>() => Err(with_advice(error)),
+        _ => Ok(()),
+    }
+}
+
+/// The payload of `FUNCTION DUMP`, if there are libraries. A cluster of the first release has none,
+/// nor the command.
+fn functions(
+    ask: &mut impl FnMut(&[&[u8]]) -> anyhow::Result<Value>,
+) -> anyhow::Result<Option<Vec<u8>>> {
+    let mut function = |verb: &str| match ask(&[b"FUNCTION", verb.as_bytes()])? {
+        Value::Error(text) if text.starts_with("NOPERM ") => {
+            bail!(login::Refused(format!("the cluster refuses FUNCTION {verb}: {text}")))
+        }
+        reply => Ok(reply),
+    };
+    match function("LIST")? {
+        Value::Array(libraries) if libraries.is_empty() => Ok(None),
+        Value::Array(_) => match function("DUMP")? {
+            Value::Bulk(payload) => Ok(Some(payload)),
+            other => bail!("the functions can't be copied: {other:?}"),
+        },
+        Value::Error(_) => Ok(None),
+        other => bail!("the functions can't be listed: {other:?}"),
+    }
+}
+
+/// Adds the rights that a backup needs to an error that says that a node has refused the user.
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    if error.is::<login::Refused>() { anyhow!("{error:#}; {RIGHTS}") } else { error }
 }
 
 /// What came of asking each replica of a shard.

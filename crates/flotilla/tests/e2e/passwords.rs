@@ -4,12 +4,16 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Output;
+use std::time::{Duration, Instant};
 
 use flotilla_resp::Value;
 
 use crate::support::{PortRange, Process, Wire, flotilla, wait_for};
 
 const PASSWORD: &str = "a long secret";
+/// The rules that a user needs for a backup.
+const BACKUP_RULES: [&str; 5] =
+    ["+flotilla|status", "+dump", "%R~*", "+function|list", "+function|dump"];
 
 /// One node whose user `default` has a password.
 struct Locked {
@@ -48,6 +52,13 @@ impl Locked {
         let Output { status, stdout, stderr } =
             command.args(args).current_dir(self.directory.path()).output().expect("it starts");
         (status.code(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+    }
+
+    /// Creates a user who needs no password.
+    fn add_user(&self, name: &str, rules: &[&str]) {
+        let start = ["--password-file", "password", "--", "ACL", "SETUSER", name, "on", "nopass"];
+        let (code, text) = self.run("shell", &[&start, rules].concat());
+        assert!(code == Some(0) && text.contains("OK"), "{text}");
     }
 
     /// The first line of an answer by HTTP.
@@ -120,4 +131,26 @@ fn verbs_give_a_password_and_a_user() {
 
     let printed = locked.process.as_ref().expect("it was started").printed();
     assert!(!printed.is_empty() && !printed.contains(PASSWORD), "{printed}");
+}
+
+#[test]
+fn a_backup_without_the_rights_stops_at_once() {
+    let locked = Locked::start();
+    for (user, rules, refusal) in [
+        ("ann", ["+flotilla|status", "+dump", "%R~*"], "FUNCTION LIST: NOPERM"),
+        ("bob", ["+flotilla|status", "+function", "%R~*"], "(403)"),
+    ] {
+        locked.add_user(user, &rules);
+        let began = Instant::now();
+        let (code, text) = locked.run("backup", &["--user", user, "--to", user]);
+        assert!(code == Some(1) && text.contains(refusal), "{text}");
+        assert!(text.contains(&BACKUP_RULES.join(" ")) && !text.contains("keys at"), "{text}");
+        assert!(began.elapsed() < Duration::from_secs(30), "a refusal is not retried");
+    }
+    locked.add_user("eve", &BACKUP_RULES);
+    let library = "#!lua name=a\nredis.register_function('f', function() return 1 end)";
+    let load = ["--password-file", "password", "FUNCTION", "LOAD", library];
+    assert_eq!(locked.run("shell", &load).0, Some(0));
+    let (code, text) = locked.run("backup", &["--user", "eve", "--to", "eve"]);
+    assert_eq!(code, Some(0), "{text}");
 }
