@@ -65,7 +65,10 @@ impl System {
             targets.clone_from(&nodes);
         }
         if targets.is_empty() {
-            bail!("{first} is no node of Flotilla: name the servers with --at");
+            bail!(
+                "{first} is no node of Flotilla, or refuses FLOTILLA STATUS to this user: name the \
+                 servers with --at"
+            );
         }
         let mut places = None;
         if follows_map {
@@ -139,13 +142,16 @@ impl System {
             Err(error) => return Err(error),
         };
         let info = client.command(&[b"INFO"]).with_context(|| server.to_string())?;
+        let refusal = info.as_error().map(str::to_owned);
         let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
         let info = fields(&info);
         let is_flotilla = info.contains_key("flotilla_version");
         if self.name.is_empty() {
             self.name = name(&info);
         }
-        let caveat = if is_flotilla {
+        let caveat = if let Some(refusal) = refusal {
+            Some(format!("refuses INFO, so its version and durability are unknown: {refusal}"))
+        } else if is_flotilla {
             (info.get("durable") != Some(&"yes"))
                 .then(|| "says durable:no: its data directory is in memory".to_owned())
         } else if info.get("aof_enabled") == Some(&"1") {

@@ -154,3 +154,20 @@ fn a_backup_without_the_rights_stops_at_once() {
     let (code, text) = locked.run("backup", &["--user", "eve", "--to", "eve"]);
     assert_eq!(code, Some(0), "{text}");
 }
+
+#[test]
+fn bench_logs_in_and_says_what_its_user_may_not_ask() {
+    let locked = Locked::start();
+    let bench = |login: &[&str]| {
+        let load = ["--keys", "100", "--connections", "2", "--warmup", "0.1", "--seconds", "0.2"];
+        let (code, text) = locked.run("bench", &[login, &load, &["--json"]].concat());
+        assert_eq!(code, Some(0), "{text}");
+        assert_eq!(text.matches(r#""errors": 0"#).count(), 2, "{text}");
+        text
+    };
+    let text = bench(&["--password-file", "password"]);
+    assert!(text.contains(r#""system": "flotilla "#), "{text}");
+    locked.add_user("ann", &["~*", "+@all", "-@dangerous"]);
+    let text = bench(&["--user", "ann"]);
+    assert!(text.contains("refuses INFO") && !text.contains("keeps no log"), "{text}");
+}
