@@ -133,9 +133,17 @@ impl Tls {
         })
     }
 
-    /// Reads the files again, which may not fit together.
+    /// Reads the files again, which may not fit together or may have expired.
     fn read_again(&self) {
         match Certificates::read(&self.config) {
+            Ok(new) if new.has_expired() && !self.current().has_expired() => say(
+                Level::Warning,
+                format_args!(
+                    "the certificate {} has expired: replace it; new connections get the \
+                     certificates as they were before",
+                    self.config.certificate.display()
+                ),
+            ),
             Ok(new) => {
                 *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
                 let file = self.config.certificate.display();

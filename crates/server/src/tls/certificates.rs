@@ -13,6 +13,7 @@ use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::TlsConfig;
+use crate::clock::wall_ms;
 
 /// What new connections get.
 #[derive(Debug)]
@@ -71,6 +72,12 @@ impl Certificates {
     /// When clients and nodes refuse the node's certificate, seconds since 1970.
     pub(crate) fn expires_at(&self) -> Option<i64> {
         self.expires_at
+    }
+
+    /// Whether a certificate of the node's chain has expired, by the wall clock.
+    pub(super) fn has_expired(&self) -> bool {
+        let now = i64::try_from(wall_ms() / 1_000).unwrap_or(i64::MAX);
+        self.expires_at.is_some_and(|at| at < now)
     }
 }
 

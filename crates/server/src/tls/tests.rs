@@ -96,3 +96,17 @@ fn it_is_known_when_a_certificate_expires() {
     let year = tls.current().expires_at().map(|at| 1970 + at / 31_556_952);
     assert!(matches!(year, Some(2029 | 2030)), "{year:?}");
 }
+
+#[test]
+fn an_expired_certificate_does_not_replace_a_valid_one() {
+    let files = Files::new();
+    files.issue("node", 2001);
+    let tls = Tls::read(files.config()).expect("they fit");
+    let is_taken = |until_year| {
+        let before = tls.current();
+        files.issue("node", until_year);
+        tls.read_again();
+        !Arc::ptr_eq(&tls.current(), &before)
+    };
+    assert_eq!([2002, 2100, 2003, 2099].map(is_taken), [true, true, false, true]);
+}
