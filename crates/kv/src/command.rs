@@ -33,6 +33,7 @@ mod describe;
 mod keys;
 mod resolve;
 mod split;
+mod stream_reads;
 mod table;
 
 pub use access::{ChannelUse, KeyUse};
@@ -43,6 +44,7 @@ pub use describe::{by_full_name, command_reply, help_reply};
 pub use keys::KeysError;
 pub use resolve::{Rejected, resolve, shown};
 pub use split::{Part, split};
+pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 
 use flotilla_shard::FEATURE_LEVEL;
 

@@ -19,6 +19,9 @@ pub enum Combine {
     Concat,
     /// One of the shards' chosen keys, weighted by each shard's number of keys: `RANDOMKEY`.
     Choose,
+    /// Entries by stream, one after the other; null if all parts are null: `XREAD`, `XREADGROUP`.
+    /// The parts may also be in RESP2.
+    Streams,
 }
 
 /// The reply of one part.
@@ -47,6 +50,7 @@ impl Combine {
             Self::Interleave => interleave(parts, out),
             Self::Concat => concat(parts, out),
             Self::Choose => choose(parts, out),
+            Self::Streams => streams(parts, out),
         };
         if combined.is_none() {
             out.truncate(start);
@@ -82,6 +86,27 @@ fn concat(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
         bodies.push(body);
     }
     encode::array_header(out, total);
+    for body in bodies {
+        out.extend_from_slice(body);
+    }
+    Some(())
+}
+
+/// Each part is null, or a map in RESP3, or an array of pairs in RESP2.
+fn streams(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
+    let first = parts.first()?.reply;
+    let is_resp2 = first.starts_with(b"*");
+    let (mut total, mut bodies) = (0_usize, Vec::new());
+    for part in parts.iter().filter(|part| !matches!(part.reply, b"_\r\n" | b"*-1\r\n")) {
+        let (count, body) = headed_number(part.reply, if is_resp2 { b'*' } else { b'%' })?;
+        total = total.checked_add(usize::try_from(count).ok()?)?;
+        bodies.push(body);
+    }
+    match (total, is_resp2) {
+        (0, _) => out.extend_from_slice(first),
+        (_, true) => encode::array_header(out, total),
+        (_, false) => encode::map_header(out, total),
+    }
     for body in bodies {
         out.extend_from_slice(body);
     }

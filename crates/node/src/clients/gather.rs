@@ -90,6 +90,17 @@ impl Gather {
         Self { place, write, whole, parts, missing, bytes: 0, scripts: None }
     }
 
+    /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
+    /// request.
+    pub(crate) fn cut_only_request(&mut self, count: usize, combine: Combine) {
+        if let Whole::Transaction { members, .. } | Whole::Row(members) = &mut self.whole {
+            let asked = members.iter_mut().find(|it| matches!(it, Member::Parts(1.., _)));
+            *asked.expect("a member has the request") = Member::Parts(count, Some(combine));
+        }
+        self.parts.resize_with(count, || Part { reply: None, positions: Vec::new() });
+        self.begin_anew();
+    }
+
     /// Discards all replies before a retry.
     pub(crate) fn begin_anew(&mut self) {
         self.parts.iter_mut().for_each(|part| part.reply = None);

@@ -45,7 +45,9 @@ const READ_MANY: Spec = Spec {
     acl_categories: &["@read", "@stream", "@slow", "@blocking"],
     complexity: "O(log N + M) for each stream with M entries given",
     difference: "Gives about 32 MiB at once, and then what comes behind the last id with the next \
-                 call.",
+                 call. Over several shards, gives about 32 MiB of each stream and fails above 64 \
+                 MiB in all: use `COUNT`. There, a script or a transaction with other keys brings \
+                 the whole streams to one node.",
     replies_by_protocol: true,
     timeout: Timeout::Block,
     flaw: Some(reading::flaw),
@@ -275,7 +277,9 @@ pub(super) const COMMANDS: &[Spec] = &[
                   those that it has not acknowledged.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
                  [key ...] id [id ...]",
-        difference: "Gives 62,500 entries of a stream at once at most, and about 32 MiB.",
+        difference: "Gives 62,500 entries of a stream at once at most, and about 32 MiB. Over \
+                     several shards, gives about 32 MiB of each stream. There, a script or a \
+                     transaction with other keys brings the whole streams to one node.",
         run: Run::Write(reading::xreadgroup),
         ..READ_MANY
     },

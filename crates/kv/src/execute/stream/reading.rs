@@ -149,8 +149,13 @@ impl<'a> Asked<'a> {
         self.keys
     }
 
+    /// The group's name, for `XREADGROUP`.
+    pub(crate) fn group(self) -> Option<&'a [u8]> {
+        self.group.map(|(group, _)| group)
+    }
+
     /// Whether the command accepts this id.
-    fn accepts(self, id: &[u8]) -> bool {
+    pub(crate) fn accepts(self, id: &[u8]) -> bool {
         match id {
             b"$" | b"+" => self.group.is_none(),
             b">" => self.group.is_some(),

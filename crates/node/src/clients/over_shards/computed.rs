@@ -4,10 +4,10 @@
 //! on a small temporary keyspace, then writes the changed keys back in a transaction that already
 //! holds the locks. The cost is proportional to the total size of the values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_access::Reason;
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::{Combine, resolve};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::{Message, ScriptCall, ScriptPlace, key_in_other_database, run_script};
 use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, TransactionId, execute};
@@ -19,6 +19,7 @@ use super::element::{Move, only_on, takes_from_first};
 use super::ending::Ending;
 use super::question::{Question, Waits};
 use super::script::{Lacks, LentKeys};
+use super::stream_reads::{GroupRead, is_without_group};
 use super::{ABOUT_ALL, Attempt, Part, Waiting, about};
 use crate::clients::Clients;
 use crate::clients::gather::Gather;
@@ -51,6 +52,8 @@ pub(super) struct Computation {
     moves: Option<Move>,
     /// Whether the computation is a single command that pops from its first non-empty key.
     takes: bool,
+    /// Set if the computation is a single `XREADGROUP`.
+    group_read: Option<GroupRead>,
     keys: Vec<Lent>,
     /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
@@ -99,8 +102,8 @@ impl Terms {
     }
 }
 
-/// A borrowed key with its `DUMP` and `PEXPIRETIME` replies, or the replies to a [`Move`]'s
-/// queries.
+/// A borrowed key with its `DUMP` and `PEXPIRETIME` replies, or the replies to the queries of a
+/// [`Move`] or a [`GroupRead`].
 #[derive(Debug)]
 struct Lent {
     shard: ShardId,
@@ -201,6 +204,7 @@ impl Clients {
             gather,
             moves: Move::of(&requests),
             takes: takes_from_first(&requests),
+            group_read: GroupRead::of(&requests),
             requests,
             keys,
             watched: watched.to_vec(),
@@ -237,10 +241,11 @@ impl Clients {
             let words = [home.0.to_string(), waits.to_owned(), client.to_string()];
             let mut commands = vec![(ABOUT_ALL, WHOLE_SHARD, about(b"HOLD", id, &words))];
             for (at, lent) in it.keys.iter().enumerate().filter(|(_, lent)| lent.shard == shard) {
-                let asks = match &it.moves {
-                    Some(moves) => moves.asks(at == 0, &lent.key),
-                    None if it.takes => [&b"TYPE"[..], b"EXISTS"].map(|verb| vec![verb, &lent.key]),
-                    None => [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| vec![verb, &lent.key]),
+                let asks = match (&it.moves, &it.group_read) {
+                    (Some(moves), _) => moves.asks(at == 0, &lent.key),
+                    (_, Some(read)) => read.asks(&lent.key),
+                    _ if it.takes => [&b"TYPE"[..], b"EXISTS"].map(|verb| vec![verb, &lent.key]),
+                    _ => [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| vec![verb, &lent.key]),
                 };
                 let asks = asks.map(|words| lent.ask(&words));
                 let parts = asks.into_iter().zip(2 * at as u32..);
@@ -265,8 +270,10 @@ impl Clients {
             let told = if part.is_multiple_of(2) { &mut lent.value } else { &mut lent.expires_at };
             *told = Some(reply.to_vec());
             it.bytes += reply.len();
-            if reply.first() == Some(&b'-') || it.bytes > LENT_BYTES_MAX {
-                let reply = if reply.first() == Some(&b'-') { reply } else { TOO_MUCH };
+            let is_expected = it.group_read.is_some() && is_without_group(reply);
+            let has_failed = reply.first() == Some(&b'-') && !is_expected;
+            if has_failed || it.bytes > LENT_BYTES_MAX {
+                let reply = if has_failed { reply } else { TOO_MUCH };
                 return self.end_computation(cx, number, reply);
             }
         } else if reply == encode::OK {
@@ -298,7 +305,8 @@ impl Clients {
         let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
         let now_ms = cx.last_now.wall_ms;
         let seeds = (hash_seed, cx.jitter(u64::MAX));
-        let deeds = it.moved().or_else(|| it.taken());
+        let is_cut = it.group_read.is_some();
+        let deeds = it.moved().or_else(|| it.taken()).or_else(|| it.delivered());
         let (deeds, lacks) = match deeds {
             Some(deeds) => (deeds, Lacks::default()),
             None => it.execute(seeds, (now_ms, cx.level)),
@@ -319,7 +327,7 @@ impl Clients {
             };
         }
         self.log_denials_of_script(it.client.conn, std::mem::take(&mut it.denied), cx.last_now);
-        // For a pop, the reply comes from the shard that executes it.
+        // For a pop or an `XREADGROUP`, the replies come from the shards that execute it.
         let replies = if it.gather.is_complete() { it.gather.answers() } else { Vec::new() };
         if it.shards.is_empty() {
             self.publish_all(cx, it.said);
@@ -327,8 +335,10 @@ impl Clients {
         }
         // Commit even without writes: home confirms that all locks were held throughout.
         let part = |shard: ShardId| {
-            let commands = deeds.iter().filter(|(of, ..)| *of == shard);
-            let commands = commands.map(|(_, slot, args)| (0, *slot, args.clone())).collect();
+            let own = deeds.iter().enumerate().filter(|(_, (of, ..))| *of == shard);
+            let part_of = |at| if is_cut { at } else { 0 };
+            let commands = own.map(|(at, (_, slot, args))| (part_of(at), *slot, args.clone()));
+            let commands = commands.collect();
             Part { shard, commands, is_watched: it.watched.contains(&shard) }
         };
         let others = it.shards.iter().copied().filter(|shard| *shard != it.home);
@@ -392,6 +402,20 @@ impl Computation {
             return Some(Vec::new());
         };
         Some(vec![(lent.shard, slot_of(&lent.key).0, only_on(request.args(), &lent.key)?)])
+    }
+
+    /// Cuts an `XREADGROUP` into one command per stream.
+    fn delivered(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
+        let read = self.group_read.take()?;
+        let keys: BTreeMap<&[u8], &Lent> = self.keys.iter().map(|it| (&it.key[..], it)).collect();
+        let pending = |key: &[u8]| keys.get(key).and_then(|lent| lent.expires_at.as_deref());
+        let commands = read.commands(|key| pending(key).is_none_or(is_without_group));
+        let deed = |(key, args): (Vec<u8>, ArgsBuf)| {
+            Some((keys.get(&key[..])?.shard, slot_of(&key).0, args))
+        };
+        let deeds: Vec<_> = commands.into_iter().map(deed).collect::<Option<_>>()?;
+        self.gather.cut_only_request(deeds.len(), Combine::Streams);
+        Some(deeds)
     }
 
     /// Computes the reply and the writes of a single-element move.

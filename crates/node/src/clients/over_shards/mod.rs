@@ -17,12 +17,14 @@ mod reading;
 mod rescue;
 mod script;
 pub(crate) mod start;
+mod stream_reads;
 
 use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 
 use flotilla_access::User;
+use flotilla_kv::command::Combine;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
 use flotilla_kv::{ArgsBuf, TransactionId};
@@ -45,6 +47,7 @@ use ending::Ending;
 use listing::Listing;
 use question::Question;
 use reading::Reading;
+use stream_reads::cut_xread;
 
 /// The part number of a shard's reply to `HOLD` or `RUN` itself, as opposed to a command.
 const ABOUT_ALL: u32 = u32::MAX;
@@ -176,10 +179,17 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: Waiting,
-        requests: Requests,
+        mut requests: Requests,
         watched: &[ShardId],
-        gather: Gather,
+        mut gather: Gather,
     ) {
+        if let Some(parts) = cx.map.as_ref().and_then(|map| cut_xread(&requests, map)) {
+            gather.cut_only_request(parts.len(), Combine::Streams);
+            if watched.is_empty() {
+                return self.begin_reading(cx, client, parts, gather);
+            }
+            requests = parts;
+        }
         if requests.iter().any(|request| request.is_spread) {
             let terms = Terms::new(cx.hold_until());
             return self.begin_computation(cx, client, (requests, watched), gather, terms);

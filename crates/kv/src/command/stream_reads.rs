@@ -1,0 +1,50 @@
+//! Cuts `XREAD` and `XREADGROUP` into one command per stream.
+//!
+//! [`Combine::Streams`](super::Combine::Streams) joins the replies.
+
+use super::entry_of;
+use crate::args::{Args, ArgsBuf};
+use crate::execute::stream::reading::Asked;
+
+/// The most bytes of options that the parts of one command may repeat in total.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
+
+/// An `XREAD` or `XREADGROUP`, cut by stream.
+#[derive(Clone, Debug)]
+pub struct StreamReads {
+    /// The group's name, for `XREADGROUP`.
+    pub group: Option<Vec<u8>>,
+    /// The parts, in the order of the keys.
+    pub each: Vec<StreamRead>,
+}
+
+/// The command for one stream.
+#[derive(Clone, Debug)]
+pub struct StreamRead {
+    /// The stream's key.
+    pub key: Vec<u8>,
+    /// The original options, with only this key and its id.
+    pub args: ArgsBuf,
+    /// Whether the command accepts the id; otherwise the reply is an error.
+    pub is_id_valid: bool,
+}
+
+/// Cuts a request by stream. `None` for other commands, for invalid options, and if the parts would
+/// repeat more than 16 MiB of options.
+pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
+    entry_of(args).filter(|spec| matches!(spec.name, "xread" | "xreadgroup"))?;
+    let asked = Asked::parse(args).ok()?;
+    let (first_key, count) = asked.keys();
+    let options: Vec<&[u8]> = args.iter().take(first_key).collect();
+    let options = ArgsBuf::from_slices(&options).with_context_of(args);
+    if options.as_args().bytes().len().saturating_mul(count) > REPEATED_BYTES_MAX {
+        return None;
+    }
+    let each = asked.streams().map(|(key, _, id)| {
+        let mut args = options.clone();
+        args.push(key);
+        args.push(id);
+        StreamRead { key: key.to_vec(), args, is_id_valid: asked.accepts(id) }
+    });
+    Some(StreamReads { group: asked.group().map(<[u8]>::to_vec), each: each.collect() })
+}
