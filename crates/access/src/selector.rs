@@ -115,7 +115,8 @@ impl Selector {
         Ok(())
     }
 
-    fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
+    /// Whether a key may be used in this way.
+    pub(crate) fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
         self.has_all_keys || self.keys.iter().any(|known| known.allows(key, wanted))
     }
 

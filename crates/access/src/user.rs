@@ -1,7 +1,7 @@
 //! One user: passwords and what it may do.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{KeyUse, Spec};
 
 use crate::commands::Unknown;
 use crate::denied::Denied;
@@ -191,6 +191,12 @@ impl User {
     /// Whether it may hear a channel, or the channels of a pattern.
     pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(name, is_pattern))
+    }
+
+    /// Whether the user may read or write a key, and so may learn of changes to the key.
+    pub fn may_know_of(&self, key: &[u8]) -> bool {
+        let any_use = KeyUse { reads: false, writes: false };
+        self.selectors().any(|selector| selector.allows_key(key, any_use))
     }
 
     fn selectors(&self) -> impl Iterator<Item = &Selector> {

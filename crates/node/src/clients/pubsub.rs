@@ -172,12 +172,28 @@ impl Channels {
 /// The prefix of the keyspace notification channels.
 const KEY_EVENTS: &[u8] = b"__key";
 
-/// Whether any channel or pattern in `names` begins with that prefix.
+/// Whether any channel or pattern in `names` begins with that prefix, or any pattern with at least
+/// its underscores and a wildcard. A pattern such as `*` does not count: Redis sends no
+/// notifications by default, so such a subscriber expects none.
 fn has_key_events<V>(names: &BTreeMap<Name, V>) -> bool {
-    [Topic::Channel, Topic::Pattern].into_iter().any(|topic| {
-        let mut from = names.range((topic, KEY_EVENTS.to_vec())..).map(|(name, _)| name);
-        from.next().is_some_and(|(of, name)| *of == topic && name.starts_with(KEY_EVENTS))
-    })
+    let has = |topic: Topic, prefix: &[u8]| {
+        let mut from = names.range((topic, prefix.to_vec())..).map(|(name, _)| name);
+        from.next().is_some_and(|(of, name)| *of == topic && name.starts_with(prefix))
+    };
+    let has_wildcard_at = |at: usize| {
+        b"*?[".iter().any(|sign| has(Topic::Pattern, &[&KEY_EVENTS[..at], &[*sign]].concat()))
+    };
+    has(Topic::Channel, KEY_EVENTS)
+        || has(Topic::Pattern, KEY_EVENTS)
+        || (has(Topic::Pattern, b"__") && (2..KEY_EVENTS.len()).any(has_wildcard_at))
+}
+
+/// The key that a message is about, if the channel is one of keyspace notifications.
+fn key_of_event<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<&'a [u8]> {
+    if channel.starts_with(b"__keyevent@") {
+        return Some(message);
+    }
+    channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
 }
 
 /// Sends an item to all connected peers, if the feature level supports pub/sub.
@@ -286,7 +302,8 @@ impl Clients {
         }
     }
 
-    /// Delivers a message to the local subscribers.
+    /// Delivers a message to the local subscribers; a keyspace notification only to those whose
+    /// user has a right to the key.
     fn hear(&mut self, topic: Topic, name: &[u8], message: &[u8]) {
         let exact = (topic, name.to_vec());
         let mut told: Vec<(Vec<ConnId>, Vec<u8>)> = Vec::new();
@@ -309,9 +326,12 @@ impl Clients {
                 tell(conns, Topic::Pattern, Some(pattern));
             }
         }
+        let key = key_of_event(name, message).filter(|_| topic == Topic::Channel);
         for (conns, push) in told {
             for conn in conns {
-                if let Some(caller) = self.callers.get_mut(conn) {
+                if let Some(caller) = self.callers.get_mut(conn)
+                    && key.is_none_or(|key| caller.client.user().may_know_of(key))
+                {
                     caller.client.push(&push);
                     self.answered.insert(conn);
                 }
@@ -624,6 +644,35 @@ mod tests {
                 .values()
                 .all(|it| !it.machine().is_some_and(Machine::has_listeners))
         );
+    }
+
+    #[test]
+    fn a_pattern_with_two_underscores_asks_for_key_events() {
+        for (pattern, events) in [("__*", 2), ("__k?y*:a", 1), ("__[k]*", 2), ("__x*", 0), ("*", 0)]
+        {
+            let mut host = Host::start(None, BTreeMap::new());
+            host.ask_as(LISTENER, &format!("PSUBSCRIBE {pattern}"));
+            host.ask("SET a x");
+            assert_eq!(
+                host.take_answer_of(LISTENER).matches("pmessage").count(),
+                events,
+                "{pattern}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_user_hears_only_of_its_own_keys() {
+        let mut host = Host::start(None, BTreeMap::new());
+        host.ask("ACL SETUSER ann on nopass ~own* &* +@all");
+        host.ask_as(LISTENER, "AUTH ann x");
+        host.ask_as(LISTENER, "SUBSCRIBE __keyevent@0__:set news");
+        host.ask_as(LISTENER, "PSUBSCRIBE __keyspace@*");
+        for command in ["SET own:1 x", "SET other:own x", "PUBLISH news hello"] {
+            host.ask(command);
+        }
+        let told = host.take_answer_of(LISTENER);
+        assert_eq!(["own:1", "other", "hello"].map(|it| told.matches(it).count()), [2, 0, 1]);
     }
 
     #[test]
