@@ -42,6 +42,15 @@ const DIFFERENCES: &[(&str, &str)] = &[
          `CLUSTERDOWN`, and nothing was applied.",
     ),
     (
+        "Blocking",
+        "Clients are woken in the order in which they blocked, one per element, and then each \
+         takes its element with a command of its own. If several elements arrive at once, clients \
+         of different nodes may get them in another order. A command that does not block, such as \
+         an `LPOP` pipelined behind the `RPUSH`, may take an element before a woken client, which \
+         then keeps its place. A null reply after a timeout needs the shards' leaders; without \
+         them the reply is `CLUSTERDOWN`.",
+    ),
+    (
         "SCAN",
         "A cursor is valid on every node and after every failover. A key that exists during the \
          whole scan is listed at least once; on the cluster port only if no leader changes \

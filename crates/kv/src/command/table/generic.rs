@@ -84,6 +84,7 @@ const OBJECT_COMMANDS: &[Spec] = &[
         name: "object|freq",
         summary: "Gives how often a key is used, where memory is managed by that.",
         since: "4.0.0",
+        difference: "Refused: no access frequency is kept, so `redis-cli --hotkeys` fails.",
         run: Run::Read(object::freq),
         ..OBJECT
     },
