@@ -284,7 +284,7 @@ pub(crate) struct Status {
 pub(crate) struct Nodes {
     /// The nodes, each by its number or address
     #[arg(required = true, value_name = "NODE")]
-    pub(crate) nodes: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// The node to ask first, which names the others; of several the first that answers
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,

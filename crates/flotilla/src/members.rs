@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Empties nodes, and watches until they have left.
 pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     let (mut cluster, mut out) = (Cluster::at(&leave.nodes)?, std::io::stdout());
-    let nodes = cluster.numbers(&leave.nodes.nodes)?;
+    let nodes = cluster.numbers(&leave.nodes.names)?;
     let words: Vec<String> =
         ["LEAVE".into()].into_iter().chain(nodes.iter().map(u32::to_string)).collect();
     if leave.dry_run {
@@ -58,7 +58,7 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
 /// Takes a leave back.
 pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
     let mut cluster = Cluster::at(stay)?;
-    let nodes = cluster.numbers(&stay.nodes)?;
+    let nodes = cluster.numbers(&stay.names)?;
     let words: Vec<String> =
         ["STAY".into()].into_iter().chain(nodes.iter().map(u32::to_string)).collect();
     cluster.request_until(&words, |view| nodes.iter().all(|node| view.is_active(*node)))?;

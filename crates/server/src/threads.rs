@@ -92,7 +92,7 @@ impl Drop for RingsAtItsEnd {
 fn a_lane_sees_every_answer_in_order() {
     in_many_orders(|| {
         let bell = Arc::new(Bell::default());
-        let halves = |job: u64| (job % 2 == 0).then_some(job / 2);
+        let halves = |job: u64| (job.is_multiple_of(2)).then_some(job / 2);
         let worker = Worker::start("worker", bell.clone(), halves).expect("a thread");
         for job in 0..5 {
             worker.give(job).expect("it runs");

@@ -22,10 +22,14 @@ fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
     let () = client(cluster.port(1)).set("kept", "yes").expect("it is stored");
     (1..=3).for_each(|place| cluster.kill(place));
     cluster.seeds = vec![4, 5, 6];
-    [(4, 3), (5, 1), (6, 2)].into_iter().for_each(|(place, disk)| cluster.serve(place, disk));
+    for (place, disk) in [(4, 3), (5, 1), (6, 2)] {
+        cluster.serve(place, disk);
+    }
     cluster.wait_until_well();
     (4..=5).for_each(|place| cluster.kill(place));
-    [(4, 1), (5, 3)].into_iter().for_each(|(place, disk)| cluster.serve(place, disk));
+    for (place, disk) in [(4, 1), (5, 3)] {
+        cluster.serve(place, disk);
+    }
     cluster.wait_until_well();
     assert_eq!([4, 5, 6].map(|place| cluster.status(place).me), [1, 3, 2]);
 

@@ -66,7 +66,9 @@ fn replicas_go_to_five_and_back_and_a_dead_node_is_replaced() {
     assert!(cluster.run(&["status"]).1.contains("one more loss stops: nothing"));
 
     cluster.kill(3);
-    [1, 2, 4, 5].into_iter().for_each(|place| wait_for_replicas(cluster.port(place), 3));
+    for place in [1, 2, 4, 5] {
+        wait_for_replicas(cluster.port(place), 3);
+    }
     assert_eq!(cluster.run(&["leave", "3"]).0, Some(0));
     cluster.wait_until_well();
     counter.finish(cluster.port(5));

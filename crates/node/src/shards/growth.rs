@@ -308,7 +308,7 @@ impl Shards {
     pub(crate) fn room_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
         let memory = memory.map(|it| (it.max_bytes / 5 * 4).saturating_sub(it.used_bytes));
-        let data: u64 = self.replicas.values().filter_map(|it| it.known_bytes()).sum();
+        let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
         let disk = self.growth.disk().filter(|disk| disk.total_bytes > 0).map(|disk| {
             let usable = disk.free_bytes + disk.log_bytes + disk.all_snapshots_bytes;
             (usable.saturating_sub(512 << 20) / 3).saturating_sub(data)

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{FoundingRecord, Layout, StorageId};
+use crate::{FoundingRecord, Layout, Placement, StorageId};
 
 /// A cluster whose moves succeed when the test says so.
 struct Cluster {
@@ -56,7 +56,7 @@ impl Cluster {
                 .iter()
                 .filter(|it| it.goal.is_some())
                 .for_each(|it| check(self, it));
-            self.copies += self.members.shards[1..].iter().flat_map(|it| it.targets()).count();
+            self.copies += self.members.shards[1..].iter().flat_map(Placement::targets).count();
             if !self.survey.finish_moves(&self.members) && before == self.members {
                 return;
             }

@@ -52,14 +52,12 @@ pub(crate) enum Here {
 impl Founding {
     /// Number and id of the newest disk of a node that is known here.
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<(u64, StorageId)> {
-        match self.state.disks.get(&node) {
-            Some(newer) => Some((newer.number, newer.storage_id)),
-            None => {
-                let joined = || self.state.map.as_ref()?.membership.as_ref()?.member(node);
-                let first = self.record()?.storage_id(node);
-                Some((0, first.or_else(|| joined().map(|member| member.storage_id))?))
-            }
+        if let Some(newer) = self.state.disks.get(&node) {
+            return Some((newer.number, newer.storage_id));
         }
+        let joined = || self.state.map.as_ref()?.membership.as_ref()?.member(node);
+        let first = self.record()?.storage_id(node);
+        Some((0, first.or_else(|| joined().map(|member| member.storage_id))?))
     }
 
     /// Number and id of this disk, as they are durable.

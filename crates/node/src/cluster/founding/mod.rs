@@ -93,7 +93,7 @@ pub(crate) struct Founding {
 pub(crate) enum Output {
     /// Make this durable in place of the last, then call [`Founding::on_durable`]. Another one
     /// comes only after that.
-    Log(NodeState),
+    Log(Box<NodeState>),
     /// Send [`Founding::message`] over every link whose hellos have been said.
     Announce,
     /// The cluster is founded, and this node durably knows it.
@@ -496,7 +496,7 @@ impl Founding {
     fn log(&mut self) {
         if self.logging.is_none() && self.durable.as_ref() != Some(&self.state) {
             self.logging = Some(self.state.clone());
-            self.outputs.push(Output::Log(self.state.clone()));
+            self.outputs.push(Output::Log(Box::new(self.state.clone())));
         }
     }
 

@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::state::NodeState;
-use super::{FoundingMessage, Here, Standing, Verdict};
+use super::{FoundingMessage, Here, Standing, Verdict, Witness};
 use crate::transport::codec::{KnownDisk, LinkError};
 use world::{Step, World, layout};
 
@@ -127,9 +127,9 @@ fn a_link_left_behind_by_a_wiped_disk_is_not_heard() {
     let node = world.machines[0].running.as_mut().expect("it runs");
     assert_eq!(node.on_hello(&old), Ok(Standing::Peer));
     assert_eq!(node.on_hello(&new), Ok(Standing::Peer));
-    node.on_message(&old, FoundingMessage::Blank(layout(2)), &Default::default());
+    node.on_message(&old, FoundingMessage::Blank(layout(2)), &Witness::default());
     assert_eq!(node.waiting_for(), [NodeId(2)]);
-    node.on_message(&new, FoundingMessage::Blank(layout(2)), &Default::default());
+    node.on_message(&new, FoundingMessage::Blank(layout(2)), &Witness::default());
     assert_eq!(node.waiting_for(), []);
     let record = node.state.proposed.clone().expect("both are there");
     assert_eq!(record.storage_id(NodeId(2)), Some(new.storage_id));
@@ -227,7 +227,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     node.on_message(
         &hello,
         FoundingMessage::Founded(record.clone(), vec![ShardId(1)]),
-        &Default::default(),
+        &Witness::default(),
     );
     assert!(!node.is_renewing() && node.record().is_none());
     let said = node.obstacle().expect("it says why it waits");
@@ -235,7 +235,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     node.on_message(
         &hello,
         FoundingMessage::Founded(record, vec![ShardId(9)]),
-        &Default::default(),
+        &Witness::default(),
     );
     assert!(node.is_renewing() && node.obstacle().is_none());
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_shard::{FEATURE_LEVEL, FoundingRecord, Layout, NodeId, StorageId};
 
-use crate::cluster::founding::{Founding, FoundingMessage, NodeState, Output, Standing};
+use crate::cluster::founding::{Founding, FoundingMessage, NodeState, Output, Standing, Witness};
 use crate::transport::codec::{FORMAT, Hello, KnownDisk, OLDEST_FORMAT, Purpose};
 
 /// One thing that can happen.
@@ -295,7 +295,7 @@ impl World {
                 let mut body = Vec::new();
                 message.encode(&mut body);
                 assert_eq!(FoundingMessage::decode(&body), Ok(message.clone()));
-                self.input(to, |node| node.on_message(&hello, message, &Default::default()));
+                self.input(to, |node| node.on_message(&hello, message, &Witness::default()));
             }
         }
     }
@@ -308,6 +308,7 @@ impl World {
             let machine = &mut self.machines[at];
             match output {
                 Output::Log(state) => {
+                    let state = *state;
                     assert!(machine.writing.is_none(), "one state is logged at a time");
                     machine.writing = Some(state);
                 }
