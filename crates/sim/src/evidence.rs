@@ -11,9 +11,17 @@ use crate::fault::Fault;
 /// third of what the rarest class usually does, so that a hundred seeds do not fall below by
 /// chance.
 const FAULTS_FLOOR: u64 = 15;
-/// Those that take a play of their own, of seconds, and come as often as that.
-const STAGED: [(Fault, u64); 3] =
-    [(Fault::TornTransfer, 3), (Fault::Figure8, 8), (Fault::FinishUpgrade, 5)];
+/// The floors of faults that only a family of their own has.
+const STAGED: [(Fault, u64); 8] = [
+    (Fault::TornTransfer, 3),
+    (Fault::Figure8, 8),
+    (Fault::FinishUpgrade, 5),
+    (Fault::NewAddress, 6),
+    (Fault::Stop, 3),
+    (Fault::Join, 7),
+    (Fault::Leave, 4),
+    (Fault::ChangeSetting, 1),
+];
 
 /// Floors of counters in a thousand seeds: a third of what is usual, rounded down.
 const FLOORS: [(&str, u64); 56] = [
