@@ -41,7 +41,7 @@ pub struct Options {
     /// the log has grown to what makes snapshots due, they are sent as fast as can be.
     pub snapshot_bytes_per_second: u64,
     /// The log of all shards together may grow by this much for replicas that get a snapshot, or by
-    /// a quarter of the data if that is more, bytes.
+    /// half of the data if that is more, bytes.
     pub catch_up_bytes: u64,
     /// Entries that a leader sends in one message stop at so many bytes; a larger one goes alone.
     pub max_append_bytes: usize,

@@ -5,9 +5,9 @@
 //!
 //! | the budget is used | the leader |
 //! |---|---|
-//! | less than half | sends at its rate, which it halves while commits take twice their usual time |
-//! | half | sends as fast as it can |
-//! | three quarters | delays the writes of the shards that are copied, the more the less is left |
+//! | not at all | sends at its rate, which it halves while commits take twice their usual time |
+//! | in part | sends as fast as it can |
+//! | half | delays the writes of the shards that are copied, the more the less is left |
 //! | completely | drops the log; the receiver needs another snapshot |
 //!
 //! A copy that makes no progress is given up, so that a broken disk costs neither memory nor speed.
@@ -28,13 +28,13 @@ const STALLED_TIMEOUTS: u64 = 75;
 /// Writes are delayed only for a copy that has moved within this many election timeouts.
 const MOVING_TIMEOUTS: u64 = 10;
 /// Delayed writes would use up the rest of the budget in this many seconds.
-const SECONDS_LEFT: u64 = 4;
+const SECONDS_LEFT: u64 = 12;
 /// One entry delays the next by this much at most, microseconds: far less than requests are held.
 const DELAY_MICROS_MAX: u64 = 250_000;
 /// The rate of copies is adapted this often, microseconds.
 const ADAPT_EVERY: u64 = 500_000;
-/// The rate is halved at most this often: from 64 MiB/s to 4.
-const HALVINGS_MAX: u32 = 4;
+/// The rate is halved at most this often: from 64 MiB/s to 16.
+const HALVINGS_MAX: u32 = 2;
 
 /// The copies of shards that are led here.
 #[derive(Debug, Default)]
@@ -129,7 +129,7 @@ impl Shards {
         for shard in shards {
             let mut copies = self.catch_up.copies.iter().filter(|(key, _)| key.0 == shard);
             let is_moving = copies.any(|(_, copy)| now.time.since(copy.moved_at) < patience);
-            let rate = (is_moving && left <= budget / 4).then_some(left / SECONDS_LEFT);
+            let rate = (is_moving && left <= budget / 2).then_some(left / SECONDS_LEFT);
             self.delay_writes(shard, rate, now.time);
             let held = match left {
                 0 => 0,
@@ -147,17 +147,17 @@ impl Shards {
     /// it gets without any copy.
     pub(crate) fn copy_budget(&self, cx: &Context) -> (u64, u64) {
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
-        let budget = cx.options.catch_up_bytes.max(data / 4);
+        let budget = cx.options.catch_up_bytes.max(data / 2);
         let usual = HURRY_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
         let kept: u64 = self.replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
         ((usual + budget).saturating_sub(kept), budget)
     }
 
     /// The rate at which this node sends snapshots, bytes per second. There is no limit once the
-    /// next snapshots are due or half of the budget is used.
+    /// next snapshots are due or the budget is being used.
     pub(crate) fn sending_rate(&self, cx: &Context) -> u64 {
         let (left, budget) = self.copy_budget(cx);
-        if self.log_size(cx).is_some() || left <= budget / 2 {
+        if self.log_size(cx).is_some() || left < budget {
             return u64::MAX;
         }
         let rate = cx.members.settings.copy_rate.unwrap_or(cx.options.snapshot_bytes_per_second);
