@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, ensure};
 const VALUE_BYTES: u64 = 4_000;
 /// `SET`s that a connection sends at once.
 const BATCH: u64 = 16;
-const CONNECTIONS: u64 = 24;
+const CONNECTIONS: u64 = 8;
 /// A prime, so that a connection walks through all keys in no particular order.
 const STRIDE: u64 = 7_919;
 

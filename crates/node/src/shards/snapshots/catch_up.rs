@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::shards::snapshots::{HURRY_FACTOR, paced};
+use crate::shards::snapshots::{FULL_FACTOR, paced};
 
 /// A copy without progress is given up after this many election timeouts: 30 s by default.
 const STALLED_TIMEOUTS: u64 = 75;
@@ -148,7 +148,7 @@ impl Shards {
     pub(crate) fn copy_budget(&self, cx: &Context) -> (u64, u64) {
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
         let budget = cx.options.catch_up_bytes.max(data / 2);
-        let usual = HURRY_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
+        let usual = FULL_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
         let kept: u64 = self.replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
         ((usual + budget).saturating_sub(kept), budget)
     }
