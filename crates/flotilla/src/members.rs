@@ -17,6 +17,8 @@ use crate::view::ClusterView;
 
 /// A request is repeated this long while meta has no leader that can judge it.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// The planner has heard of a shard's new leader after this time at the latest.
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 /// The time between two looks at the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -150,7 +152,11 @@ impl Cluster {
     fn request(&mut self, words: &[String]) -> anyhow::Result<String> {
         let mut command = vec![&b"FLOTILLA"[..], b"CHANGE"];
         command.extend(words.iter().map(String::as_bytes));
-        let until = Instant::now() + PATIENCE;
+        let began = Instant::now();
+        let may_pass = |text: &str| {
+            text.starts_with("TRYAGAIN")
+                || (text.ends_with("has no leader") && began.elapsed() < REPORTED_WITHIN)
+        };
         loop {
             let leader = self.view.shards.first().and_then(|meta| meta.leader);
             let reply =
@@ -166,12 +172,12 @@ impl Cluster {
                             String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()
                         );
                     }
-                    Some(text) if text.starts_with("TRYAGAIN") => refusal(text.to_owned()),
+                    Some(text) if may_pass(text) => refusal(text.to_owned()),
                     Some(text) => return Err(refusal(text.to_owned())),
                 },
                 Err(error) => error,
             };
-            if Instant::now() >= until {
+            if began.elapsed() >= PATIENCE {
                 return Err(hindrance);
             }
             self.look();

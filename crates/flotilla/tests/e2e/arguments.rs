@@ -32,8 +32,11 @@ fn an_index_without_a_list_names_the_right_one() {
 }
 
 #[test]
-fn tls_flags_need_a_certificate() {
-    let text = error_of_run(&["127.0.0.1", "5001", ONE, "--tls-only"]);
+fn tls_settings_of_a_file_need_a_certificate() {
+    let file = tempfile::NamedTempFile::new().expect("a file for the test");
+    std::fs::write(&file, "tls-only = true\n").expect("there is room");
+    let file = file.path().to_str().expect("a plain path");
+    let text = error_of_run(&["127.0.0.1", "5001", ONE, "--config", file]);
     assert!(text.contains("--tls-cert"), "{text}");
 }
 

@@ -224,10 +224,6 @@ impl<'a> Overview<'a> {
         if self.cx.is_draining {
             reasons.push("this node leaves the cluster, or has left it".to_owned());
         }
-        let is_led = |shard: &ShardId| self.shards.target_of(self.cx, *shard).is_some();
-        if self.cx.is_isolated() && !self.cx.data_shards.iter().any(is_led) {
-            reasons.push("this node reaches no other node".to_owned());
-        }
         if self.cluster.revived_at.is_none() {
             let unknown = || "what the other nodes have seen of this disk is not known yet".into();
             reasons.push(self.cluster.waits_because.clone().unwrap_or_else(unknown));
@@ -275,6 +271,10 @@ impl<'a> Overview<'a> {
         }
         if let Some(percent) = self.shards.loaded_percent().filter(|_| is_loading) {
             reasons.insert(0, format!("loading: {percent} %"));
+        }
+        let is_led = |shard: &ShardId| self.shards.target_of(self.cx, *shard).is_some();
+        if self.cx.is_isolated() && !self.cx.data_shards.iter().any(is_led) {
+            reasons.push("this node reaches no other node".to_owned());
         }
         reasons
     }
