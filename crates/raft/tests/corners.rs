@@ -371,7 +371,9 @@ fn a_newcomer_votes_only_when_its_host_allows_it() {
     leader.hear(4, term, matched(3));
     assert!(!leader.raft.configuration().is_joint());
     leader.raft.set_promotable(Some(vec![id(4)]));
-    leader.hear(4, term, matched(3));
+    leader.step(propose(1));
+    leader.written();
+    leader.hear(2, term, matched(4));
     assert_eq!(leader.raft.configuration().voters, [id(1), id(2), id(4)]);
 }
 
