@@ -43,6 +43,9 @@ const DRIFT_MAX: u64 = 1_000;
 const LAG_MAX: Micros = 300_000;
 /// A client is answered within this time, besides an election timeout.
 const ANSWERED_WITHIN: Micros = 500_000;
+/// A coordinator that still sends but hears nothing holds its locks this much longer: other nodes
+/// end its transactions only when it has been silent for an election timeout (P16).
+const UNLOCKED_WITHIN: Micros = 2_000_000;
 
 /// What goes on, as of the last look.
 #[derive(Debug, Default)]
@@ -184,6 +187,8 @@ impl World {
 
     /// Every shard is well since then: nobody waits long for an answer.
     fn judge_clients(&self, steadiness: &Steadiness, since: Micros) -> Result<(), String> {
+        let locked = if self.has_deaf_coordinator() { UNLOCKED_WITHIN } else { 0 };
+        let patience = ANSWERED_WITHIN + steadiness.timeout + locked;
         for (number, client) in self.clients.iter().enumerate() {
             let (Link::Up(id), Some(pending)) = (client.link, client.waiting.front()) else {
                 continue;
@@ -194,11 +199,24 @@ impl World {
                 continue;
             };
             let waits = self.now - pending.sent.max(since).max(well_since);
-            if waits > ANSWERED_WITHIN + steadiness.timeout && self.network.is_reading(id, 0) {
+            if waits > patience && self.network.is_reading(id, 0) {
                 return Err(format!("client {number} has no answer after {waits} µs"));
             }
         }
         Ok(())
+    }
+
+    /// Whether a machine that sends to another one without hearing it has a command over several
+    /// slots open.
+    fn has_deaf_coordinator(&self) -> bool {
+        let cut = &self.network.cut;
+        let is_deaf = |at| cut.iter().any(|&(from, to)| to == at && !cut.contains(&(to, from)));
+        self.clients.iter().any(|client| {
+            let Link::Up(id) = client.link else { return false };
+            let asked = self.network.connection(id).and_then(|it| it.parties[1].machine());
+            asked.is_some_and(is_deaf)
+                && client.waiting.iter().any(|pending| pending.command.has_several_slots())
+        })
     }
 }
 
