@@ -260,10 +260,10 @@ impl ArgsBuf {
     }
 
     /// Adds an argument. Panics if it is 4 GiB or longer.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, arg: &[u8]) {
         self.bytes.reserve(4 + arg.len());
-        self.bytes.extend_from_slice(&length_field(arg.len()));
+        self.bytes.extend(length_field(arg.len()));
         self.bytes.extend_from_slice(arg);
         if let Some(count) = self.bytes.first_chunk_mut() {
             *count = (u32::from_le_bytes(*count) + 1).to_le_bytes();

@@ -526,7 +526,13 @@ impl Keyspace {
     /// order is by expiry, slot, hash, key. A hash with expired fields counts as one key, and loses
     /// up to `FIELDS_PER_PURGE` fields. The purge stops at a locked key; that key and the later
     /// ones stay until the next call.
+    #[inline]
     pub fn purge(&mut self, now_ms: u64, at_most: usize) -> usize {
+        if self.earliest.is_empty() { 0 } else { self.purge_earliest(now_ms, at_most) }
+    }
+
+    #[inline(never)]
+    fn purge_earliest(&mut self, now_ms: u64, at_most: usize) -> usize {
         for purged in 0..at_most {
             let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
             if due_ms > now_ms || (self.line.is_some() && self.is_earliest_locked(at)) {
@@ -551,8 +557,9 @@ impl Keyspace {
     }
 
     /// Frees about `at_most` removed keys; returns whether all are freed.
+    #[inline]
     pub fn free(&mut self, at_most: usize) -> bool {
-        self.graveyard.free(at_most)
+        !self.has_garbage() || self.graveyard.free(at_most)
     }
 
     /// The string value of a key, if the key holds a string and is not expired at `now_ms`.

@@ -12,7 +12,7 @@ pub(crate) const fn of_words(a: u64, b: u64, c: u64) -> u64 {
 
 /// Hashes a byte string, seeded with `start`: sixteen bytes per step, as in wyhash. The last step
 /// mixes in the length, and its bytes may overlap those of the step before.
-#[inline]
+#[inline(always)]
 pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
     let (mut word, mut rest) = (start ^ ROOTS[0], bytes);
     while rest.len() > 16
@@ -48,6 +48,12 @@ pub(crate) const fn ends(bytes: &[u8]) -> (u64, u64) {
     (u32::from_le_bytes(few) as u64, 0)
 }
 
+/// Compares two byte strings; without a call of `memcmp` if they are as short as most keys.
+#[inline]
+pub(crate) fn are_equal(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && if a.len() <= 16 { ends(a) == ends(b) } else { a == b }
+}
+
 const fn halves(sixteen: [u8; 16]) -> (u64, u64) {
     let both = u128::from_le_bytes(sixteen);
     (both as u64, (both >> 64) as u64)
@@ -68,6 +74,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn strings_that_differ_in_one_byte_or_in_length_are_not_equal() {
+        for len in 0..40 {
+            let bytes = vec![0; len];
+            assert!(are_equal(&bytes, &bytes.clone()) && !are_equal(&bytes, &vec![0; len + 1]));
+            for at in 0..len {
+                let mut other = bytes.clone();
+                other[at] = 1;
+                assert!(!are_equal(&bytes, &other), "{len} {at}");
+            }
+        }
+    }
 
     /// The hash depends on every byte, on its position, and on the length.
     #[test]

@@ -22,6 +22,10 @@ pub(crate) fn has_quorum(configuration: &Configuration, holds: impl Fn(ReplicaId
 
 /// The greatest value that more than half of `voters` have reached. Free of allocation.
 fn majority_reached(voters: &[ReplicaId], value: &impl Fn(ReplicaId) -> u64) -> u64 {
+    if let [a, b, c] = *voters {
+        let (a, b, c) = (value(a), value(b), value(c));
+        return a.min(b).max(a.max(b).min(c));
+    }
     let mut few = [0; FEW];
     let Some(values) = few.get_mut(..voters.len()) else { return reached_by_many(voters, value) };
     for (place, &id) in values.iter_mut().zip(voters) {

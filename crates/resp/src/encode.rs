@@ -21,9 +21,9 @@ pub fn simple(out: &mut Vec<u8>, text: impl AsRef<[u8]>) {
 pub const OK: &[u8] = b"+OK\r\n";
 
 /// Appends `+OK`.
-#[inline]
+#[inline(always)]
 pub fn ok(out: &mut Vec<u8>) {
-    out.extend_from_slice(OK);
+    out.extend(*b"+OK\r\n");
 }
 
 /// Appends `-text`; the text begins with a code in capitals, such as `ERR`. Line ends in it become

@@ -23,6 +23,7 @@
 use smallvec::SmallVec;
 
 use super::item::{ItemView, as_field, from_field};
+use crate::words::are_equal;
 
 /// Maximum key length of a small item.
 const KEY_MAX: usize = 0x7F;
@@ -103,7 +104,7 @@ impl Arena {
     /// Replaces the value and expiry of the item at `offset` in place, after passing the old item
     /// to `of_old`. Returns the size of the hole that remains; `None` if the new value or expiry
     /// does not fit.
-    #[inline]
+    #[inline(always)]
     pub(super) fn overwrite<R>(
         &mut self,
         offset: u32,
@@ -179,11 +180,11 @@ impl Arena {
     }
 
     /// Whether the item at `offset` has this key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn has_key(&self, offset: u32, key: &[u8]) -> bool {
         let record = self.rest(offset);
         let (key_at, key_len) = key_place(header_of(record));
-        key_len == key.len() && record[key_at..key_at + key_len] == *key
+        are_equal(&record[key_at..key_at + key_len], key)
     }
 
     /// Bytes of items.
@@ -276,6 +277,7 @@ fn key_place(header: [u8; HEADER]) -> (usize, usize) {
 }
 
 /// Changes when the item at the front of these bytes expires.
+#[inline(always)]
 fn set_expiry(record: &mut [u8], expires_at_ms: Option<u64>) -> bool {
     if record[0] & EXPIRY == 0 {
         return expires_at_ms.is_none();

@@ -32,6 +32,7 @@ impl ItemDigest {
     }
 
     /// The digest of a key with a value of any type; `database` is the table number.
+    #[inline(always)]
     pub(crate) fn of_value(
         &self,
         database: u8,

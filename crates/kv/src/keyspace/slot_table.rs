@@ -82,7 +82,7 @@ impl SlotTable {
 
     /// Replaces a short string with another string, as most writes do. Returns the changes to the
     /// byte total and the digest.
-    #[inline]
+    #[inline(always)]
     pub(super) fn replace_string(
         &mut self,
         hasher: &KeyHasher,
@@ -165,7 +165,7 @@ impl SlotTable {
     }
 
     /// The bucket of a key; valid until the table changes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn bucket(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
         self.table(hash).find(hash, key)
     }
@@ -377,7 +377,7 @@ impl SlotTable {
         self.expiries.pop_first().map_or(Part::Nothing, |_| Part::Expiry)
     }
 
-    #[inline]
+    #[inline(always)]
     fn table(&self, hash: u64) -> &SubTable {
         if self.rest.is_empty() {
             return &self.first;
@@ -385,7 +385,7 @@ impl SlotTable {
         self.rest.range(..=hash).next_back().map_or(&self.first, |(_, table)| table)
     }
 
-    #[inline]
+    #[inline(always)]
     fn table_mut(&mut self, hash: u64) -> &mut SubTable {
         if self.rest.is_empty() {
             return &mut self.first;

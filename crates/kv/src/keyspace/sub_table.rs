@@ -76,7 +76,7 @@ impl SubTable {
     }
 
     /// Replaces a short string and its expiry, after passing the old item to `of_old`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn replace_string<R>(
         &mut self,
         bucket: Bucket,
@@ -273,15 +273,16 @@ impl SubTable {
     }
 
     /// The bucket of a key.
+    #[inline(always)]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
         let Self { places, arena, large } = self;
-        let mut place = Place(0);
-        let is_it = |seen: &Place| {
-            place = *seen;
-            seen.has_key(arena, large, key)
-        };
-        let number = places.find_bucket_index(spread(hash), is_it)?;
-        Some(Bucket { number, place })
+        for number in places.iter_hash_buckets(spread(hash)) {
+            let place = *places.get_bucket(number)?;
+            if place.has_key(arena, large, key) {
+                return Some(Bucket { number, place });
+            }
+        }
+        None
     }
 
     /// The item of a key.
@@ -464,7 +465,7 @@ impl Place {
         self.0 & Self::PACKED != 0
     }
 
-    #[inline]
+    #[inline(always)]
     fn has_key(self, arena: &Arena, large: &[Item], key: &[u8]) -> bool {
         match self.large() {
             None => arena.has_key(self.offset(), key),
