@@ -283,7 +283,7 @@ impl Raft {
         self.start_lease_round();
         let silent = self.claims();
         let next = self.next_heartbeat();
-        let (now, timeout) = (self.now, self.config.election_timeout);
+        let (now, timeout) = (self.now, self.silence_max());
         let snapshot = self.log.snapshot().index;
         let Some((sender, leader)) = self.sender() else { return };
         leader.heartbeat_deadline = next;

@@ -104,10 +104,10 @@ pub(crate) fn trailing_floor(
     leader: &Leader,
     snapshot: Index,
     now: Time,
-    election_timeout: u64,
+    silence_max: u64,
 ) -> Index {
     let needs = |progress: &&Progress| {
-        matches!(progress.flow, Flow::Snapshot { .. }) || progress.is_active(now, election_timeout)
+        matches!(progress.flow, Flow::Snapshot { .. }) || progress.is_active(now, silence_max)
     };
     let floors = leader.progress.iter().filter(needs).map(Progress::floor);
     floors.fold(snapshot, Index::min)

@@ -8,12 +8,13 @@
 //! its way the log goes on, and who installs it needs that log next; if it were gone by then, it
 //! would be sent a snapshot for ever. [`Config::max_held_bytes`] ends the wait: one that can't keep
 //! up must not fill the disks of those who can.
+//!
+//! [`Config::max_held_bytes`]: crate::Config::max_held_bytes
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use crate::config::Config;
 use crate::configuration::ConfigurationHistory;
 use crate::progress::{Flow, Progress};
 use crate::raft::Raft;
@@ -38,11 +39,17 @@ impl Held {
 }
 
 impl Raft {
-    /// Changes [`Config::max_held_bytes`], for a host whose groups share one budget. A compaction
-    /// that has waited for more than that happens at once.
+    /// Changes [`crate::Config::max_held_bytes`], for groups that share one budget. A compaction
+    /// that has waited for more than that happens with the next heartbeat. With `usize::MAX`, the
+    /// log also waits for a follower that is silent for up to ten election timeouts.
     pub fn set_max_held_bytes(&mut self, bytes: usize) {
         self.config.max_held_bytes = bytes;
-        self.compact_if_free();
+    }
+
+    /// How long a follower may be silent before the log that it needs is dropped.
+    pub(crate) fn silence_max(&self) -> u64 {
+        let timeouts = if self.config.max_held_bytes == usize::MAX { 10 } else { 1 };
+        timeouts * self.config.election_timeout
     }
 
     /// The bytes of the log, with the part that is kept under a newer snapshot.
@@ -89,7 +96,7 @@ impl Raft {
     fn is_log_needed(&self, leader: &Leader, index: Index) -> bool {
         let needs = |progress: &&Progress| match progress.flow {
             Flow::Snapshot { retry_at: Time::NEVER, .. } => true,
-            _ => progress.is_active(self.now, self.config.election_timeout),
+            _ => progress.is_active(self.now, self.silence_max()),
         };
         let floors = leader.progress.iter().filter(needs).map(Progress::floor);
         let Some(floor) = floors.min().map(|floor| floor.max(self.log.start().index)) else {
@@ -123,12 +130,11 @@ impl Raft {
         self.configurations.compact(meta.index);
         self.log.compact(meta);
         let snapshot = self.log.snapshot().index;
-        let Config { election_timeout, max_trailing_bytes, .. } = self.config;
         let floor = match &self.role {
-            Role::Leader(leader) => trailing_floor(leader, snapshot, self.now, election_timeout),
+            Role::Leader(leader) => trailing_floor(leader, snapshot, self.now, self.silence_max()),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => snapshot,
         };
-        self.log.release(floor, max_trailing_bytes);
+        self.log.release(floor, self.config.max_trailing_bytes);
     }
 
     /// A leader's snapshot is durable here [Raft Figure 13].
