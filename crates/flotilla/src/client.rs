@@ -81,16 +81,29 @@ impl Client {
 
     /// Sends a command and waits for its reply. After an error the connection is of no use.
     pub(crate) fn command(&mut self, args: &[&[u8]]) -> anyhow::Result<Value> {
-        let mut bytes = Vec::new();
-        encode_command(args, &mut bytes);
-        self.stream
-            .write_all(&bytes)
-            .and_then(|()| self.stream.flush())
-            .context("the connection broke")?;
+        self.send(args)?;
         loop {
             match self.reply()? {
                 Value::Push(_) => {}
                 reply => return Ok(reply),
+            }
+        }
+    }
+
+    /// Sends a command.
+    pub(crate) fn send(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
+        let mut bytes = Vec::new();
+        encode_command(args, &mut bytes);
+        let sent = self.stream.write_all(&bytes).and_then(|()| self.stream.flush());
+        sent.context("the connection broke")
+    }
+
+    /// The next reply or message, however long it takes.
+    pub(crate) fn await_reply(&mut self) -> anyhow::Result<Value> {
+        loop {
+            match self.reply() {
+                Err(error) if is_late(&error) => {}
+                reply => return reply,
             }
         }
     }

@@ -12,6 +12,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{blocking_timeout, resolve};
 use flotilla_resp::{Limits, RequestDecoder, Value};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
@@ -32,7 +34,7 @@ pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
     let door = Door { address: &shell.at, login: shell.login.read()? };
     if !shell.command.is_empty() {
         let args: Vec<&[u8]> = shell.command.iter().map(|arg| arg.as_bytes()).collect();
-        return told(&door.connect()?.command(&args)?);
+        return told(&execute(&mut door.connect()?, &args)?);
     }
     if std::io::stdin().is_terminal() { type_commands(&door) } else { read_commands(&door) }
 }
@@ -53,6 +55,25 @@ impl Door<'_> {
             bail!("{} refuses: {error}", self.address);
         }
         Ok(client)
+    }
+}
+
+/// Sends a command and returns its reply, for which a blocking command may take any time. After a
+/// subscription or `MONITOR`, prints all that arrives and returns only an error.
+fn execute(client: &mut Client, args: &[&[u8]]) -> anyhow::Result<Value> {
+    let command = ArgsBuf::from_slices(args);
+    let name = resolve(command.as_args()).map_or("", |spec| spec.name);
+    let listens = matches!(name, "subscribe" | "psubscribe" | "ssubscribe" | "monitor");
+    if !listens && !name.ends_with("unsubscribe") && blocking_timeout(command.as_args()).is_none() {
+        return client.command(args);
+    }
+    client.send(args)?;
+    loop {
+        let reply = client.await_reply()?;
+        if !listens || reply.as_error().is_some() {
+            return Ok(reply);
+        }
+        told(&reply)?;
     }
 }
 
@@ -81,7 +102,7 @@ fn read_commands(door: &Door<'_>) -> anyhow::Result<ExitCode> {
             Ok(args) if args.is_empty() => continue,
             Ok(args) if ends(&args) => break,
             Ok(args) => {
-                told(&client.command(&args.iter().map(Vec::as_slice).collect::<Vec<_>>())?)?
+                told(&execute(&mut client, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())?)?
             }
             Err(error) => told(&Value::Error(error.to_string()))?,
         };
@@ -148,7 +169,7 @@ fn ask(client: &mut Option<Client>, door: &Door<'_>, args: &[Vec<u8>]) -> anyhow
         None => door.connect()?,
     };
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    let reply = connected.command(&args)?;
+    let reply = execute(&mut connected, &args)?;
     *client = Some(connected);
     Ok(reply)
 }

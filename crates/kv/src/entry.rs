@@ -223,8 +223,9 @@ impl<'a> Chunk<'a> {
         Ok(Self { bytes, commands_at, count })
     }
 
-    /// Wraps a chunk that was validated earlier.
-    pub(crate) fn validated(bytes: &'a [u8]) -> Self {
+    /// Wraps a chunk that [`Chunk::parse`] has accepted or [`ChunkWriter`] has made. With other
+    /// bytes, this function or the chunk's methods may panic.
+    pub fn validated(bytes: &'a [u8]) -> Self {
         let unsettled = u32_at(bytes, UNSETTLED_AT);
         let listed = if unsettled == NO_LIST { 0 } else { unsettled as usize };
         let count_at = UNSETTLED_AT + 4 + 8 * listed;

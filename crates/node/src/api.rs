@@ -6,6 +6,7 @@ use flotilla_access::Users;
 use flotilla_raft::Index;
 use flotilla_shard::{Request, ShardId};
 
+use crate::clients::pause::Paused;
 use crate::event::Now;
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
@@ -111,5 +112,17 @@ impl Node {
     /// Only what is applied here gets into it, hence only what is committed.
     pub fn request_snapshot(&mut self, shard: ShardId, from: Index) -> SnapshotAnswer {
         self.shards.request_snapshot(&mut self.cx, shard, from)
+    }
+
+    /// Fixes the next snapshot of a shard at its applied index, and returns that index. The
+    /// snapshot is written in its turn, unless the disk fails or a leader's snapshot comes first.
+    pub fn cut_snapshot(&mut self, shard: ShardId) -> Result<Index, String> {
+        self.shards.cut_snapshot(&mut self.cx, shard)
+    }
+
+    /// Delays the clients' commands that read or write keys for so many microseconds, so that open
+    /// transactions end and no new ones begin.
+    pub fn pause_for_backup(&mut self, now: Now, micros: u64) {
+        self.clients.pause.begin(now.time + micros, Paused::Data);
     }
 }

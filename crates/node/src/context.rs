@@ -99,6 +99,13 @@ pub(crate) struct News {
     pub(crate) refused_links: Vec<(ConnId, &'static str)>,
 }
 
+impl News {
+    /// Whether a boot was fenced, the membership has changed, or a link was refused.
+    pub(crate) fn concerns_cluster(&self) -> bool {
+        self.fenced.is_some() || self.members_before.is_some() || !self.refused_links.is_empty()
+    }
+}
+
 impl Context {
     /// That of a node that starts, at a place in this layout.
     pub(crate) fn new(

@@ -379,7 +379,15 @@ impl Node {
     }
 
     /// Does what follows from news that parts have left for those above them.
+    #[inline]
     pub(crate) fn pass_news_on(&mut self, now: Now) {
+        if self.cx.news.concerns_cluster() || self.cluster.founding.has_outputs() {
+            self.pass_news_to_cluster(now);
+        }
+    }
+
+    #[cold]
+    fn pass_news_to_cluster(&mut self, now: Now) {
         if let Some((shard, incarnation)) = self.cx.news.fenced.take() {
             self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
         }

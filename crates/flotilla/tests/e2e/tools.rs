@@ -53,9 +53,13 @@ fn redis_cli_finds_keys_and_shows_load() {
     assert!(largest.contains("Biggest string found '\"key:299\"' has 3"), "{largest}");
     let found = printed("redis-cli", &up, &["--scan", "--pattern", "key:29?"]);
     assert_eq!(found.lines().count(), 10, "{found}");
-    let hot = run("redis-cli", &up, &["--hotkeys"]);
-    let refusal = String::from_utf8_lossy(&hot.stderr).into_owned();
-    assert!(!hot.status.success() && refusal.contains("access frequency not tracked"), "{refusal}");
+    let mut elsewhere = client(up.port(2));
+    for _ in 0..2_000 {
+        let _: String = elsewhere.get("key:7").expect("it is read");
+    }
+    let hot = printed("redis-cli", &up, &["--hotkeys"]);
+    let hottest = hot.lines().find(|line| line.starts_with("hot key found with counter"));
+    assert!(hottest.is_some_and(|line| line.contains("\"key:7\"")), "{hot}");
     let latency = printed("redis-cli", &up, &["--latency"]);
     let samples = latency.split_whitespace().last().and_then(|count| count.parse::<u64>().ok());
     assert!(samples.is_some_and(|count| count > 1), "{latency}");
@@ -87,4 +91,19 @@ fn redis_benchmark_runs_its_usual_tests() {
     let slow: Vec<redis::Value> =
         redis::cmd("SLOWLOG").arg("GET").query(&mut client(up.port(2))).expect("a log");
     assert!(slow.len() <= 10);
+}
+
+#[test]
+fn the_shell_prints_the_messages_of_a_subscription() {
+    let up = Up::start(3);
+    let mut shell = Command::new(env!("CARGO_BIN_EXE_flotilla"));
+    shell.args(["shell", "--at", &format!("127.0.0.1:{}", up.port(1)), "SUBSCRIBE", "news"]);
+    let mut shell = shell.stdout(Stdio::piped()).spawn().expect("the shell starts");
+    let mut lines = BufReader::new(shell.stdout.take().expect("it is piped")).lines();
+    let mut next = || lines.by_ref().take(3).map_while(Result::ok).collect::<Vec<_>>();
+    assert_eq!(next(), ["subscribe", "news", "1"]);
+    let () = client(up.port(1)).publish("news", "hello").expect("it is published");
+    assert_eq!(next(), ["message", "news", "hello"]);
+    shell.kill().expect("it runs");
+    shell.wait().expect("it was killed");
 }

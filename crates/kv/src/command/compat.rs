@@ -44,7 +44,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Blocking",
         "Clients are woken in the order in which they blocked, one per element, and then each \
-         takes its element with a command of its own. If several elements arrive at once, clients \
+         takes its element with a command of its own. If a key has more than 32 elements, clients \
          of different nodes may get them in another order. A command that does not block, such as \
          an `LPOP` pipelined behind the `RPUSH`, may take an element before a woken client, which \
          then keeps its place. A null reply after a timeout needs the shards' leaders; without \

@@ -28,7 +28,8 @@ const LIST_BYTES_MAX: usize = 8 << 10;
 /// Bytes of a listpack without elements.
 const LISTPACK_FRAME: usize = 7;
 
-/// The reply of `OBJECT FREQ`, as in Redis without an LFU policy.
+/// The reply of `OBJECT FREQ`, as in Redis without an LFU policy. Access counts are not replicated,
+/// so only a leader that serves a read can replace this reply.
 const NO_FREQUENCY: Failure = Failure::Text(
     b"ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that \
       when switching between policies at runtime LRU and LFU data will take some time to adjust.",

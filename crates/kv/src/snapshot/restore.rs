@@ -38,6 +38,11 @@ impl Restorer {
         })
     }
 
+    /// Bytes of the keys and values that are restored so far, as [`Machine::bytes`] counts them.
+    pub fn bytes(&self) -> u64 {
+        self.building.machine.bytes()
+    }
+
     /// The restored machine.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::shards::Shards;
 impl Clients {
     /// Delivers the reply to a request. Returns whether the caller should pass the request's
     /// arguments to [`Timing::keep`](crate::clients::timing::Timing::keep).
+    #[inline(always)]
     pub(crate) fn deliver(
         &mut self,
         cx: &mut Context,
@@ -58,7 +59,7 @@ impl Clients {
 
     /// Delivers a reply to the request's client, and settles the request in `shard` if given.
     /// Returns whether the slow log needs the request's arguments.
-    #[inline]
+    #[inline(always)]
     fn answer_client(
         &mut self,
         shard: Option<ShardId>,

@@ -65,6 +65,7 @@ impl Caller {
     }
 
     /// Buffers received bytes.
+    #[inline(always)]
     pub(crate) fn feed(&mut self, bytes: &[u8], now: Now) {
         self.has_written &= self.client.pending() > 0 || self.client.unread() > 0;
         self.client.feed(bytes, now);

@@ -150,7 +150,7 @@ impl Clients {
     }
 
     /// Takes bytes that arrived, if they are of a client; says whether they are.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) -> bool {
         let Some(caller) = self.callers.get_mut(conn) else { return false };
         self.activity.input_bytes += bytes.len() as u64;

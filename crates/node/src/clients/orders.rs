@@ -8,6 +8,7 @@ use crate::clients::Clients;
 use crate::clients::activity::Activity;
 use crate::clients::callers::Caller;
 use crate::clients::command_counts::CommandCounts;
+use crate::clients::pause::Paused;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
@@ -63,7 +64,9 @@ impl Clients {
                     cx.outputs.push(Output::Close { conn });
                 }
             }
-            Order::Pause { until, writes_only } => self.pause.begin(until, writes_only),
+            Order::Pause { until, writes_only } => {
+                self.pause.begin(until, if writes_only { Paused::Writes } else { Paused::All });
+            }
             Order::EndPause => self.end_pause(),
             Order::GiveMemoryBack => {
                 self.callers.visit_earlier(ConnId(u64::MAX), usize::MAX, Caller::rest);

@@ -13,16 +13,25 @@ use crate::event::ConnId;
 pub(crate) struct Pause {
     /// When the pause ends; `None` without a pause.
     until: Option<Time>,
-    /// Whether only commands that may write are paused.
-    writes_only: bool,
+    paused: Paused,
     /// The clients with a paused command.
     waiting: BTreeSet<ConnId>,
 }
 
+/// The commands that a pause delays; each kind includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Paused {
+    #[default]
+    Writes,
+    /// All that may lock keys.
+    Data,
+    All,
+}
+
 impl Pause {
     /// Begins a pause. Overlapping pauses take the later end and the stricter mode.
-    pub(crate) fn begin(&mut self, until: Time, writes_only: bool) {
-        self.writes_only = writes_only && (self.until.is_none() || self.writes_only);
+    pub(crate) fn begin(&mut self, until: Time, paused: Paused) {
+        self.paused = self.paused.max(paused);
         self.until = self.until.max(Some(until));
     }
 
@@ -44,7 +53,11 @@ impl Pause {
 
     /// Whether a client's command must wait. If so, records the client.
     pub(crate) fn stops(&mut self, conn: ConnId, client: &Client, spec: &Spec) -> bool {
-        let stops = spec.name != "client|unpause" && (!self.writes_only || may_write(client, spec));
+        let stops = match self.paused {
+            Paused::Writes => may_write(client, spec),
+            Paused::Data => may_write(client, spec) || spec.has_keys() || spec.name == "exec",
+            Paused::All => spec.name != "client|unpause",
+        };
         if stops {
             self.waiting.insert(conn);
         }
@@ -55,9 +68,9 @@ impl Pause {
 /// Whether a command may write or publish.
 fn may_write(client: &Client, spec: &Spec) -> bool {
     let queued = client.queued().unwrap_or_default();
-    let is_script = spec.name.starts_with("eval") && !spec.has_flag("readonly");
+    let runs_lua = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
     spec.is_write()
-        || is_script
+        || (runs_lua && !spec.has_flag("readonly"))
         || spec.name.ends_with("publish")
         || (spec.name == "exec" && queued.iter().any(|queued| may_write(client, queued.spec)))
 }

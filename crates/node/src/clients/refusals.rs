@@ -28,7 +28,7 @@ pub(crate) fn is_out_of_reach(reply: &[u8]) -> bool {
 
 impl Caller {
     /// Sets the reply at `place` and returns the command that it belongs to.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> Asked {
         if reply.first() == Some(&b'-') {
             return self.fill_error(place, reply);

@@ -58,17 +58,16 @@ enum Verdict {
     Short(Shortage),
 }
 
-/// What follows from the room that the nodes of a shard's members have, as far as it is known.
-/// `true` stands for a voter.
-fn verdict(members: impl Iterator<Item = (NodeId, bool, Option<Rooms>)>) -> Verdict {
+/// Whether a shard may grow, by the room of its voters' nodes as far as it is known.
+fn verdict(members: impl Iterator<Item = (NodeId, Option<Rooms>)>) -> Verdict {
     let (mut voters, mut ample, mut full) = (0, 0, None);
-    for (node, is_voter, rooms) in members {
-        voters += usize::from(is_voter);
+    for (node, rooms) in members {
+        voters += 1;
         let Some(Rooms { disk, memory }) = rooms else { continue };
         if memory == Room::Full {
             return Verdict::Short(Shortage::Memory);
         }
-        ample += usize::from(is_voter && disk == Room::Ample);
+        ample += usize::from(disk == Room::Ample);
         if disk == Room::Full {
             full.get_or_insert(node);
         }
@@ -284,7 +283,7 @@ impl Shards {
         let (mut short, mut leave) = (SmallMap::default(), Vec::new());
         for &shard in &cx.data_shards {
             let voters = cx.members.voters_of(shard).iter();
-            let rooms = voters.map(|node| (*node, true, self.rooms_of(cx, *node)));
+            let rooms = voters.map(|node| (*node, self.rooms_of(cx, *node)));
             match verdict(rooms) {
                 Verdict::Grows => {}
                 Verdict::GrowsWithout => leave.push(shard),

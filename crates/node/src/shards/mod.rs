@@ -197,6 +197,7 @@ impl Shards {
         config.reserve_period = cx.options.reserve_micros.min(config.heartbeat_interval);
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
+        config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);
         let preferred = members.iter().find(|member| member.voter);
         config.campaign_at_start = preferred.is_some_and(|member| member.replica == id);
         let ranges = record.map.ranges_of(shard);

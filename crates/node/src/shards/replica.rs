@@ -119,6 +119,10 @@ pub(crate) struct Replica {
     /// The end of the log that was found at the start: until it is applied, the table is older than
     /// it was.
     found_until: Index,
+    /// The last index before `applied` at which a transaction may have been open.
+    transaction_at: Index,
+    /// The snapshot whose copy on write has begun for a backup, and whose file has not.
+    pub(crate) cut: Option<SnapshotMeta>,
     /// Committed entries that are not applied yet.
     queue: VecDeque<Entry>,
     answers: Answers,
@@ -157,6 +161,8 @@ impl Replica {
             ready_learners: Vec::new(),
             applied: snapshot.index,
             found_until,
+            transaction_at: Index(snapshot.index.0.saturating_sub(1)),
+            cut: None,
             snapshot,
             snapshot_damaged: false,
             next_attempt: Attempt::default(),
@@ -187,6 +193,21 @@ impl Replica {
         match &mut self.state {
             State::Serving(machine) => Some(machine),
             State::Loading { .. } | State::Halted => None,
+        }
+    }
+
+    /// The last applied index at which a transaction over several shards may have been open.
+    pub(crate) fn last_transaction(&self) -> Index {
+        let is_open = self.machine().is_none_or(Machine::has_open_transactions);
+        if is_open { self.applied } else { self.transaction_at }
+    }
+
+    /// Ends a cut whose snapshot will not be written.
+    pub(crate) fn cancel_cut(&mut self) {
+        if self.cut.take().is_some()
+            && let Some(machine) = self.machine_mut()
+        {
+            machine.cancel_snapshot();
         }
     }
 
@@ -261,11 +282,14 @@ impl Replica {
         voters.filter_map(|id| self.node_of(*id))
     }
 
-    /// Bytes of its table; of the former one while another is loaded.
+    /// Bytes of its table. While a snapshot is loaded, the larger of the former table and the part
+    /// that is loaded: so a new replica takes more of the log as its load proceeds.
     pub(crate) fn known_bytes(&self) -> Option<u64> {
         match &self.state {
             State::Serving(machine) => Some(machine.bytes()),
-            State::Loading { bytes_before, .. } => *bytes_before,
+            State::Loading { bytes_before, restorer, .. } => {
+                bytes_before.map(|before| before.max(restorer.bytes()))
+            }
             State::Halted => None,
         }
     }
@@ -363,6 +387,9 @@ impl Replica {
         let answers = &mut self.answers;
         answers.clear();
         let State::Serving(machine) = &mut self.state else { return Ok(()) };
+        if machine.has_open_transactions() {
+            self.transaction_at = Index(entry.index.0 - 1);
+        }
         let expired_before = machine.expired();
         let apply = || machine.apply_for(entry.index.0, payload, is_told, answers);
         let applied = catch_unwind(AssertUnwindSafe(apply));
@@ -409,6 +436,7 @@ impl Replica {
             lead.open |= meta.term >= lead.term;
         }
         self.applied = meta.index;
+        (self.transaction_at, self.cut) = (Index(meta.index.0.saturating_sub(1)), None);
         self.snapshot = meta.clone();
         self.snapshot_damaged = false;
         self.next_attempt = Attempt::default();

@@ -13,7 +13,6 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
-use crate::shards::leader::Lead;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
 
@@ -100,29 +99,36 @@ impl Glance {
     };
 
     fn of(replica: &Replica) -> Self {
-        let open = replica.lead.as_ref().filter(|_| replica.is_open());
         let machine = replica.machine();
-        Self {
+        let is_loading = replica.is_loading();
+        let of_follower = Self {
             due: if replica.is_halted() { Time::NEVER } else { replica.raft.deadline() },
             log_bytes: replica.raft.log_bytes(),
             has_backlog: replica.has_backlog(),
-            is_loading: replica.is_loading(),
-            is_partial: !replica.is_loaded(),
-            has_work: open.is_some_and(|lead| lead.has_work(replica.applied)),
-            staged: open.map_or(0, Lead::staged_commands),
-            under_way: open.map_or(0, |lead| lead.under_way.commands()),
-            holds_reads: open.is_some_and(Lead::holds_reads),
-            expires: open.is_some() && machine.is_some_and(|it| it.next_expiry_ms().is_some()),
+            is_loading,
+            is_partial: machine.is_none() || is_loading,
             has_garbage: replica.has_garbage(),
             lacks_snapshot: replica.snapshot_damaged,
-            has_transactions: open.is_some() && machine.is_some_and(Machine::has_open_transactions),
-            has_rings: open.is_some() && machine.is_some_and(Machine::has_awaited_news),
-            bells_at: open.map_or(Time::NEVER, |lead| lead.bells.deadline()),
-            leads: open.is_some(),
             notes_events: machine.is_some_and(Machine::has_listeners),
+            ..Self::NOTHING
+        };
+        let open = replica.lead.as_ref().filter(|_| replica.is_open());
+        let Some((lead, machine)) = open.zip(machine) else { return of_follower };
+        Self {
+            has_work: lead.has_work(replica.applied),
+            staged: lead.staged_commands(),
+            under_way: lead.under_way.commands(),
+            holds_reads: lead.holds_reads(),
+            expires: machine.next_expiry_ms().is_some(),
+            has_transactions: machine.has_open_transactions(),
+            has_rings: machine.has_awaited_news(),
+            bells_at: lead.bells.deadline(),
+            leads: true,
+            ..of_follower
         }
     }
 
+    #[inline]
     fn with(self, other: Self) -> Self {
         Self {
             due: self.due.min(other.due),

@@ -238,6 +238,9 @@ pub struct ReplicaStatus {
     pub last: u64,
     /// Its last durable index.
     pub durable: u64,
+    /// The last applied index at which a transaction over several shards may have been open.
+    #[serde(default)]
+    pub last_transaction: u64,
     /// The index of its snapshot.
     pub snapshot: u64,
     /// Keys in its table.

@@ -419,6 +419,7 @@ impl Overview<'_> {
             applied: replica.applied.0,
             last: raft.last_index.0,
             durable: raft.durable_index.0,
+            last_transaction: replica.last_transaction().0,
             snapshot: replica.snapshot.index.0,
             keys: replica.machine().map_or(0, flotilla_kv::Machine::key_count),
             expiring_keys: replica.machine().map_or(0, flotilla_kv::Machine::expiring_count),

@@ -61,6 +61,11 @@ impl Link {
             directory: Directory::default(),
         }
     }
+
+    /// Whether the other side is a member of a cluster.
+    fn reaches_a_member(&self) -> bool {
+        self.hello.as_ref().is_some_and(|hello| hello.cluster.is_some())
+    }
 }
 
 /// The links to other nodes, and the connections that may become some.
@@ -113,14 +118,12 @@ impl Links {
 
     /// The links that this node has dialled and at whose other end is a member of a cluster.
     pub(crate) fn dialed_to_members(&self) -> Vec<ConnId> {
-        self.ids_of(|link| {
-            link.dialed && link.hello.as_ref().is_some_and(|it| it.cluster.is_some())
-        })
+        self.ids_of(|link| link.dialed && link.reaches_a_member())
     }
 
     /// Whether a member of a cluster is at the other end of any link.
     pub(crate) fn reaches_a_member(&self) -> bool {
-        !self.ids_of(|link| link.hello.as_ref().is_some_and(|it| it.cluster.is_some())).is_empty()
+        self.all.values().any(|link| link.reaches_a_member())
     }
 
     /// The links with programs that don't know a feature level.

@@ -82,9 +82,12 @@ const OBJECT_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "object|freq",
-        summary: "Gives how often a key is used, where memory is managed by that.",
+        summary: "Gives how often a key is used, on a logarithmic scale.",
         since: "4.0.0",
-        difference: "Refused: no access frequency is kept, so `redis-cli --hotkeys` fails.",
+        difference: "Needs no LFU policy. An estimate from one command in 32 at the shard's \
+                     leader, halved every minute; 0 for a key with fewer than about 100 uses. \
+                     Scripts and writes over several shards are not counted. Refused if it goes \
+                     through the log: in a script, or between a connection's writes.",
         run: Run::Read(object::freq),
         ..OBJECT
     },

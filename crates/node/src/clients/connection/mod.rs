@@ -310,6 +310,7 @@ impl Client {
 
     /// Decodes the next command for a cluster at feature level `level`. Answers the requests before
     /// it that do not need the node.
+    #[inline(always)]
     pub fn next(&mut self, options: &Options, level: u8) -> Next {
         loop {
             if self.closing {
@@ -590,6 +591,7 @@ impl Client {
     }
 
     /// Like `fill`, and returns the command that the reply belongs to.
+    #[inline(always)]
     pub(crate) fn answer(&mut self, place: u64, resp3: &[u8]) -> Asked {
         let forgotten = self.expected_bytes - self.expected_bytes / 4;
         self.expected_bytes = resp3.len().max(forgotten).max(EXPECTED_MIN_BYTES);

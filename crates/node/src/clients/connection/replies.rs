@@ -108,6 +108,7 @@ impl Replies {
 
     /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
     /// unknown or already filled.
+    #[inline(always)]
     pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> Asked {
         let index = place.wrapping_sub(self.first);
         let Some(&Place::Waiting(form, asked)) = self.places.get(index as usize) else {
@@ -210,7 +211,7 @@ impl Replies {
 /// A malformed reply can only come from another node, which may have applied the command.
 const MALFORMED_REPLY: &[u8] = b"UNCERTAIN the reply of the shard's leader was malformed";
 
-#[inline]
+#[inline(always)]
 fn write_as(form: Form, resp3: &[u8], out: &mut Vec<u8>) {
     match form {
         Form::Resp3 => out.extend_from_slice(resp3),

@@ -159,6 +159,7 @@ impl Clients {
     }
 
     /// Handles a leader's answer to a request of this node.
+    #[inline(always)]
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context,

@@ -109,7 +109,7 @@ impl Stream {
 
     /// Queues a request and counts it in `open`, the client's open requests in this shard. A
     /// request for the log gets the seq after `last_seq`, the origin's latest.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn ask(&mut self, way: Way, ask: Ask, open: &mut OpenRequests, last_seq: &mut u64) {
         open.begin(way);
         if way == Way::Read {
@@ -153,7 +153,7 @@ impl Stream {
     }
 
     /// Queues a request for the log. `seq` must exceed all earlier seqs.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_write(&mut self, seq: u64, generation: u32, way: Way, ask: Ask) {
         assert!(seq > self.last_seq, "an origin's seqs ascend");
         self.last_seq = seq;
@@ -353,7 +353,7 @@ impl Stream {
         taken
     }
 
-    #[inline]
+    #[inline(always)]
     fn take_write(&mut self, at: usize) -> Option<Write> {
         let write = if at == 0 { self.writes.pop_front() } else { self.writes.remove(at) }?;
         let bytes = write.bytes();
@@ -496,11 +496,17 @@ impl Stream {
     }
 
     /// Requeues the held reads ahead of later reads.
+    #[inline]
     fn look_at_held_reads(&mut self) {
         if !self.held_reads.is_empty() {
-            self.held_reads.append(&mut self.unsent_reads);
-            std::mem::swap(&mut self.held_reads, &mut self.unsent_reads);
+            self.requeue_held_reads();
         }
+    }
+
+    #[cold]
+    fn requeue_held_reads(&mut self) {
+        self.held_reads.append(&mut self.unsent_reads);
+        std::mem::swap(&mut self.held_reads, &mut self.unsent_reads);
     }
 
     /// Whether an earlier write of the read's connection is unsettled.

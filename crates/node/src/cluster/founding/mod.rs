@@ -284,7 +284,12 @@ impl Founding {
         self.objection.take()
     }
 
-    /// What there is to do since the last call, in order.
+    /// Whether [`Self::take_outputs`] would return anything.
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    /// Takes the outputs since the last call, in order.
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }

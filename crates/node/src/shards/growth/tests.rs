@@ -119,9 +119,7 @@ fn a_disk_that_others_can_do_without_bars_nobody_and_memory_always_does() {
     let ample = rooms(Room::Ample, Room::Ample);
     let tight = rooms(Room::Tight, Room::Ample);
     let full = rooms(Room::Full, Room::Ample);
-    let told = |rooms: [Option<Rooms>; 3]| {
-        verdict((1..).map(NodeId).zip(rooms).map(|(node, rooms)| (node, true, rooms)))
-    };
+    let told = |rooms: [Option<Rooms>; 3]| verdict((1..).map(NodeId).zip(rooms));
     let short = Verdict::Short(Shortage::Disk(NodeId(2)));
     assert_eq!(told([ample, tight, tight]), Verdict::Grows);
     assert_eq!(told([ample, full, ample]), Verdict::GrowsWithout);

@@ -7,6 +7,8 @@
 //!
 //! The leader wakes a key's clients in the order in which they blocked, one per element. If a
 //! client does not execute its command within [`PATIENCE_MICROS`], the leader wakes the next one.
+//! Commands from different nodes could overtake each other. So the leader wakes a client of another
+//! node only after the earlier clients have their elements, unless the key has a backlog.
 //!
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.
@@ -27,6 +29,10 @@ use crate::transport::codec::{
 
 /// The time that a woken client has to take its element, microseconds.
 const PATIENCE_MICROS: u64 = 100_000;
+
+/// With more elements than this, clients of different nodes are woken together: a busy queue can't
+/// afford one commit after the other.
+const BACKLOG: usize = 32;
 
 /// A blocked client. The client that blocked first sorts first.
 pub(crate) type Sleeper = (Since, NodeId);
@@ -158,17 +164,23 @@ impl Bells {
     /// Wakes as many clients as the key can serve, minus the clients already woken for it.
     fn look(&mut self, machine: &Machine, key: AwaitedKey, now: Time) -> Vec<Sleeper> {
         let Some(sleepers) = self.by_key.get(&key) else { return Vec::new() };
-        let (mut on_their_way, mut rung) = (0, Vec::new());
+        let (mut on_their_way, mut first_node, mut rung) = (0, None, Vec::new());
         for sleeper in sleepers {
             let Some(bell) = self.all.get_mut(sleeper) else { continue };
             if let Some((of, at)) = bell.rung {
-                on_their_way += usize::from(of == key && !is_late(at, now));
+                if of == key && !is_late(at, now) {
+                    on_their_way += 1;
+                    first_node.get_or_insert(sleeper.1);
+                }
                 continue;
             }
             let name = bell.keys.iter().find(|(it, _)| *it == key).map(|(_, name)| name);
             let supply = name.map(|name| machine.supply(bell.args.as_args(), name));
             match supply {
                 Some(Supply::For(count)) if count > on_their_way => {
+                    if *first_node.get_or_insert(sleeper.1) != sleeper.1 && count <= BACKLOG {
+                        break;
+                    }
                     on_their_way += 1;
                     bell.rung = Some((key, now));
                     rung.push(*sleeper);

@@ -11,6 +11,7 @@ pub(crate) mod bells;
 pub(crate) mod clock;
 pub(crate) mod epoch_gate;
 pub(crate) mod group_commit;
+pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
 pub(crate) mod preferred;
@@ -19,11 +20,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::table_version;
-use flotilla_kv::entry::{EntryWriter, Origin, WHOLE_SHARD};
+use flotilla_kv::command::{resolve, table_version};
+use flotilla_kv::entry::{Chunk, EntryWriter, Origin, WHOLE_SHARD};
 use flotilla_kv::execute::MAX_REPLY_BYTES;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_raft::{Index, RequestId, Term, Time};
+use flotilla_resp::encode;
 use flotilla_shard::ShardId;
 
 use crate::options::SERVED_BYTES_PER_TURN;
@@ -33,6 +35,7 @@ use crate::shards::leader::bells::Bells;
 use crate::shards::leader::clock::{Reading, ShardClock};
 use crate::shards::leader::epoch_gate::Intake;
 use crate::shards::leader::group_commit::UnderWay;
+use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::HeldUp;
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::{RefusalReason, Word};
@@ -138,6 +141,7 @@ pub(crate) struct Lead {
     held_up: HeldUp,
     /// The wake-up registrations of clients blocked on this shard's keys.
     pub(crate) bells: Bells,
+    hot_keys: HotKeys,
     next_request: u64,
     /// The number of replica ids that this leader has assigned.
     pub(crate) admitted: u64,
@@ -169,6 +173,7 @@ impl Lead {
             ready: VecDeque::new(),
             held_up: HeldUp::default(),
             bells: Bells::default(),
+            hot_keys: HotKeys::default(),
             next_request: 1,
             admitted: 0,
             seen_last: Index(0),
@@ -303,7 +308,10 @@ impl Lead {
         if let Some(ahead_ms) = ahead_ms {
             entry.set_ahead_ms(ahead_ms);
         }
-        self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+        for staged in &self.staged[..count] {
+            entry.push_chunk(&staged.bytes);
+            self.hot_keys.count_writes(Chunk::validated(&staged.bytes), stamp);
+        }
         self.in_entry = count;
         entry.finish()
     }
@@ -418,7 +426,7 @@ impl Lead {
                     let next = group.reads[served..].iter().take(LOOKED_AT);
                     machine.look_ahead_of(next.map(|read| (read.slot, read.args.as_args())));
                 }
-                serve_one(shard, read, machine, now_ms, replies);
+                serve_one(shard, read, (machine, &mut self.hot_keys), now_ms, replies);
                 (served, joined) = (served + 1, read.joined);
                 let more = work_of(read);
                 (work, replies.work) = (work + more, replies.work + more);
@@ -503,13 +511,25 @@ fn work_of(read: &LeaderRead) -> usize {
 fn serve_one(
     shard: ShardId,
     read: &LeaderRead,
-    machine: &Machine,
+    (machine, hot_keys): (&Machine, &mut HotKeys),
     now_ms: u64,
     replies: &mut Replies,
 ) {
     let start = replies.bytes.len();
-    let (slot, generation) = (read.slot, read.generation);
-    let outcome = machine.read(read.args.as_args(), slot, generation, now_ms, &mut replies.bytes);
+    let args = read.args.as_args();
+    let outcome = machine.read(args, read.slot, read.generation, now_ms, &mut replies.bytes);
+    hot_keys.count_read(args, now_ms);
+    // The state machine refuses `OBJECT FREQ` of an existing key: only the leader has counts.
+    if replies.bytes.get(start) == Some(&b'-')
+        && resolve(args).is_ok_and(|spec| spec.name == "object|freq")
+        && let Some(key) = args.get(2)
+    {
+        replies.bytes.truncate(start);
+        encode::integer(
+            &mut replies.bytes,
+            hot_keys.frequency(args.database(), key, now_ms).into(),
+        );
+    }
     let reply = match outcome {
         ReadOutcome::Done => Some(start..replies.bytes.len()),
         ReadOutcome::NotOwner => None,

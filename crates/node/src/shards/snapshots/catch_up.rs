@@ -56,6 +56,9 @@ struct Copy {
     moved_at: Time,
     /// The leader's commit index at the last look.
     commit: Index,
+    /// Whether the copy has stalled or used up the budget. No log is kept for it until the next
+    /// snapshot is on its way.
+    is_given_up: bool,
 }
 
 #[derive(Debug)]
@@ -80,8 +83,15 @@ struct Rate {
 impl CatchUp {
     /// A snapshot is on its way to a replica.
     pub(crate) fn begin(&mut self, key: (ShardId, ReplicaId), now: Time) {
-        let copy = Copy { progress: (0, Index(0)), moved_at: now, commit: Index(u64::MAX) };
-        self.copies.entry(key).or_insert(copy);
+        let copy = Copy {
+            progress: (0, Index(0)),
+            moved_at: now,
+            commit: Index(u64::MAX),
+            is_given_up: false,
+        };
+        if self.copies.get(&key).is_none_or(|known| known.is_given_up) {
+            self.copies.insert(key, copy);
+        }
     }
 
     /// When there is something to do.
@@ -98,9 +108,9 @@ impl CatchUp {
         self.stalled.iter().filter(|(_, until)| **until > now).map(|(node, _)| *node).collect()
     }
 
-    /// Whether a shard is being copied.
-    pub(crate) fn has(&self, shard: ShardId) -> bool {
-        self.copies.keys().any(|key| key.0 == shard)
+    /// The copies of a shard.
+    fn of(&self, shard: ShardId) -> impl Iterator<Item = &Copy> {
+        self.copies.iter().filter(move |(key, _)| key.0 == shard).map(|(_, copy)| copy)
     }
 }
 
@@ -116,29 +126,27 @@ impl Shards {
         let mut shards: Vec<ShardId> = self.catch_up.copies.keys().map(|key| key.0).collect();
         shards.dedup();
         let (left, budget) = self.copy_budget(cx);
-        if left == 0 {
+        if left == 0 && self.catch_up.copies.values().any(|copy| !copy.is_given_up) {
             let text = "a replica does not catch up: the log that was kept for it is dropped, and \
                         it gets another snapshot";
             cx.notice(Notice::Warning(text.to_owned()));
-            self.catch_up.copies.clear();
+            self.catch_up.copies.values_mut().for_each(|copy| copy.is_given_up = true);
         } else if now.time >= self.catch_up.look_at {
             self.catch_up.look_at = now.time + cx.options.election_timeout_ms * 1_000 / 2;
             self.look_at_progress(cx, now.time);
         }
         let patience = MOVING_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
         for shard in shards {
-            let mut copies = self.catch_up.copies.iter().filter(|(key, _)| key.0 == shard);
-            let is_moving = copies.any(|(_, copy)| now.time.since(copy.moved_at) < patience);
+            let is_moving = self
+                .catch_up
+                .of(shard)
+                .any(|it| !it.is_given_up && now.time.since(it.moved_at) < patience);
             let rate = (is_moving && left <= budget / 2).then_some(left / SECONDS_LEFT);
             self.delay_writes(shard, rate, now.time);
-            let held = match left {
-                0 => 0,
-                _ if self.catch_up.has(shard) => usize::MAX,
-                _ => cx.held_bytes_per_shard(),
-            };
+            let held = |copy: &Copy| if copy.is_given_up { 0 } else { usize::MAX };
+            let held = self.catch_up.of(shard).map(held).max();
             if let Some(replica) = self.replicas.get_mut(shard) {
-                replica.raft.set_max_held_bytes(held);
-                replica.raft.set_max_held_bytes(held.max(cx.held_bytes_per_shard()));
+                replica.raft.set_max_held_bytes(held.unwrap_or(cx.held_bytes_per_shard()));
             }
         }
     }
@@ -168,7 +176,8 @@ impl Shards {
     pub(crate) fn check_copies(&self) {
         for replica in self.replicas.values() {
             let is_delayed = replica.lead.as_ref().is_some_and(|lead| lead.is_delayed);
-            assert!(!is_delayed || self.catch_up.has(replica.shard), "only a copy delays writes");
+            let is_copied = self.catch_up.of(replica.shard).next().is_some();
+            assert!(!is_delayed || is_copied, "only a copy delays writes");
         }
     }
 
@@ -208,13 +217,13 @@ impl Shards {
                 copy.progress = (chunks.max(copy.progress.0), follower.matched);
                 copy.moved_at = now;
             }
-            let has_stalled = now.since(copy.moved_at) >= patience;
-            if has_stalled {
+            if now.since(copy.moved_at) >= patience && !copy.is_given_up {
+                copy.is_given_up = true;
                 stalled.insert(node, now + patience);
                 let text = format!("shard {shard}: the copy to node {node} has stalled; given up");
                 cx.notice(Notice::Warning(text));
             }
-            !has_stalled
+            true
         });
     }
 

@@ -149,6 +149,7 @@ impl Shards {
 
     /// How long the log is, if that is enough to make snapshots due. Where it could not grow by as
     /// much again, that is enough.
+    #[inline]
     pub(crate) fn log_size(&self, cx: &Context) -> Option<LogSize> {
         let log = self.replicas.glance().log_bytes.max(self.snapshots.on_disk.grown());
         let (least, room) =
@@ -158,6 +159,16 @@ impl Shards {
         if log < least && !may_be_early {
             return None;
         }
+        self.size_of_long_log(log, (least, room), may_be_early)
+    }
+
+    #[inline(never)]
+    fn size_of_long_log(
+        &self,
+        log: u64,
+        (least, room): (u64, u64),
+        may_be_early: bool,
+    ) -> Option<LogSize> {
         let limit = |data: u64| least.max(data / 2);
         let tables: u64 = self.replicas.values().filter_map(|r| Some(r.machine()?.bytes())).sum();
         let known = self.replicas.values().map(Replica::known_bytes).sum::<Option<u64>>();
@@ -196,12 +207,19 @@ impl Shards {
         let is_early = size.is_some_and(|size| size.is_early);
         while let Some(shard) = self.snapshots.due.pop_front() {
             let travels = size.is_some_and(|size| self.is_travelling(cx, shard, size, now.time));
-            if travels || !self.give_up_abandoned(cx, shard, now) {
-                continue;
-            }
+            let is_free = !travels && self.give_up_abandoned(cx, shard, now);
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
+            if let Some(meta) = replica.cut.take_if(|_| is_free) {
+                self.snapshots.making = Some(Making::new(shard, meta.clone(), false));
+                return cx.outputs.push(Output::SnapshotBegin {
+                    shard,
+                    meta: meta.into(),
+                    upon: None,
+                });
+            }
+            replica.cancel_cut();
             let applied = replica.applied;
-            if applied <= replica.snapshot.index {
+            if !is_free || applied <= replica.snapshot.index {
                 continue;
             }
             let State::Serving(machine) = &mut replica.state else { continue };

@@ -7,6 +7,7 @@ use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 
 use crate::context::Context;
+use crate::event::Output;
 use crate::shards::Shards;
 use crate::shards::replica::State;
 
@@ -65,6 +66,35 @@ impl Shards {
         }
         self.snapshots.due.push_back(shard);
         SnapshotAnswer::Underway
+    }
+
+    /// Fixes the next snapshot of a shard at its applied index, and returns that index. The table
+    /// copies on write from now on; the file is written in its turn.
+    pub(crate) fn cut_snapshot(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+    ) -> Result<Index, String> {
+        let is_busy = self.snapshots.is_sending(shard) || self.snapshots.is_receiving(shard);
+        let replica = self.replicas.get_mut(shard).filter(|it| it.machine().is_some() && !is_busy);
+        let replica = replica.ok_or_else(|| format!("shard {shard} can't be copied here now"))?;
+        let making = self.snapshots.making.as_ref().filter(|making| making.shard == shard);
+        let applied = replica.applied;
+        if applied == making.map_or(replica.snapshot.index, |making| making.meta.index) {
+            return Ok(applied);
+        }
+        if making.is_some() && self.snapshots.give_up_making(shard) {
+            cx.outputs.push(Output::SnapshotAbort { shard });
+        }
+        replica.cut = Some(replica.raft.snapshot_meta(applied));
+        if let Some(machine) = replica.machine_mut() {
+            machine.cancel_snapshot();
+            machine.start_snapshot_in_parts(cx.options.snapshot_part_bytes);
+        }
+        if !self.snapshots.due.contains(&shard) {
+            self.snapshots.due.push_back(shard);
+        }
+        Ok(applied)
     }
 }
 

@@ -93,6 +93,9 @@ impl Shards {
 
     /// Gives up what has waited too long for an answer; the core asks again.
     pub(crate) fn give_up_late_receivers(&mut self, cx: &mut Context, now: Now) {
+        if self.snapshots.sending.is_empty() {
+            return;
+        }
         let patience = sending_patience(cx);
         let late = |(key, sending): (&(ShardId, ReplicaId), &Sending)| {
             (sending.late_at(patience) <= now.time).then_some(*key)
@@ -193,8 +196,9 @@ impl Shards {
         }
         match reply.outcome {
             SnapshotOutcome::Next => {
+                let is_first = sending.acked == 0;
                 sending.answered(reply.number, now.time);
-                if !sending.term.is_of_repair() {
+                if is_first && !sending.term.is_of_repair() {
                     self.catch_up.begin(key, now.time);
                 }
                 self.read_ahead(cx, key, now);

@@ -210,6 +210,7 @@ fn replica(shard: u32, role: &str, applied: u64, keys: u64) -> ReplicaStatus {
         applied,
         last: applied + 1,
         durable: applied,
+        last_transaction: 0,
         snapshot: 0,
         keys,
         expiring_keys: keys / 5,

@@ -1,0 +1,144 @@
+//! Estimates of how often keys are used, for `OBJECT FREQ` and so for `redis-cli --hotkeys`.
+//!
+//! The leader of a shard sees all of its reads and writes, whichever node the clients use. It
+//! samples one command in [`MEAN_GAP`] and counts the command's keys in a small table. Keys that
+//! share a bucket wear each other's count down, so the frequent key keeps the bucket [Boyer and
+//! Moore, 1981]. Counts halve every minute. They are not replicated and end with the term.
+
+use flotilla_kv::Args;
+use flotilla_kv::command::resolve;
+use flotilla_kv::entry::Chunk;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The mean number of commands from one sample to the next.
+const MEAN_GAP: usize = 32;
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+const BUCKETS: usize = 256;
+const HALF_LIFE_MS: u64 = 60_000;
+
+/// The sampled keys of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct HotKeys {
+    /// A key's hash and its number of samples. Empty before the first sample.
+    buckets: Vec<(u64, u32)>,
+    /// The number of commands to skip before the next sample.
+    gap: usize,
+    samples: u64,
+    halved_at_ms: u64,
+}
+
+impl HotKeys {
+    /// Counts a read at this time of the shard's clock.
+    #[inline]
+    pub(crate) fn count_read(&mut self, args: Args<'_>, now_ms: u64) {
+        match self.gap.checked_sub(1) {
+            Some(gap) => self.gap = gap,
+            None => self.sample(args, now_ms),
+        }
+    }
+
+    /// Counts the commands of a batch of writes.
+    pub(crate) fn count_writes(&mut self, chunk: Chunk<'_>, now_ms: u64) {
+        let mut commands = chunk.commands();
+        while self.gap < commands.len()
+            && let Some(command) = commands.nth(self.gap)
+        {
+            self.sample(command.args, now_ms);
+        }
+        self.gap -= commands.len();
+    }
+
+    /// The frequency of a key on Redis's logarithmic scale, where a hundred uses give about 10, and
+    /// 300,000 give 250. A key that was sampled once at most has 0.
+    pub(crate) fn frequency(&mut self, database: u8, key: &[u8], now_ms: u64) -> u8 {
+        self.age(now_ms);
+        let hash = xxh3_64_with_seed(key, database.into());
+        match self.buckets.get(hash as usize % BUCKETS) {
+            Some(&(owner, samples @ 2..)) if owner == hash => {
+                let uses = samples as usize * MEAN_GAP;
+                u8::try_from(5 + (uses / 5).isqrt()).unwrap_or(u8::MAX)
+            }
+            _ => 0,
+        }
+    }
+
+    #[cold]
+    fn sample(&mut self, args: Args<'_>, now_ms: u64) {
+        self.samples += 1;
+        // Irregular gaps: a client may repeat its commands with any period.
+        self.gap = (self.samples.wrapping_mul(GOLDEN_RATIO) >> 32) as usize % (2 * MEAN_GAP - 1);
+        let Ok(spec) = resolve(args) else { return };
+        self.age(now_ms);
+        let mut count = |key| self.count(xxh3_64_with_seed(key, args.database().into()));
+        if spec.has_one_key() {
+            args.get(1).into_iter().for_each(count);
+        } else if !spec.name.starts_with("object") {
+            spec.keys(args).into_iter().flatten().for_each(|(_, key)| count(key));
+        }
+    }
+
+    fn count(&mut self, hash: u64) {
+        if self.buckets.is_empty() {
+            self.buckets = vec![(0, 0); BUCKETS];
+        }
+        match &mut self.buckets[hash as usize % BUCKETS] {
+            (owner, samples) if *owner == hash => *samples = samples.saturating_add(1),
+            (_, samples @ 2..) => *samples -= 1,
+            bucket => *bucket = (hash, 1),
+        }
+    }
+
+    fn age(&mut self, now_ms: u64) {
+        let halvings = now_ms.saturating_sub(self.halved_at_ms) / HALF_LIFE_MS;
+        if halvings > 0 {
+            self.halved_at_ms = now_ms;
+            for (_, samples) in &mut self.buckets {
+                *samples >>= halvings.min(31);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flotilla_kv::ArgsBuf;
+
+    use super::*;
+    use crate::single_node::Host;
+
+    #[test]
+    fn frequent_keys_stand_out_and_fade() {
+        let mut hot = HotKeys::default();
+        for round in 0..20_000 {
+            let warm = (round % 20 == 0).then(|| "warm".to_owned());
+            for key in ["hot".to_owned(), format!("cold{round}")].into_iter().chain(warm) {
+                hot.count_read(ArgsBuf::from_slices(&[b"GET", key.as_bytes()]).as_args(), 0);
+            }
+        }
+        // Redis gives 68 for 20,000 uses and 19 for 1,000.
+        assert!((62..=74).contains(&hot.frequency(0, b"hot", 0)));
+        assert!((13..=24).contains(&hot.frequency(0, b"warm", 0)));
+        assert!((0..20_000).all(|key| hot.frequency(0, format!("cold{key}").as_bytes(), 0) == 0));
+        assert_eq!(hot.frequency(1, b"hot", 0), 0, "another database");
+        assert_eq!(hot.frequency(0, b"hot", 10 * HALF_LIFE_MS), 0);
+    }
+
+    #[test]
+    fn object_freq_counts_reads_and_writes() {
+        let mut host = Host::start(None, BTreeMap::new());
+        host.ask("MSET read x idle x");
+        for _ in 0..500 {
+            host.ask("INCR written");
+            host.ask("GET read");
+        }
+        host.take_answer();
+        let mut frequency = |key: &str| {
+            host.ask(&format!("OBJECT FREQ {key}"));
+            host.take_answer().trim_start_matches(':').trim().parse::<u8>().ok()
+        };
+        assert!(frequency("written") > Some(10) && frequency("read") > Some(10));
+        assert_eq!((frequency("idle"), frequency("missing")), (Some(0), None));
+    }
+}
