@@ -128,6 +128,9 @@ pub(crate) struct ReplicaView {
     pub(crate) applied: u64,
     /// Its last durable index.
     pub(crate) durable: u64,
+    /// The last index at which a transaction over several shards may have been open.
+    #[serde(skip)]
+    pub(crate) last_transaction: u64,
     /// How many entries it lags behind the leader, which knows.
     pub(crate) lag: Option<u64>,
     /// Whether it durably has and has applied what was committed when the first node was asked.
@@ -375,6 +378,7 @@ impl ReplicaView {
             commit: own.commit,
             applied: own.applied,
             durable: own.durable,
+            last_transaction: own.last_transaction,
             lag: if own.role == "leader" { Some(0) } else { lag },
             caught_up: false,
         }

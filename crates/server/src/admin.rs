@@ -81,6 +81,8 @@ async fn serve(
         .with_state((Arc::clone(&watched), tls.clone()));
     let copies = Router::new()
         .route("/backup/{shard}/{from}/{bytes_per_second}", post(backup))
+        .route("/backup/pause/{millis}", post(pause))
+        .route("/backup/cut/{shards}", post(cut))
         .with_state((watched, Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
     let health = health.fallback(needs_certificate);
@@ -222,6 +224,33 @@ async fn backup(
         }
         Err(refusal) => refused(&refusal).into_response(),
     }
+}
+
+/// Pauses the node's clients for a backup.
+async fn pause(
+    State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
+    Path(millis): Path<u64>,
+    headers: HeaderMap,
+) -> Response {
+    if let Err(refusal) = authorize(&watched, &headers, Wanted::Copy) {
+        return refusal;
+    }
+    backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
+}
+
+/// Begins snapshots of the shards in a list such as `1,4,7` at one moment, and names their indexes.
+async fn cut(
+    State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
+    Path(shards): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    if let Err(refusal) = authorize(&watched, &headers, Wanted::Copy) {
+        return refusal;
+    }
+    let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
+        return (StatusCode::BAD_REQUEST, "name shards by number, as in 1,4,7\n").into_response();
+    };
+    backups.cut(shards).await.map(Body::new).map_err(|it| refused(&it)).into_response()
 }
 
 /// Whether a request may have data. Before the node has told who its users are, it has no data.

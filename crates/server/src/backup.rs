@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Bytes;
-use flotilla_node::{Node, SnapshotAnswer};
+use flotilla_node::{Node, Now, SnapshotAnswer};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use flotilla_storage::{Log, SnapshotError, SnapshotFile, SnapshotReader, SnapshotWriter};
@@ -36,6 +36,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How long to wait for a lagging replica. A follower under load is always a little behind, but is
 /// still a better source than the leader.
 const BEHIND_FOR: Duration = Duration::from_secs(2);
+/// The longest pause of clients that a backup may ask for.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The lowest and highest rate that may be requested, bytes per second.
 const RATE_LIMITS: (u64, u64) = (64 << 10, 1 << 30);
 
@@ -43,7 +45,24 @@ const RATE_LIMITS: (u64, u64) = (64 << 10, 1 << 30);
 #[derive(Debug)]
 enum Message {
     Ask(Ask),
-    Release { name: String },
+    Release {
+        name: String,
+    },
+    /// Pauses the node's clients.
+    Pause(Duration),
+    /// Begins snapshots of these shards, and pins them as long as `answers` has a receiver.
+    Cut {
+        shards: Vec<ShardId>,
+        answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
+    },
+}
+
+/// The snapshots that were begun at one moment.
+#[derive(Debug)]
+struct Cut {
+    /// For each shard, the snapshot's index and, once it is durable, its file.
+    snapshots: Vec<(ShardId, Index, Option<Held>)>,
+    answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
 }
 
 #[derive(Debug)]
@@ -82,7 +101,7 @@ impl Drop for Held {
 /// Creates the lane's end and the admin thread's end of the backup channel.
 pub(crate) fn ends(disk: FileDisk, waker: Arc<dyn Wake>) -> (LaneEnd, AdminEnd) {
     let (to_lane, messages) = to_lane(waker);
-    let lane = LaneEnd { messages, to_lane: to_lane.clone(), asked: None };
+    let lane = LaneEnd { messages, to_lane: to_lane.clone(), asked: None, cut: None };
     (lane, AdminEnd { to_lane, disk, one: Arc::new(Semaphore::new(1)) })
 }
 
@@ -92,13 +111,29 @@ pub(crate) struct LaneEnd {
     messages: Receiver<Message>,
     to_lane: ToLane<Message>,
     asked: Option<Ask>,
+    cut: Option<Cut>,
 }
 
 impl LaneEnd {
     /// Advances the admin thread's request as far as possible in this turn.
-    pub(crate) fn serve(&mut self, node: &mut Node, log: &mut Log) {
-        self.take_messages(log);
+    pub(crate) fn serve(&mut self, node: &mut Node, log: &mut Log, now: Now) {
+        while let Ok(message) = self.messages.try_recv() {
+            match message {
+                Message::Ask(ask) => self.asked = Some(ask),
+                Message::Release { name } => log.release_snapshot(&name),
+                Message::Pause(time) => node.pause_for_backup(now, time.as_micros() as u64),
+                Message::Cut { shards, answers } => self.begin_cut(node, shards, answers),
+            }
+        }
+        if self.cut.is_some() {
+            self.pin_cut(log);
+        }
         let Some(ask) = self.asked.take_if(|ask| !ask.answer.is_closed()) else { return };
+        let mut cut = self.cut.iter().flat_map(|cut| &cut.snapshots);
+        let pinned = cut.find(|(shard, index, _)| (*shard, *index) == (ask.shard, ask.from));
+        if let Some((.., Some(held))) = pinned {
+            return drop(ask.answer.send(Ok(self.pin(log, held.file.clone()))));
+        }
         let answer = match node.request_snapshot(ask.shard, ask.from) {
             SnapshotAnswer::Underway => {
                 self.asked = Some(ask);
@@ -120,13 +155,29 @@ impl LaneEnd {
         drop(ask.answer.send(answer));
     }
 
-    fn take_messages(&mut self, log: &mut Log) {
-        while let Ok(message) = self.messages.try_recv() {
-            match message {
-                Message::Ask(ask) => self.asked = Some(ask),
-                Message::Release { name } => log.release_snapshot(&name),
-            }
+    /// Begins a cut in place of any earlier one.
+    fn begin_cut(
+        &mut self,
+        node: &mut Node,
+        shards: Vec<ShardId>,
+        answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
+    ) {
+        let indexes: Result<Vec<Index>, _> =
+            shards.iter().map(|it| node.cut_snapshot(*it)).collect();
+        let begun = shards.into_iter().zip(indexes.iter().flatten());
+        let snapshots = begun.map(|(shard, index)| (shard, *index, None)).collect();
+        // If the requester is gone, the next turn ends the cut.
+        let _ = answers.try_send(indexes.map_err(Refusal::NotNow));
+        self.cut = Some(Cut { snapshots, answers });
+    }
+
+    /// Pins the snapshots of the cut that have become durable, or ends a cut that nobody wants.
+    fn pin_cut(&mut self, log: &mut Log) {
+        let Some(mut cut) = self.cut.take().filter(|cut| !cut.answers.is_closed()) else { return };
+        for (shard, index, held) in cut.snapshots.iter_mut().filter(|it| it.2.is_none()) {
+            *held = log.snapshot_at(*shard, *index).cloned().map(|file| self.pin(log, file));
         }
+        self.cut = Some(cut);
     }
 
     fn hold(&self, log: &mut Log, shard: ShardId, index: Index) -> Result<Held, Refusal> {
@@ -134,8 +185,12 @@ impl LaneEnd {
             let gone = format!("shard {shard}: the snapshot at index {index} was just replaced");
             return Err(Refusal::NotNow(gone));
         };
+        Ok(self.pin(log, file))
+    }
+
+    fn pin(&self, log: &mut Log, file: SnapshotFile) -> Held {
         log.hold_snapshot(&file.name);
-        Ok(Held { file, to_lane: self.to_lane.clone() })
+        Held { file, to_lane: self.to_lane.clone() }
     }
 }
 
@@ -148,6 +203,28 @@ pub(crate) struct AdminEnd {
 }
 
 impl AdminEnd {
+    /// Pauses the commands of the node's clients that use keys, for [`PAUSE_MAX`] at most.
+    pub(crate) fn pause(&self, time: Duration) -> Result<(), Refusal> {
+        self.to_lane.send(Message::Pause(time.min(PAUSE_MAX))).map_err(|_| stopping())
+    }
+
+    /// Begins snapshots of these shards at one moment. The body is a line with their indexes, and
+    /// then an empty line each second: the files are pinned until the receiver disconnects.
+    pub(crate) async fn cut(&self, shards: Vec<ShardId>) -> Result<CopyBody, Refusal> {
+        let (answers, mut pins) = mpsc::channel(1);
+        self.to_lane.send(Message::Cut { shards, answers }).map_err(|_| stopping())?;
+        let indexes = pins.recv().await.ok_or_else(stopping)??;
+        let mut line = indexes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let (pieces, sent) = mpsc::channel(1);
+        tokio::spawn(async move {
+            while !pins.is_closed() && pieces.send(Ok((line + "\n").into())).await.is_ok() {
+                line = String::new();
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+        Ok(CopyBody { pieces: sent })
+    }
+
     /// Waits for a snapshot of the shard that includes the entry at `from`, and streams it at
     /// `bytes_per_second`, clamped to the limits.
     pub(crate) async fn copy(
@@ -158,7 +235,6 @@ impl AdminEnd {
     ) -> Result<Copy, Refusal> {
         let permit = Arc::clone(&self.one).try_acquire_owned().map_err(|_| Refusal::Busy)?;
         let (answer, answered) = oneshot::channel();
-        let stopping = || Refusal::NotNow("the node is stopping".to_owned());
         let ask = Ask { shard, from, asked: Instant::now(), answer };
         self.to_lane.send(Message::Ask(ask)).map_err(|_| stopping())?;
         let held = answered.await.map_err(|_| stopping())??;
@@ -170,6 +246,10 @@ impl AdminEnd {
         tokio::spawn(sending.run());
         Ok(Copy { bytes_at_most, body: CopyBody { pieces: sent } })
     }
+}
+
+fn stopping() -> Refusal {
+    Refusal::NotNow("the node is stopping".to_owned())
 }
 
 /// A copy that is ready to send.
@@ -329,14 +409,15 @@ mod tests {
         let mut log = log_with_snapshot(&mut disk);
         let poll = mio::Poll::new().expect("readiness is known here");
         let waker = mio::Waker::new(poll.registry(), mio::Token(0)).expect("a waker");
-        let (mut lane, _admin) = ends(disk, Arc::new(waker));
+        let (lane, _admin) = ends(disk, Arc::new(waker));
         assert!(matches!(lane.hold(&mut log, SHARD, Index(4)), Err(Refusal::NotNow(_))));
         let held = lane.hold(&mut log, SHARD, INDEX).expect("it is there");
         log.discard_snapshot(SHARD, INDEX);
         assert!(!removes_snapshot(&mut log));
         drop(held);
         assert!(!removes_snapshot(&mut log), "the lane has not been told");
-        lane.take_messages(&mut log);
+        let Ok(Message::Release { name }) = lane.messages.try_recv() else { panic!("no release") };
+        log.release_snapshot(&name);
         assert!(removes_snapshot(&mut log));
     }
 }

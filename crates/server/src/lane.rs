@@ -432,7 +432,7 @@ impl Lane {
             };
             self.node.handle(now, event);
         }
-        self.backups.serve(&mut self.node, self.frames.log());
+        self.backups.serve(&mut self.node, self.frames.log(), now);
         self.remove_next()
     }
 

@@ -57,7 +57,9 @@ pub(crate) fn fetch(
     on_bytes: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Result<(), Refused>> {
     let failed = |error: &anyhow::Error| Ok(Err(Refused::Failed(format!("{error:#}"))));
-    let mut answer = match ask(wanted) {
+    let Wanted { at, login, shard, from, bytes_per_second } = wanted;
+    let path = format!("/backup/{shard}/{from}/{bytes_per_second}");
+    let mut answer = match post(at, login, &path, MAKING_TIMEOUT) {
         Ok(answer) => answer,
         Err(error) => return failed(&error),
     };
@@ -87,19 +89,32 @@ pub(crate) fn fetch(
 }
 
 /// The head of an answer; its body comes next.
-struct Answer {
-    code: u16,
+pub(super) struct Answer {
+    pub(super) code: u16,
     bytes_at_most: u64,
     stream: BufReader<Stream>,
 }
 
-fn ask(wanted: Wanted<'_>) -> anyhow::Result<Answer> {
-    let Wanted { at, login, shard, from, bytes_per_second } = wanted;
+impl Answer {
+    /// The next line of the body.
+    pub(super) fn line(&mut self) -> anyhow::Result<String> {
+        let mut line = String::new();
+        self.stream.by_ref().take(HEAD_BYTES_MAX).read_line(&mut line)?;
+        Ok(line)
+    }
+}
+
+/// Sends a request to the HTTP port `at`, and waits for the head of the answer.
+pub(super) fn post(
+    at: &str,
+    login: &Login,
+    path: &str,
+    timeout: Duration,
+) -> anyhow::Result<Answer> {
     let mut stream = login.reach(at, CONNECT_TIMEOUT)?;
-    stream.set_read_timeout(MAKING_TIMEOUT)?;
+    stream.set_read_timeout(timeout)?;
     let request = format!(
-        "POST /backup/{shard}/{from}/{bytes_per_second} HTTP/1.0\r\nHost: {at}\r\n\
-         {}Content-Length: 0\r\n\r\n",
+        "POST {path} HTTP/1.0\r\nHost: {at}\r\n{}Content-Length: 0\r\n\r\n",
         login.header()
     );
     stream.write_all(request.as_bytes())?;

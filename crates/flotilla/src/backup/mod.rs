@@ -4,9 +4,11 @@
 //! index, so nothing uncommitted. That index is at least every index that a majority of the
 //! shard's voters had in their logs after the backup was begun; what had been acknowledged by then
 //! was in the log of one of them, so it is in the copy. Each copy is read back from disk and
-//! checked before the next shard is asked for.
+//! checked before the next shard is asked for. If the copies may split a transaction, all shards
+//! are copied again from one moment ([`consistent`]).
 
 mod check;
+mod consistent;
 mod fetch;
 mod folder;
 mod instant;
@@ -21,6 +23,7 @@ use anyhow::{Context as _, anyhow, bail};
 use flotilla_resp::Value;
 use flotilla_shard::{Slot, slot_of};
 
+use self::consistent::{Cut, Indexes};
 use self::fetch::{Refused, Wanted, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
@@ -36,6 +39,8 @@ pub(crate) use self::manifest::{Manifest, ShardCopy};
 
 /// How long no replica of a shard may have a copy to give, before the backup is given up.
 const PATIENCE: Duration = Duration::from_mins(1);
+/// The most cuts that one backup makes: a cut is lost with any of its nodes.
+const CUTS_MAX: usize = 4;
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
 /// How long a node may take to answer the check of the user's rights.
@@ -67,13 +72,14 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let nodes = view.nodes.iter().map(|node| node.address.clone());
     let others = nodes.filter(|address| *address != backup.at);
     let task = Task {
+        cluster: &view.cluster,
         nodes: std::iter::once(backup.at.clone()).chain(others).collect(),
         login,
         folder: &folder,
         began: Instant::now(),
         bytes_per_second: backup.mib_per_second << 20,
     };
-    let mut manifest = task.copy_all(&view, &mut progress)?;
+    let mut manifest = task.copy_consistently(&view, &mut progress)?;
     task.copy_functions(&mut manifest)?;
     // Whoever reads what is printed may have gone.
     let manifest = manifest.sealed()?;
@@ -85,6 +91,8 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
 
 /// A backup being taken.
 struct Task<'a> {
+    /// The cluster's id.
+    cluster: &'a str,
     /// Whom to ask about the cluster, until one answers.
     nodes: Vec<String>,
     login: Login,
@@ -94,8 +102,45 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Copies all data shards, one after the other.
-    fn copy_all(&self, view: &ClusterView, progress: &mut Progress) -> anyhow::Result<Manifest> {
+    /// Copies all data shards until the copies split no transaction.
+    fn copy_consistently(
+        &self,
+        view: &ClusterView,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Manifest> {
+        let mut cut = Cut::default();
+        for _ in 0..=CUTS_MAX {
+            if let Some(manifest) = self.copy_all(view, &cut, progress)? {
+                return Ok(manifest);
+            }
+            progress.say("transactions span several shards: all shards are copied at one moment");
+            cut = self.cut()?;
+        }
+        bail!("nodes lost their snapshots {CUTS_MAX} times: try again when all nodes are up")
+    }
+
+    /// The cluster as the first node that answers sees it.
+    fn look(&self) -> anyhow::Result<ClusterView> {
+        let mut reasons = Vec::new();
+        for node in &self.nodes {
+            match look_at_founded(node, &self.login) {
+                Ok(view) if view.cluster == self.cluster => return Ok(view),
+                Ok(_) => reasons.push(format!("{node} is of another cluster now")),
+                Err(error) if error.is::<login::Refused>() => return Err(error),
+                Err(error) => reasons.push(format!("{error:#}")),
+            }
+        }
+        bail!("{}", reasons.join("; "))
+    }
+
+    /// Copies all data shards, one after the other, from the cut if it has them. `None` as soon as
+    /// the copies may split a transaction.
+    fn copy_all(
+        &self,
+        view: &ClusterView,
+        cut: &Cut,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Option<Manifest>> {
         let began_ms = now_ms();
         let mut manifest = Manifest::new(&view.cluster, &random_id()?, 0, began_ms);
         let mut seeds = Vec::new();
@@ -105,8 +150,16 @@ impl Task<'_> {
         };
         let mut shards: Vec<_> = view.shards.iter().filter(|shard| shard.id != 0).collect();
         shards.sort_by_key(|shard| !has_mark(shard));
+        // Feature level 0 has no transactions, and one shard has one moment.
+        let may_split = view.level > 0 && shards.len() > 1;
+        let mut indexes = Indexes::new();
         for shard in shards {
-            let (copy, seed) = self.copy(&view.cluster, shard.id, progress)?;
+            let (copy, seed) = self.copy(shard.id, cut, progress)?;
+            indexes.insert(shard.id, copy.index);
+            let is_of_cut = indexes.iter().all(|(of, at)| cut.indexes.get(of) == Some(at));
+            if may_split && !is_of_cut && !self.are_consistent(&indexes).unwrap_or(false) {
+                return Ok(None);
+            }
             progress.say(&format!(
                 "shard {}: {} keys at index {}, {}, from {}",
                 copy.shard,
@@ -126,7 +179,7 @@ impl Task<'_> {
         check::check_slots(&manifest.shards)?;
         manifest.hash_seed = manifest::hex(seed);
         manifest.ended = utc(now_ms());
-        Ok(manifest)
+        Ok(Some(manifest))
     }
 
     /// Copies the function libraries.
@@ -141,14 +194,15 @@ impl Task<'_> {
     /// Copies a shard from the first replica that has a copy which turns out whole.
     fn copy(
         &self,
-        cluster: &str,
         shard: u32,
+        cut: &Cut,
         progress: &mut Progress,
     ) -> anyhow::Result<(ShardCopy, u64)> {
         let until = Instant::now() + PATIENCE;
-        let mut from = u64::MAX;
+        let mut from = cut.indexes.get(&shard).copied().unwrap_or(u64::MAX);
+        let first = cut.nodes.get(&shard).copied();
         loop {
-            let (busy, reasons) = match self.attempt(cluster, shard, &mut from, progress)? {
+            let (busy, reasons) = match self.attempt(shard, first, &mut from, progress)? {
                 Attempt::Copied(copied) => return Ok(*copied),
                 Attempt::NotNow { busy, reasons } => (busy, reasons.join("; ")),
             };
@@ -160,34 +214,27 @@ impl Task<'_> {
         }
     }
 
-    /// Asks each replica once. Of the indexes that such attempts find a copy must have, the lowest
-    /// will do, since each of them would: a log may lose what it had and was never committed.
+    /// Asks each replica once, beginning with that of node `first`. The lowest index that any
+    /// attempt requires will do: a log may lose entries that were never committed.
     fn attempt(
         &self,
-        cluster: &str,
         shard: u32,
+        first: Option<u32>,
         from: &mut u64,
         progress: &mut Progress,
     ) -> anyhow::Result<Attempt> {
         let not_now = |reasons| Ok(Attempt::NotNow { busy: false, reasons });
-        let mut reasons = Vec::new();
-        let found = self.nodes.iter().find_map(|node| match look_at_founded(node, &self.login) {
-            Ok(view) => Some(Ok((node, view))),
-            Err(error) if error.is::<login::Refused>() => Some(Err(with_advice(error))),
-            Err(error) => {
-                reasons.push(format!("{error:#}"));
-                None
-            }
-        });
-        let Some((node, view)) = found.transpose()? else { return not_now(reasons) };
-        if view.cluster != cluster {
-            bail!("{node} is of another cluster now");
-        }
-        let sources = match Sources::of(&view, shard) {
+        let view = match self.look() {
+            Ok(view) => view,
+            Err(error) if error.is::<login::Refused>() => return Err(with_advice(error)),
+            Err(error) => return not_now(vec![format!("{error:#}")]),
+        };
+        let mut sources = match Sources::of(&view, shard) {
             Ok(sources) => sources,
             Err(reason) => return not_now(vec![reason]),
         };
         *from = sources.from.min(*from);
+        sources.nodes.sort_by_key(|node| Some(node.id) != first);
         let (mut busy, mut reasons) = (false, Vec::new());
         for node in sources.nodes {
             match self.copy_from(node, shard, *from, progress)? {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_resp::Value;
 
+use crate::backup::{backup, restore, succeeded};
 use crate::support::{Nodes, Wire, wait_for};
 
 const ACCOUNTS: u64 = 24;
@@ -28,6 +29,14 @@ fn ask(wire: &mut Wire, lines: &[String]) -> Option<Value> {
         last = Some(wire.ask(&words).ok()?);
     }
     last
+}
+
+/// Gives each account its money, and returns the sum.
+fn open_accounts(wire: &mut Wire) -> i64 {
+    let all = (0..ACCOUNTS).map(|number| format!("{} {EACH_HAS}", account(number)));
+    let filled = format!("MSET {}", all.collect::<Vec<_>>().join(" "));
+    assert_eq!(ask(wire, &[filled]), Some(Value::Simple("OK".into())));
+    EACH_HAS * ACCOUNTS as i64
 }
 
 /// The sum of all accounts, read with one `MGET`.
@@ -74,11 +83,7 @@ fn no_money_is_lost_or_made_while_nodes_are_killed() {
     let mut nodes = Nodes::start(3);
     let ports: Vec<u16> = (1..=3).map(|node| nodes.port(node)).collect();
     let mut wire = Wire::connect(ports[0]).expect("it listens");
-    let all = (0..ACCOUNTS).map(|number| format!("{} {EACH_HAS}", account(number)));
-    let filled = format!("MSET {}", all.collect::<Vec<_>>().join(" "));
-    assert_eq!(ask(&mut wire, &[filled]), Some(Value::Simple("OK".into())));
-
-    let total = EACH_HAS * ACCOUNTS as i64;
+    let total = open_accounts(&mut wire);
     let (is_over, done, looks) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     thread::scope(|scope| {
         for seed in 0..CLIENTS * 3 {
@@ -121,4 +126,32 @@ fn no_money_is_lost_or_made_while_nodes_are_killed() {
     assert_eq!(sum(&mut wire), Some(total));
     let (done, looks) = (done.into_inner(), looks.into_inner());
     assert!(done > 1_000 && looks > 100, "{done} transfers, {looks} sums");
+}
+
+#[test]
+fn a_backup_has_each_transfer_whole_or_not_at_all() {
+    let nodes = Nodes::start_sharing(3, 5);
+    let total = open_accounts(&mut Wire::connect(nodes.port(1)).expect("it listens"));
+    let directory = tempfile::tempdir().expect("a directory for the test");
+    let paths = ["first", "second"].map(|name| directory.path().join(name));
+    let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));
+    let backups = thread::scope(|scope| {
+        for seed in 0..CLIENTS * 3 {
+            let (port, is_over, done) = (nodes.port(seed as usize % 3 + 1), &is_over, &done);
+            scope.spawn(move || transfer(port, seed, is_over, done));
+        }
+        let backups = paths.each_ref().map(|path| {
+            let before = done.load(Ordering::Relaxed);
+            wait_for("transfers", || (done.load(Ordering::Relaxed) > before + 200).then_some(()));
+            backup(nodes.port(1), path, &[])
+        });
+        is_over.store(true, Ordering::Relaxed);
+        backups
+    });
+    for (path, output) in paths.iter().zip(backups) {
+        succeeded(output);
+        let target = Nodes::start(1);
+        succeeded(restore(target.port(1), path, &[]));
+        assert_eq!(sum(&mut Wire::connect(target.port(1)).expect("it listens")), Some(total));
+    }
 }

@@ -272,7 +272,7 @@ fn a_restore_is_refused_over_keys_and_repeated_after_an_interruption() {
     assert!(error.contains("holds 300 keys"), "{error}");
 }
 
-fn backup(port: u16, to: &Path, more: &[&str]) -> Output {
+pub(crate) fn backup(port: u16, to: &Path, more: &[&str]) -> Output {
     let mut command = flotilla();
     command.args(["backup", "--at", &at(port), "--to"]).arg(to).args(more);
     command.output().expect("it starts")
@@ -282,14 +282,14 @@ fn verify(directory: &Path) -> Output {
     flotilla().args(["backup", "--verify"]).arg(directory).output().expect("it starts")
 }
 
-fn restore(port: u16, from: &Path, more: &[&str]) -> Output {
+pub(crate) fn restore(port: u16, from: &Path, more: &[&str]) -> Output {
     let mut command = flotilla();
     command.args(["restore", "--at", &at(port), "--from"]).arg(from).args(more);
     command.output().expect("it starts")
 }
 
 /// What a verb that must succeed has printed.
-fn succeeded(output: Output) -> String {
+pub(crate) fn succeeded(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }

@@ -1,0 +1,131 @@
+//! Keeps each transaction over several shards whole in a backup, or out of it (P25).
+//!
+//! Shards are copied at different indexes. These indexes are *consistent* if no shard has had a
+//! transaction open from its index on, as seen after all indexes were fixed. Without transactions
+//! that is always so. Otherwise the backup makes a *cut*: it pauses the clients of all nodes for a
+//! moment, waits for the open transactions to end, and has the snapshots of all shards begin at
+//! once. The pause only makes success likely; the same check decides.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+
+use super::fetch::{Answer, post};
+use super::{Sources, Task};
+use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
+
+/// The first pause of the clients. Each further attempt doubles it.
+const PAUSE_FIRST: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Attempts at a cut end after this time.
+const CUT_WITHIN: Duration = Duration::from_secs(30);
+/// A replica applies the end of its log within this time, unless that is never committed.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// The index of each shard's copy.
+pub(super) type Indexes = BTreeMap<u32, u64>;
+
+/// Snapshots at consistent indexes, which their nodes keep for as long as this value lives.
+#[derive(Default)]
+pub(super) struct Cut {
+    pub(super) indexes: Indexes,
+    /// The node that has each shard's snapshot.
+    pub(super) nodes: BTreeMap<u32, u32>,
+    connections: Vec<Answer>,
+}
+
+impl Task<'_> {
+    /// Whether copies at these indexes are known to split no transaction.
+    pub(super) fn are_consistent(&self, indexes: &Indexes) -> anyhow::Result<bool> {
+        let (until, mut open) = (Instant::now() + APPLIED_WITHIN, indexes.clone());
+        // All that is committed by now is in the logs up to these indexes.
+        let mut ends = Indexes::new();
+        while !open.is_empty() && Instant::now() < until {
+            let view = self.look()?;
+            for shard in &view.shards {
+                let Some(&index) = open.get(&shard.id) else { continue };
+                let Ok(Sources { from, .. }) = Sources::of(&view, shard.id) else { continue };
+                let end =
+                    *ends.entry(shard.id).and_modify(|it| *it = from.min(*it)).or_insert(from);
+                let is_quiet = |replica: &ReplicaView| replica.last_transaction < index;
+                if answering(shard).any(|it| it.applied >= end && is_quiet(it)) {
+                    open.remove(&shard.id);
+                } else if !answering(shard).any(is_quiet) {
+                    return Ok(false);
+                }
+            }
+            std::thread::sleep(LOOK_EVERY * u32::from(!open.is_empty()));
+        }
+        Ok(open.is_empty())
+    }
+
+    /// Makes a cut, with pauses that grow until one is long enough.
+    pub(super) fn cut(&self) -> anyhow::Result<Cut> {
+        let (until, mut pause) = (Instant::now() + CUT_WITHIN, PAUSE_FIRST);
+        loop {
+            match self.cut_within(pause) {
+                Ok(cut) => return Ok(cut),
+                Err(error) if Instant::now() >= until => bail!(
+                    "no moment was found at which no transaction over several shards was open: \
+                     {error:#}; every node that serves clients needs its HTTP port for that"
+                ),
+                Err(_) => std::thread::sleep(pause),
+            }
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    fn cut_within(&self, pause: Duration) -> anyhow::Result<Cut> {
+        let (before, until) = (self.look()?, Instant::now() + pause);
+        for node in before.nodes.iter().filter(|node| node.up && node.http_port != 0) {
+            self.ask(node, &format!("/backup/pause/{}", pause.as_millis()))?;
+        }
+        let mut cut = Cut::default();
+        while cut.nodes.is_empty() {
+            ensure!(Instant::now() < until, "transactions stayed open for {pause:?}");
+            cut.nodes = quiet_sources(&before, &self.look()?).unwrap_or_default();
+        }
+        for node in &before.nodes {
+            let shards =
+                cut.nodes.iter().filter(|(_, at)| **at == node.id).map(|(shard, _)| *shard);
+            let names: Vec<String> = shards.clone().map(|shard| shard.to_string()).collect();
+            if !names.is_empty() {
+                let mut answer = self.ask(node, &format!("/backup/cut/{}", names.join(",")))?;
+                let indexes: Result<Vec<u64>, _> =
+                    answer.line()?.trim().split(',').map(str::parse).collect();
+                cut.indexes.extend(shards.zip(indexes.context("a node names no indexes")?));
+                cut.connections.push(answer);
+            }
+        }
+        ensure!(self.are_consistent(&cut.indexes)?, "a transaction began during the pause");
+        Ok(cut)
+    }
+
+    fn ask(&self, node: &NodeView, path: &str) -> anyhow::Result<Answer> {
+        let mut answer = post(&node.http_address(), &self.login, path, APPLIED_WITHIN)?;
+        match answer.code {
+            200 => Ok(answer),
+            code => Err(anyhow!("{}: {} ({code})", node.address, answer.line()?.trim())),
+        }
+    }
+}
+
+fn answering(shard: &ShardView) -> impl Iterator<Item = &ReplicaView> {
+    shard.replicas.iter().filter(|replica| replica.role != "unknown")
+}
+
+/// For each data shard, a node whose replica has no open transaction and has applied all that was
+/// committed `before`. `None` if a shard has no such replica yet.
+fn quiet_sources(before: &ClusterView, view: &ClusterView) -> Option<BTreeMap<u32, u32>> {
+    let source = |shard: &ShardView| {
+        let from = Sources::of(before, shard.id).ok()?.from;
+        let latest = answering(shard).map(|replica| replica.last_transaction).max()?;
+        let is_ready = |node: &&NodeView| {
+            answering(shard).any(|it| it.node == node.id && it.applied >= from.max(latest + 1))
+        };
+        Some((shard.id, Sources::of(view, shard.id).ok()?.nodes.into_iter().find(is_ready)?.id))
+    };
+    view.shards.iter().filter(|shard| shard.id != 0).map(source).collect()
+}
