@@ -59,7 +59,9 @@ fn wiped(shards: u16) -> anyhow::Result<()> {
     let status = cluster.wait("node 3 votes everywhere", |status| {
         node(status)["disk"] == 1 && node(status)["ready"] == true
     })?;
-    let (took, snapshots) = (began.elapsed(), &node(&status)["snapshots_received"]);
+    // One of them is of shard 0.
+    let snapshots = node(&status)["snapshots_received"].as_u64().unwrap_or(0).saturating_sub(1);
+    let took = began.elapsed();
     eprintln!("wiped node votes after {took:.1?}, {snapshots} snapshots: {}", load.take_figures());
     load.finish()
 }

@@ -2,6 +2,7 @@
 
 use flotilla_shard::Layout;
 
+use crate::elastic::{COPIES, LATE, LOST_SEED};
 use crate::fault::{Fault, Planned};
 use crate::queue::Micros;
 
@@ -64,7 +65,7 @@ pub struct Config {
 impl Config {
     /// Whether machines may move, join or leave in this run.
     pub(crate) fn changes_places(&self) -> bool {
-        matches!(self.family, "moving" | "elastic")
+        matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES)
     }
 
     /// The most by which a wall clock is ever wrong, milliseconds: one that stands still falls

@@ -5,6 +5,11 @@ use crate::fault::Fault;
 use crate::random::Random;
 use crate::scenario::{MILLI, Mix, SECOND, local};
 
+/// The families whose stories are played by `world/plays`.
+pub(crate) const LATE: &str = "late";
+pub(crate) const LOST_SEED: &str = "lost seed";
+pub(crate) const COPIES: &str = "copies";
+
 /// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
 /// disks, with a budget for copies that clients can use up.
 pub(crate) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
@@ -62,4 +67,38 @@ pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     } else {
         config.replica_counts = &[1, 3, 5];
     }
+}
+
+/// A node is away while another one changes its address.
+pub(crate) fn late(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    without_faults(config, mix);
+    config.layout = local(*random.pick(&[3, 5]), 1, 3);
+}
+
+/// A cluster has grown from a single seed, whose disk is lost.
+pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    without_faults(config, mix);
+    config.layout = local(1, random.between(1, 3) as usize, 1);
+    config.joiners = random.between(2, 3) as usize;
+}
+
+/// A wiped node is copied to while clients write enough to use the budget for copies.
+pub(crate) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    without_faults(config, mix);
+    config.layout = local(3, random.between(1, 4) as usize, 3);
+    config.node.election_timeout_ms = 150;
+    config.node.heartbeat_ms = 40;
+    config.node.snapshot_log_bytes = random.between(3, 8) << 10;
+    config.node.snapshot_write_bytes_per_second = 48 << 20;
+    config.node.catch_up_bytes = *random.pick(&[8 << 10, 32 << 10, 128 << 10, 1 << 20]);
+    config.workload.filler = 1_000;
+    config.workload.read_percent = 10;
+    config.workload.ballast = random.between(20, 120);
+}
+
+fn without_faults(config: &mut Config, mix: &mut Mix) {
+    mix.weights.clear();
+    config.faults_until = SECOND;
+    config.ending = Ending::Whole;
+    config.workload.cluster_clients = 0;
 }

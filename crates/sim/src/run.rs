@@ -135,6 +135,7 @@ pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
 impl World {
     /// The run itself, up to the point where nothing moves any more.
     fn live(&mut self) -> Result<(), String> {
+        self.play()?;
         self.run_until(self.now() + self.config.faults_until)?;
         if self.config.joiners > 0 {
             self.await_balance()?;

@@ -18,7 +18,7 @@ pub(crate) const SECOND: Micros = 1_000_000;
 
 /// The families. Of each `TURN` seeds one is of each family, and the rest are of the last, but for
 /// one in twenty that is of groups of cores.
-pub const FAMILIES: [&str; 32] = [
+pub const FAMILIES: [&str; 35] = [
     "founding",
     "leaders crash",
     "power loss",
@@ -50,6 +50,9 @@ pub const FAMILIES: [&str; 32] = [
     "upgrades",
     "moving",
     "elastic",
+    elastic::LATE,
+    elastic::LOST_SEED,
+    elastic::COPIES,
     "swarm",
 ];
 
@@ -179,6 +182,9 @@ fn of_strings(name: &str, seed: u64) -> Config {
         "upgrades" => upgrades(&mut config, &mut mix, random),
         "moving" => elastic::moving(&mut config, &mut mix, random),
         "elastic" => elastic::elastic(&mut config, &mut mix, random),
+        elastic::LATE => elastic::late(&mut config, &mut mix, random),
+        elastic::LOST_SEED => elastic::lost_seed(&mut config, &mut mix, random),
+        elastic::COPIES => elastic::copies(&mut config, &mut mix, random),
         "one victim" => one_victim(&mut config, &mut mix, random),
         other => panic!("there is no family {other}"),
     }

@@ -10,9 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 
 const VALUE_BYTES: u64 = 4_000;
+/// A value repeats so many random bytes, so that it compresses to a quarter.
+const RANDOM_BYTES: usize = 1_000;
+const NOISE_BYTES: usize = 4_000_037;
 /// `SET`s that a connection sends at once.
 const BATCH: u64 = 16;
-const CONNECTIONS: u64 = 8;
+const CONNECTIONS: u64 = 24;
 /// A prime, so that a connection walks through all keys in no particular order.
 const STRIDE: u64 = 7_919;
 
@@ -98,29 +101,27 @@ struct Client {
     number: u64,
     /// The last value of its counter.
     count: Option<u64>,
-    /// Does not compress.
-    value: Vec<u8>,
+    /// Random bytes, from which values are cut.
+    noise: Vec<u8>,
 }
 
 impl Client {
     fn connect(port: u16, number: u64) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream), number, count: None, value: Vec::new() })
+        let next = |state: &u64| Some(state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29));
+        let words = std::iter::successors(Some(number + 1), next).flat_map(u64::to_le_bytes);
+        let noise = words.take(NOISE_BYTES + RANDOM_BYTES).collect();
+        Ok(Self { stream: BufReader::new(stream), number, count: None, noise })
     }
 
     /// Sets these keys, and increments the client's counter, which must rise by exactly one.
     fn set(&mut self, keys: impl Iterator<Item = u64>) -> anyhow::Result<()> {
         let (mut request, mut line, mut count) = (Vec::new(), String::new(), 0);
         for key in keys {
-            let mut state = key + 1;
-            self.value.clear();
-            for _ in 0..VALUE_BYTES / 8 {
-                state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-                self.value.extend(state.to_le_bytes());
-            }
             write!(request, "*3\r\n$3\r\nSET\r\n$10\r\n{key:010}\r\n${VALUE_BYTES}\r\n")?;
-            request.extend(&self.value);
+            let random = &self.noise[key as usize * RANDOM_BYTES % NOISE_BYTES..][..RANDOM_BYTES];
+            request.extend(random.repeat(VALUE_BYTES as usize / RANDOM_BYTES));
             request.extend(b"\r\n");
             count += 1;
         }

@@ -19,7 +19,7 @@ pub(crate) enum Pushed {
 #[derive(Debug)]
 struct Job {
     producer: usize,
-    /// Whether it is in a queue whose jobs are moved to a list of those that are done.
+    /// Whether a worker that gets it moves it: to another list, or to a group's pending entries.
     moves: bool,
     pushed: Pushed,
     taken: u32,

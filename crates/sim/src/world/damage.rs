@@ -13,6 +13,7 @@ use flotilla_shard::{META, NodeId};
 use flotilla_storage::{Disk as _, MemoryDisk};
 
 use super::{Happening, META_VOTERS, World};
+use crate::elastic::LOST_SEED;
 use crate::fault::Fault;
 use crate::machine::{DiskTrouble, Machine};
 use crate::marks::Mark;
@@ -132,7 +133,8 @@ impl World {
     /// Whether every shard has a quorum without this node, and all that was spoiled before is whole
     /// again. Before the founding nothing can be told from a newborn.
     fn may_lose(&mut self, at: usize) -> bool {
-        self.is_unhurt() && self.has_quorums(|node| node != at)
+        // A cluster that has grown from one seed has three replicas, unlike its layout.
+        self.is_unhurt() && (self.config.family == LOST_SEED || self.has_quorums(|node| node != at))
     }
 
     /// Whether the cluster is founded, every disk is in its place, and all that was spoiled is

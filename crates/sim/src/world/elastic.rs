@@ -11,6 +11,7 @@ use flotilla_storage::MemoryDisk;
 
 use super::faults::DARK_MIN;
 use super::{Happening, PLAIN_PORT, World};
+use crate::elastic::LOST_SEED;
 use crate::fault::Fault;
 use crate::queue::Micros;
 use crate::random::Random;
@@ -21,6 +22,8 @@ const STOP_LOOK: Micros = 5_000;
 const STOP_WAIT: Micros = 1_500_000;
 /// Blank seeds wait for members of an earlier cluster this long, milliseconds.
 const FOUNDING_DELAY_MS: u64 = 100;
+/// And this long where they could found a second one: members call every second.
+const LONG_FOUNDING_DELAY_MS: u64 = 2_500;
 /// The planner has this long to come to rest.
 const AT_REST_WITHIN: Micros = 90_000_000;
 
@@ -41,6 +44,12 @@ pub(crate) struct Places {
     stopping: BTreeSet<usize>,
     /// The replicas that were seen able to vote.
     pub(crate) were_ready: BTreeSet<(flotilla_shard::ShardId, u64)>,
+    /// The id of the cluster that was founded first.
+    pub(crate) cluster: Option<String>,
+    /// The machines that have lost a link, each with the node at its other end.
+    pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
+    /// Whether a leader has given up a copy, because it stalled or used up the budget.
+    pub(crate) gave_up_a_copy: bool,
 }
 
 impl Places {
@@ -54,7 +63,16 @@ impl Places {
             have_left: BTreeSet::new(),
             stopping: BTreeSet::new(),
             were_ready: BTreeSet::new(),
+            cluster: None,
+            links_lost: BTreeSet::new(),
+            gave_up_a_copy: false,
         }
+    }
+
+    /// Gives a machine an address that none has had.
+    pub(super) fn rename(&mut self, at: usize) {
+        self.addresses[at] = name(self.given);
+        self.given += 1;
     }
 }
 
@@ -74,8 +92,9 @@ impl World {
         }
         let is_seed = at < founders;
         let may_found = is_seed && !self.places.have_left.contains(&at);
-        let serve =
-            Serve { seeds, may_found, founding_delay_ms: FOUNDING_DELAY_MS, replicas: Some(3) };
+        let is_lost = self.config.family == LOST_SEED;
+        let founding_delay_ms = if is_lost { LONG_FOUNDING_DELAY_MS } else { FOUNDING_DELAY_MS };
+        let serve = Serve { seeds, may_found, founding_delay_ms, replicas: Some(3) };
         let site = Site { process: format!("machine {at}"), ..Site::default() };
         let options = Options { serve: Some(serve), takes_remote_joins: true, site, ..options };
         let alone =
@@ -134,8 +153,7 @@ impl World {
             _ => vec![at],
         };
         for at in moved {
-            self.places.addresses[at] = name(self.places.given);
-            self.places.given += 1;
+            self.places.rename(at);
             self.crash(at, random);
         }
         self.tell(|| "machines have new addresses".to_owned());
@@ -145,14 +163,18 @@ impl World {
     /// Whether every node knows the present address of a machine, so that a blank disk there is
     /// taken for its successor.
     pub(super) fn is_known_everywhere(&self, at: usize) -> bool {
-        let address = &self.places.addresses[at];
-        let knows = |status: Status| {
+        let is_calm = |status: Status| {
             status.moves.is_empty()
                 && status.nodes.iter().all(|node| node.linked && node.state == MemberState::Active)
-                && status.nodes.iter().any(|node| format!("{}:{}", node.ip, node.port) == *address)
         };
-        let members = (0..self.machines.len()).filter(|at| !self.places.spare.contains(at));
-        members.into_iter().all(|at| self.status_of(at).is_some_and(knows))
+        let mut members = (0..self.machines.len()).filter(|at| !self.places.spare.contains(at));
+        members.all(|one| self.status_of(one).is_some_and(is_calm) && self.knows_address(one, at))
+    }
+
+    /// Whether the node on one machine has the present address of another.
+    pub(super) fn knows_address(&self, at: usize, of: usize) -> bool {
+        let mut nodes = self.status_of(at).into_iter().flat_map(|status| status.nodes);
+        nodes.any(|node| format!("{}:{}", node.ip, node.port) == self.places.addresses[of])
     }
 
     /// One or two machines are told to stop while nothing else goes wrong.

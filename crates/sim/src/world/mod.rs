@@ -18,6 +18,7 @@ mod links;
 pub(crate) mod mounts;
 mod nodes;
 mod partitions;
+mod plays;
 mod readers;
 mod repair;
 #[cfg(test)]

@@ -439,7 +439,11 @@ impl World {
             Notice::Fatal(reason) => self.fail(format!("node {} gives up: {reason}", at + 1)),
             Notice::Halted { shard, index, reason } => self
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
-            Notice::Founded { .. } => {
+            Notice::Link { node, up: false } => drop(self.places.links_lost.insert((at, *node))),
+            Notice::Founded { cluster } => {
+                if self.places.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
+                    self.fail(format!("node {} is in a second cluster", at + 1));
+                }
                 self.machines[at].founded = true;
                 if let Some(process) = &self.machines[at].process {
                     let me = process.node.status(self.machines[at].clocks.read(self.now)).me;
@@ -449,6 +453,11 @@ impl World {
             }
             Notice::Warning(text) if text.contains("can't take that one's place now") => {
                 self.counters.marks.reach(Mark::KeptOut);
+            }
+            Notice::Warning(text)
+                if text.contains("does not catch up") || text.contains("has stalled") =>
+            {
+                self.places.gave_up_a_copy = true;
             }
             Notice::Warning(text) if text.contains("install a later one") => {
                 self.counters.marks.reach(Mark::RefusedLinkOfLevel);

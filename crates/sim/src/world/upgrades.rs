@@ -88,7 +88,8 @@ impl World {
             let is_as_it_was = !machine.ever_spoiled && !machine.lying && machine.away.is_none();
             level > 0 && is_as_it_was && !levels::refuses_older(&machine.disk, level)
         };
-        if let Some(other) = self.machines.iter().position(takes_older) {
+        let founders = &self.machines[..self.config.layout.nodes.len()];
+        if let Some(other) = founders.iter().position(takes_older) {
             self.fail(format!(
                 "node {} uses feature level {level}, and the disk of node {} takes a program that \
                  does not know it",

@@ -19,6 +19,10 @@ use crate::scenario::{MILLI, SECOND};
 
 /// Queues whose jobs are taken out, each in any shard.
 const QUEUES: [&str; 2] = ["jobs:0", "jobs:1"];
+/// The same as sorted sets.
+const RANKED: [&str; 2] = ["ranked:0", "ranked:1"];
+/// Streams whose jobs a consumer group reads. No job is acknowledged, so all stay pending.
+const FEEDS: [&str; 2] = ["feed:0", "feed:1"];
 /// Queues whose jobs are moved to the list behind them, which may be in another shard.
 const MOVED: [(&str, &str); 2] = [("orders:0", "done:0"), ("orders:1", "done:1")];
 const CHANNELS: [&str; 2] = ["news:0", "news:1"];
@@ -44,6 +48,8 @@ enum Role {
     Takes,
     /// Moves jobs to the lists of what is done.
     Moves,
+    /// Reads jobs of streams as a consumer of their group.
+    Consumes,
     /// Publishes messages.
     Publishes,
     /// Listens to channels.
@@ -52,14 +58,22 @@ enum Role {
     Audits,
 }
 
+impl Role {
+    fn waits_for_jobs(self) -> bool {
+        matches!(self, Self::Takes | Self::Moves | Self::Consumes)
+    }
+}
+
 /// The workers of a run.
-const CREW: [Role; 9] = [
+const CREW: [Role; 11] = [
     Role::Produces,
     Role::Produces,
     Role::Takes,
     Role::Takes,
     Role::Moves,
     Role::Moves,
+    Role::Consumes,
+    Role::Consumes,
     Role::Publishes,
     Role::Listens,
     Role::Listens,
@@ -70,18 +84,21 @@ const CREW: [Role; 9] = [
 enum Asked {
     /// A job was put into a queue.
     Push(usize),
-    /// Jobs are wanted, so many at most, perhaps for ever.
-    Take { most: usize, forever: bool },
-    /// A job is to be moved out of a queue, whenever there is one.
-    Move { from: &'static str, forever: bool },
+    /// Jobs are wanted from this queue or its twin, perhaps for ever. So many may be lost with the
+    /// connection.
+    Take { from: &'static str, may_lose: usize, forever: bool },
+    /// This element of a list is wanted, and no other.
+    Element(String),
+    /// A consumer group is to exist.
+    Group,
     /// A message was published.
     Publish,
     /// All that comes by channels is wanted.
     Listen,
     /// What a list has is wanted.
     List,
-    /// Lists are to be gone.
-    Removal,
+    /// Keys are changed, and any number is the right reply.
+    Change,
 }
 
 type Request = (Vec<String>, Asked);
@@ -89,6 +106,20 @@ type Request = (Vec<String>, Asked);
 /// A request about queues, in words without spaces.
 fn request(line: &str, asked: Asked) -> Request {
     (line.split(' ').map(str::to_owned).collect(), asked)
+}
+
+/// Requests that create the consumer groups.
+fn create_groups() -> [Request; 2] {
+    FEEDS.map(|feed| request(&format!("XGROUP CREATE {feed} g 0 MKSTREAM"), Asked::Group))
+}
+
+/// The jobs in a reply: its strings of digits. Keys, scores and stream ids have other characters.
+fn jobs_in(reply: &Value) -> Vec<Vec<u8>> {
+    match reply {
+        Value::Bulk(text) if text.iter().all(u8::is_ascii_digit) => vec![text.clone()],
+        Value::Array(parts) => parts.iter().flat_map(jobs_in).collect(),
+        _ => Vec::new(),
+    }
 }
 
 #[derive(Debug)]
@@ -196,30 +227,42 @@ impl World {
 
     /// What a worker asks next; nothing if it has done its work.
     fn next_request(&mut self, at: usize) -> Option<Request> {
+        if let Some(request) = self.workers.all[at].script.pop_front() {
+            return Some(request);
+        }
         let ends = self.workers.ends;
         let timeout = if ends { LAST_TIMEOUT } else { *self.random.pick(&TIMEOUTS) };
         let forever = timeout == "0";
         Some(match self.workers.all[at].role {
             Role::Produces | Role::Publishes if ends => return None,
             Role::Produces => {
-                let place = self.random.position(QUEUES.len());
-                let moves = self.random.chance(50);
-                let queue = if moves { MOVED[place].0 } else { QUEUES[place] };
-                self.push(at, queue, moves)
+                let twins = *self.random.pick(&[QUEUES, RANKED, FEEDS, MOVED.map(|it| it.0)]);
+                let queue = *self.random.pick(&twins);
+                self.push(at, queue)
             }
             Role::Takes => {
-                let [one, other] = QUEUES;
-                let (line, most) = match self.random.below(4) {
+                let kind = self.random.below(6);
+                let [one, other] = if kind < 3 { QUEUES } else { RANKED };
+                let (line, may_lose) = match kind {
                     0 => (format!("BLMPOP {timeout} 2 {other} {one} LEFT COUNT 3"), 3),
                     1 => (format!("BRPOP {other} {one} {timeout}"), 1),
-                    _ => (format!("BLPOP {one} {other} {timeout}"), 1),
+                    2 => (format!("BLPOP {one} {other} {timeout}"), 1),
+                    3 => (format!("BZMPOP {timeout} 2 {other} {one} MIN COUNT 3"), 3),
+                    4 => (format!("BZPOPMAX {other} {one} {timeout}"), 1),
+                    _ => (format!("BZPOPMIN {one} {other} {timeout}"), 1),
                 };
-                request(&line, Asked::Take { most, forever })
+                request(&line, Asked::Take { from: one, may_lose, forever })
             }
             Role::Moves => {
                 let (from, to) = *self.random.pick(&MOVED);
                 let line = format!("BLMOVE {from} {to} LEFT RIGHT {timeout}");
-                request(&line, Asked::Move { from, forever })
+                request(&line, Asked::Take { from, may_lose: 0, forever })
+            }
+            Role::Consumes => {
+                let ([one, other], ms) = (FEEDS, timeout.parse().unwrap_or(0.0) * 1e3);
+                let read = format!("XREADGROUP GROUP g c{at} COUNT 2 BLOCK {ms:.0}");
+                let line = format!("{read} STREAMS {one} {other} > >");
+                request(&line, Asked::Take { from: one, may_lose: 0, forever })
             }
             Role::Publishes => {
                 self.workers.messages += 1;
@@ -232,14 +275,20 @@ impl World {
                 let line = if by_name { "SUBSCRIBE news:0 news:1" } else { "PSUBSCRIBE news:*" };
                 request(line, Asked::Listen)
             }
-            Role::Audits => return self.workers.all[at].script.pop_front(),
+            Role::Audits => return None,
         })
     }
 
     /// Puts a new job into a queue.
-    fn push(&mut self, at: usize, queue: &str, moves: bool) -> Request {
-        let number = self.workers.jobs.add(at, moves);
-        request(&format!("RPUSH {queue} {number}"), Asked::Push(number))
+    fn push(&mut self, at: usize, queue: &str) -> Request {
+        let is_popped = QUEUES.contains(&queue) || RANKED.contains(&queue);
+        let number = self.workers.jobs.add(at, !is_popped);
+        let line = match queue {
+            _ if RANKED.contains(&queue) => format!("ZADD {queue} {number}.5 {number}"),
+            _ if FEEDS.contains(&queue) => format!("XADD {queue} * job {number}"),
+            _ => format!("RPUSH {queue} {number}"),
+        };
+        request(&line, Asked::Push(number))
     }
 
     /// Bytes of replies and messages.
@@ -278,35 +327,33 @@ impl World {
         let (words, asked) = asked.ok_or_else(|| format!("{reply:?} came without asking"))?;
         let mut rest = self.random.heavy_tailed(REST);
         let jobs = &mut self.workers.jobs;
-        let mut texts: Vec<&[u8]> = Vec::new();
+        let texts = jobs_in(reply);
         match (&asked, reply) {
+            (Asked::Group, Value::Simple(_)) | (Asked::Change, Value::Integer(_)) => {}
+            (Asked::Group, Value::Error(error)) if error.starts_with("BUSYGROUP") => {}
+            (Asked::Take { .. }, Value::Error(error)) if error.starts_with("NOGROUP") => {
+                self.workers.all[at].script.extend(create_groups());
+            }
             (_, Value::Error(error)) => {
                 rest = self.random.between(ERROR_REST / 2, ERROR_REST);
                 self.worker_is_refused(at, (words, asked), error)?;
             }
-            (Asked::Push(number), Value::Integer(_)) => jobs.pushed(*number, Pushed::Yes),
-            (Asked::Take { .. } | Asked::Move { .. }, Value::Null) => {
-                self.workers.all[at].done = self.workers.ends;
+            (Asked::Push(number), Value::Integer(_) | Value::Bulk(_)) => {
+                jobs.pushed(*number, Pushed::Yes);
             }
-            (Asked::Take { .. }, Value::Array(parts)) => match parts.as_slice() {
-                [Value::Bulk(_), Value::Bulk(text)] => texts.push(text),
-                [Value::Bulk(_), Value::Array(all)] => {
-                    texts.extend(all.iter().filter_map(Value::as_bytes));
+            (Asked::Take { .. }, Value::Null) => self.workers.all[at].done = self.workers.ends,
+            (Asked::Take { .. }, _) if !texts.is_empty() => {
+                texts.iter().try_for_each(|text| jobs.taken(text))?;
+                self.counters.jobs_taken += texts.len() as u64;
+            }
+            (Asked::Element(wanted), _) => {
+                if texts != [wanted.as_bytes()] {
+                    return Err(format!("it was blocked in place {wanted}, and got {reply:?}"));
                 }
-                _ => return Err(format!("{reply:?} is no job")),
-            },
-            (Asked::Move { .. }, Value::Bulk(text)) => texts.push(text),
-            (Asked::Publish, Value::Integer(count)) => self.workers.listeners.push(*count),
-            (Asked::List, Value::Array(all)) => {
-                let all = all.iter().filter_map(Value::as_bytes);
-                self.workers.lists.push(all.map(<[u8]>::to_vec).collect());
             }
-            (Asked::Removal, Value::Integer(_)) => {}
+            (Asked::Publish, Value::Integer(count)) => self.workers.listeners.push(*count),
+            (Asked::List, Value::Array(_) | Value::Null) => self.workers.lists.push(texts),
             _ => return Err(format!("{reply:?} is no answer to {}", words.join(" "))),
-        }
-        for text in texts {
-            self.workers.jobs.taken(text)?;
-            self.counters.jobs_taken += 1;
         }
         self.after(rest, Happening::Work { worker: at });
         Ok(())
@@ -317,7 +364,7 @@ impl World {
         let code = error.split(' ').next().unwrap_or_default();
         match code {
             // Attempts to take something have no deadline, so what became of them is known.
-            "UNCERTAIN" if matches!(asked.1, Asked::Push(_)) => {}
+            "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
             "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" => {
                 if let Asked::Push(number) = asked.1 {
                     self.workers.jobs.pushed(number, Pushed::No);
@@ -333,8 +380,8 @@ impl World {
 
     /// There will be no answer.
     fn perhaps_done(&mut self, asked: &Asked) {
-        if let Asked::Take { most, .. } = asked {
-            self.workers.jobs.perhaps_taken(*most);
+        if let Asked::Take { may_lose, .. } = asked {
+            self.workers.jobs.perhaps_taken(*may_lose);
         }
     }
 

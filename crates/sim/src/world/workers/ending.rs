@@ -2,7 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::{Asked, CHANNELS, MOVED, QUEUES, Request, Role, World, publication, request};
+use super::{
+    Asked, CHANNELS, FEEDS, MOVED, QUEUES, RANKED, Request, Role, World, create_groups,
+    publication, request,
+};
 use crate::check::channels::message;
 use crate::client::Link;
 use crate::queue::Micros;
@@ -14,6 +17,9 @@ const WITHIN: Micros = 10 * SECOND;
 const KNOWN_WITHIN: Micros = SECOND;
 /// The world is looked at so often while something is awaited.
 const LOOK_EVERY: Micros = 20 * MILLI;
+/// So many clients block one after the other, with so much time between them.
+const IN_LINE: usize = 4;
+const APART: Micros = 100 * MILLI;
 
 impl World {
     /// Lets the workers of a run finish, and judges what became of jobs and messages.
@@ -30,6 +36,7 @@ impl World {
         self.run_until(self.now + KNOWN_WITHIN)?;
         self.say_farewell()?;
         self.release_waiters()?;
+        self.serve_in_order()?;
         self.count_jobs()
     }
 
@@ -85,33 +92,40 @@ impl World {
     /// Who waits for ever does so since there is nothing, and gets what comes.
     fn release_waiters(&mut self) -> Result<(), String> {
         self.await_workers_but_sleepers()?;
-        let sleepers: Vec<(&str, bool)> = self.sleepers().collect();
-        let count = |queue: &&str| request(&format!("LRANGE {queue} 0 -1"), Asked::List);
+        let queues: Vec<&str> = self.sleepers().collect();
         self.workers.lists.clear();
-        let queues: Vec<&str> = sleepers.iter().map(|(queue, _)| *queue).collect();
-        self.audit(queues.iter().map(count).collect())?;
+        self.audit(queues.iter().copied().map(jobs_left).collect())?;
         let lists = std::mem::take(&mut self.workers.lists);
         if let Some(at) = lists.iter().position(|list| !list.is_empty()) {
             let (queue, list) = (queues[at], &lists[at]);
             return Err(format!("a client waits for {queue}, which has {} jobs", list.len()));
         }
         let next = self.workers.all.len();
-        let script = sleepers.iter().map(|(queue, moves)| self.push(next, queue, *moves));
-        let script = script.collect();
+        let script = queues.iter().map(|queue| self.push(next, queue)).collect();
         self.audit(script)?;
-        self.await_workers("waits for a job", |role, done, _| {
-            !matches!(role, Role::Takes | Role::Moves) || done
-        })
+        self.await_workers("waits for a job", |role, done, _| !role.waits_for_jobs() || done)
     }
 
-    /// Queues for which somebody waits for ever, and whether their jobs are moved.
-    fn sleepers(&self) -> impl Iterator<Item = (&'static str, bool)> {
+    /// Clients on any nodes block one after the other, and get the elements of one push in order.
+    fn serve_in_order(&mut self) -> Result<(), String> {
+        let places: Vec<String> = (0..IN_LINE).map(|place| place.to_string()).collect();
+        for place in &places {
+            let pop = request("BLPOP line 0", Asked::Element(place.clone()));
+            let worker = self.add_worker(Role::Audits, [pop].into());
+            let until = self.now + WITHIN;
+            while self.workers.all[worker].asked.is_none() && self.now < until {
+                self.run_until(self.now + LOOK_EVERY)?;
+            }
+            self.run_until(self.now + APART)?;
+        }
+        self.audit([request(&format!("RPUSH line {}", places.join(" ")), Asked::Change)].into())
+    }
+
+    /// Queues for which a worker waits for ever.
+    fn sleepers(&self) -> impl Iterator<Item = &'static str> {
         self.workers.all.iter().filter(|worker| !worker.done).filter_map(|worker| {
             match (worker.link, &worker.asked) {
-                (Link::Up(_), Some((_, Asked::Take { forever: true, .. }))) => {
-                    Some((QUEUES[0], false))
-                }
-                (Link::Up(_), Some((_, Asked::Move { from, forever: true }))) => Some((from, true)),
+                (Link::Up(_), Some((_, Asked::Take { from, forever: true, .. }))) => Some(*from),
                 _ => None,
             }
         })
@@ -125,9 +139,8 @@ impl World {
                 // They go through what is left in the queues.
                 (until, taken) = (self.now + WITHIN, self.counters.jobs_taken);
             }
-            let wants = |role| matches!(role, Role::Takes | Role::Moves);
             let all = self.workers.all.iter();
-            let busy = all.filter(|worker| wants(worker.role) && !worker.done).count();
+            let busy = all.filter(|worker| worker.role.waits_for_jobs() && !worker.done).count();
             if busy == self.sleepers().count() {
                 return Ok(());
             }
@@ -141,14 +154,19 @@ impl World {
     /// Every job is where it should be.
     fn count_jobs(&mut self) -> Result<(), String> {
         let moved = MOVED.iter().flat_map(|(from, to)| [*to, *from]);
-        let all: Vec<&str> = moved.chain(QUEUES).collect();
-        let mut script: VecDeque<Request> =
-            all.iter().map(|list| request(&format!("LRANGE {list} 0 -1"), Asked::List)).collect();
-        script.push_back(request(&format!("DEL {}", all.join(" ")), Asked::Removal));
+        let all: Vec<&str> = moved.chain(QUEUES).chain(RANKED).collect();
+        let mut script = VecDeque::from(create_groups());
+        for feed in FEEDS {
+            let pending = format!("XAUTOCLAIM {feed} g auditor 0 0 COUNT 10000");
+            script.extend([request(&pending, Asked::List), jobs_left(feed)]);
+        }
+        script.extend(all.iter().copied().map(jobs_left));
+        let removal = format!("DEL {} {}", all.join(" "), FEEDS.join(" "));
+        script.push_back(request(&removal, Asked::Change));
         self.workers.lists.clear();
         self.audit(script)?;
         let lists = std::mem::take(&mut self.workers.lists);
-        let (moved, queues) = lists.split_at(2 * MOVED.len());
+        let (moved, queues) = lists.split_at(2 * (FEEDS.len() + MOVED.len()));
         let moved = moved.chunks(2).map(<[_]>::concat);
         for list in moved.chain(queues.iter().cloned()) {
             self.workers.jobs.left(list.iter().map(Vec::as_slice))?;
@@ -156,4 +174,14 @@ impl World {
         self.counters.jobs_checked += self.workers.jobs.check()?;
         Ok(())
     }
+}
+
+/// A request for the jobs of a queue that no worker has got yet.
+fn jobs_left(queue: &str) -> Request {
+    let line = match queue {
+        _ if RANKED.contains(&queue) => format!("ZRANGE {queue} 0 -1"),
+        _ if FEEDS.contains(&queue) => format!("XREADGROUP GROUP g auditor STREAMS {queue} >"),
+        _ => format!("LRANGE {queue} 0 -1"),
+    };
+    request(&line, Asked::List)
 }
