@@ -552,6 +552,7 @@ pub(crate) fn refuse(
 #[cfg(test)]
 mod tests {
     use flotilla_kv::ArgsBuf;
+    use flotilla_kv::entry::{ChunkHead, ChunkWriter};
     use flotilla_raft::ReplicaId;
     use flotilla_shard::{Slot, slot_of};
 
@@ -560,6 +561,14 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
 
     const ORIGIN: Origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+
+    /// A batch of one write.
+    fn chunk(begins: bool) -> CutChunk {
+        let head = ChunkHead { origin: ORIGIN, epoch: 1, acked: 0, floor: 0, unsettled: None };
+        let mut writer = ChunkWriter::begin(&head);
+        writer.push(1, slot_of(b"k").0, 0, false, ArgsBuf::from_slices(&[b"INCR", b"k"]).as_args());
+        CutChunk { epoch: 1, begins, first_seq: 1, commands: 1, bytes: writer.finish() }
+    }
 
     fn read(id: u64) -> LeaderRead {
         let (origin, args) = (ORIGIN, ["GET", "k"]);
@@ -598,9 +607,7 @@ mod tests {
         let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
         let mut lead = Lead::new(Term(1), usize::MAX);
         let mut replies = Replies::default();
-        let bytes = b"a chunk".to_vec();
-        let chunk = CutChunk { epoch: 1, begins: true, first_seq: 1, commands: 1, bytes };
-        lead.take_chunk(SHARD, ORIGIN, chunk, &mut replies);
+        lead.take_chunk(SHARD, ORIGIN, chunk(true), &mut replies);
         let entry = lead.entry(None, &machine, 0);
         lead.on_busy();
         assert!(replies.items.is_empty(), "its origin would send everything again");
@@ -680,14 +687,7 @@ mod tests {
         let mut lead = Lead::new(Term(1), 1);
         let mut replies = Replies::default();
         let write = |lead: &mut Lead, begins| {
-            let chunk = CutChunk {
-                epoch: 1,
-                begins,
-                first_seq: 1,
-                commands: 1,
-                bytes: b"a chunk".to_vec(),
-            };
-            lead.take_chunk(SHARD, ORIGIN, chunk, &mut Replies::default());
+            lead.take_chunk(SHARD, ORIGIN, chunk(begins), &mut Replies::default());
         };
         write(&mut lead, true);
         lead.take_read(SHARD, read(1), &mut replies);

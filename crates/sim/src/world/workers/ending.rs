@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    Asked, CHANNELS, FEEDS, MOVED, QUEUES, RANKED, Request, Role, World, create_groups,
+    Asked, CHANNELS, CREW, FEEDS, MOVED, QUEUES, RANKED, Request, Role, World, create_groups,
     publication, request,
 };
 use crate::check::channels::message;
@@ -89,10 +89,22 @@ impl World {
         Ok(())
     }
 
-    /// Who waits for ever does so since there is nothing, and gets what comes.
+    /// Ends the workers that wait for ever. That may take rounds: a worker can take several jobs.
     fn release_waiters(&mut self) -> Result<(), String> {
-        self.await_workers_but_sleepers()?;
-        let queues: Vec<&str> = self.sleepers().collect();
+        for _ in 0..CREW.len() {
+            self.await_workers_but_sleepers()?;
+            let queues: Vec<&str> = self.sleepers().collect();
+            if queues.is_empty() {
+                return Ok(());
+            }
+            self.refill(&queues)?;
+            self.run_until(self.now + KNOWN_WITHIN)?;
+        }
+        Err("a client still waits for a job".to_owned())
+    }
+
+    /// Checks that the queues for which workers wait are empty, and puts a job into each.
+    fn refill(&mut self, queues: &[&str]) -> Result<(), String> {
         self.workers.lists.clear();
         self.audit(queues.iter().copied().map(jobs_left).collect())?;
         let lists = std::mem::take(&mut self.workers.lists);
@@ -102,8 +114,7 @@ impl World {
         }
         let next = self.workers.all.len();
         let script = queues.iter().map(|queue| self.push(next, queue)).collect();
-        self.audit(script)?;
-        self.await_workers("waits for a job", |role, done, _| !role.waits_for_jobs() || done)
+        self.audit(script)
     }
 
     /// Clients on any nodes block one after the other, and get the elements of one push in order.
