@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 
 const VALUE_BYTES: u64 = 4_000;
-/// A value repeats so many random bytes, so that it compresses to a quarter.
-const RANDOM_BYTES: usize = 1_000;
+/// A value repeats so many random bytes, so that snapshots leave the shared disk some room.
+const RANDOM_BYTES: usize = 250;
 const NOISE_BYTES: usize = 4_000_037;
 /// `SET`s that a connection sends at once.
 const BATCH: u64 = 16;
-const CONNECTIONS: u64 = 24;
+const CONNECTIONS: u64 = 40;
 /// A prime, so that a connection walks through all keys in no particular order.
 const STRIDE: u64 = 7_919;
 
