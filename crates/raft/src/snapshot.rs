@@ -46,7 +46,7 @@ impl Raft {
         self.config.max_held_bytes = bytes;
     }
 
-    /// How long a follower may be silent before the log that it needs is dropped.
+    /// The leader keeps the log for a silent follower this long, microseconds.
     pub(crate) fn silence_max(&self) -> u64 {
         let timeouts = if self.config.max_held_bytes == usize::MAX { 10 } else { 1 };
         timeouts * self.config.election_timeout
