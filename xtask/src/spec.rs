@@ -25,7 +25,7 @@ const NARROW_MODELS: [&str; 7] =
 /// What is checked of transactions over several shards: all states of each model.
 const TRANSACTIONS: [&str; 2] = ["transactions", "watches"];
 /// The same in a long run, besides.
-const MORE_TRANSACTIONS: [&str; 2] = ["contention", "peeks"];
+const MORE_TRANSACTIONS: [&str; 3] = ["contention", "peeks", "retries"];
 /// So many distinct states of each model in CI.
 const STATES: u64 = 126_000;
 /// All models together have at least so many distinct states in CI.

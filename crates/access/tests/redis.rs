@@ -188,7 +188,9 @@ fn rules_do_what_they_do_in_redis() {
         let mut redis = redis.borrow_mut();
         redis.ask(&[b"ACL", b"DELUSER", b"ann", b"twin"]);
         let mut users = Users::default();
-        for rules in requests {
+        // Redis 7.0 forgets an open selector at the next "("; later versions don't.
+        let opens_once = |rules: &Vec<String>| rules.iter().filter(|it| *it == "(").count() < 2;
+        for rules in requests.into_iter().filter(opens_once) {
             let rules: Vec<&[u8]> = rules.iter().map(String::as_bytes).collect();
             let expected = outcome(redis.ask_about("SETUSER", "ann", &rules));
             let found = match users.changed(b"ann", rules.iter().copied()) {

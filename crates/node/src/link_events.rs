@@ -205,7 +205,7 @@ impl Node {
                 let admitted = Admitted::decode(body).map_err(words)?;
                 cluster.on_admitted(cx, shards, admitted, now);
             }
-            PacketKind::Bells => shards.on_bells(cx, node, body, now.time).map_err(words)?,
+            PacketKind::Bells => shards.on_bells(cx, node, body).map_err(words)?,
             PacketKind::Channels => clients.on_channels(cx, node, body).map_err(words)?,
             PacketKind::Requests => shards.on_requests(cx, node, body).map_err(words)?,
             PacketKind::Replies => {
@@ -361,7 +361,7 @@ impl Node {
     pub(crate) fn on_closed(&mut self, conn: ConnId, now: Now) {
         let Some(link) = self.cx.links.remove(conn) else {
             self.cx.links.newcomers.remove(&conn);
-            return self.clients.on_closed(&mut self.cx, &mut self.shards, conn, now.time);
+            return self.clients.on_closed(&mut self.cx, &mut self.shards, conn);
         };
         self.cluster.unknown_disks.remove(&conn);
         self.shards.on_snapshot_link_lost(&mut self.cx, conn, now);

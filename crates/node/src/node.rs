@@ -48,7 +48,7 @@ impl Node {
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
             Event::Closed { conn } => self.on_closed(conn, now),
-            Event::Ended { conn } => clients.on_ended(cx, shards, conn, now.time),
+            Event::Ended { conn } => clients.on_ended(cx, shards, conn),
             Event::Congested { conn, congested } => clients.on_congested(conn, congested),
             Event::Overrun { conn } => clients.on_overrun(conn),
             Event::Wake => self.run_timers(now),
@@ -98,7 +98,7 @@ impl Node {
             clients.hear_peers();
             clients.flush(cx);
             if cx.is_draining {
-                clients.close_idle(cx, shards, now);
+                clients.close_idle(cx, shards);
             }
             cluster.raise_level(cx, shards, now);
             self.pass_news_on(now);
@@ -233,7 +233,7 @@ impl Node {
             }
             shards.ring_bells(cx, now.time);
             clients.tell_key_events(cx);
-            clients.follow_leaders(cx, shards, now.time);
+            clients.follow_leaders(cx, shards);
             clients.wake_sleepers(cx, shards);
             clients.wake_for_scripts(shards);
             clients.follow_users(cx, shards, cluster, now.time);

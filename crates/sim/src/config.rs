@@ -138,6 +138,8 @@ pub struct Workload {
     pub collections_percent: u64,
     /// Out of 100 commands so many are about streams and their groups.
     pub streams_percent: u64,
+    /// Out of 100 commands so many are transactions that append to lists and read lists.
+    pub appends_percent: u64,
     /// Out of 100 commands so many more are about keys that are written together.
     pub groups_percent: u64,
     /// Out of 100 commands so many are those of a script.

@@ -163,6 +163,8 @@ counters! {
     messages_heard,
     /// Orders of one connection's writes that were checked.
     orders_checked,
+    /// Transactions over several lists that were searched for cycles.
+    transactions_checked,
     /// Groups of cores alone that were run.
     groups,
     /// Entries that they committed.

@@ -96,7 +96,8 @@ pub(crate) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.workload.ballast = random.between(20, 120);
 }
 
-fn without_faults(config: &mut Config, mix: &mut Mix) {
+/// Leaves the run to its play.
+pub(crate) fn without_faults(config: &mut Config, mix: &mut Mix) {
     mix.weights.clear();
     config.faults_until = SECOND;
     config.ending = Ending::Whole;

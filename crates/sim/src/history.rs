@@ -123,6 +123,8 @@ pub struct History {
     places: BTreeMap<String, usize>,
     /// Of values with a time to live, by value, which no two writes share: how long.
     lives: BTreeMap<Vec<u8>, Micros>,
+    /// The operations of each command or transaction on lists.
+    on_lists: Vec<Vec<OperationId>>,
 }
 
 impl History {
@@ -143,6 +145,17 @@ impl History {
             connection,
         });
         OperationId { key: place, number: operations.len() - 1 }
+    }
+
+    /// Records that these operations on lists are one command or transaction.
+    pub(crate) fn join(&mut self, ids: &[OperationId]) {
+        self.on_lists.push(ids.to_vec());
+    }
+
+    /// The operations of each command or transaction on lists, with the names of their lists.
+    pub(crate) fn on_lists(&self) -> Vec<Vec<(&str, &Operation)>> {
+        let step = |id: &OperationId| (self.key(*id), self.operation(*id));
+        self.on_lists.iter().map(|ids| ids.iter().map(step).collect()).collect()
     }
 
     /// That value lives for so long.

@@ -61,6 +61,7 @@ mod shrink;
 mod story;
 mod swarm;
 mod trace;
+mod transactions;
 mod troubled_disk;
 mod workload;
 mod world;

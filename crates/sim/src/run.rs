@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use flotilla_shard::ShardId;
 
 use crate::check::linearizability::{Verdict, check};
-use crate::check::{expiry, once, order};
+use crate::check::{expiry, once, order, serializability};
 use crate::client::{Ask, Client};
 use crate::config::{Config, Ending};
 use crate::counters::Counters;
@@ -48,6 +48,8 @@ const UNANSWERED_FOR: Micros = 12;
 const MENDED_WITHIN: Micros = 10 * SECOND;
 /// Every request is answered within this time after the repair.
 const ANSWERED_WITHIN: Micros = 10 * SECOND;
+/// All locks are released within this time after the last transaction.
+const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
 /// A key with a time to live may be read so long after it, besides what clocks are wrong: a leader
@@ -188,6 +190,7 @@ impl World {
             self.run_until(quiet)?;
         }
         self.finish_work()?;
+        self.await_unlocked(self.now() + UNLOCKED_WITHIN)?;
         self.read_every_key();
         self.await_answers(0, self.now() + ANSWERED_WITHIN)?;
         self.list_and_remove_keys(self.now() + ANSWERED_WITHIN)?;
@@ -334,6 +337,7 @@ impl World {
                 return Err(format!("key {key} has outlived its time"));
             }
         }
+        counters.transactions_checked += serializability::check(&self.history().on_lists())?;
         if counters.completed * SECOND >= BUSY * counters.micros {
             counters.busy_micros = counters.micros;
         }

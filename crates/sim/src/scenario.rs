@@ -11,6 +11,7 @@ use crate::packets;
 use crate::queue::Micros;
 use crate::random::Random;
 use crate::swarm::swarm;
+use crate::transactions::{self, LOCKS, transactions};
 use crate::world::address;
 
 pub(crate) const MILLI: Micros = 1_000;
@@ -57,8 +58,8 @@ pub const FAMILIES: [&str; 35] = [
 ];
 
 /// Families of which no seed is without being asked for.
-pub(crate) const APART: [&str; 6] =
-    ["speed", "sectors", "collections", "transactions", "queues", "consumers"];
+pub(crate) const APART: [&str; 8] =
+    ["speed", "sectors", "collections", "transactions", "appends", LOCKS, "queues", "consumers"];
 /// A busy run has 50 operations per second; clients aim higher, since there are quiet times too.
 const PACE: u64 = 60;
 /// A node that has little to do takes its turn within this time.
@@ -91,6 +92,8 @@ const WORKERS_FROM: u64 = 1 << 21;
 const STREAMS_FROM: u64 = 3 << 20;
 /// From this one on they also have scripts do what they ask.
 const SCRIPTS_FROM: u64 = 1 << 22;
+/// From this one on they also run transactions over lists.
+const APPENDS_FROM: u64 = 5 << 20;
 /// Where there are collections, requests are held for so long at least.
 const COLLECTIONS_HOLD_MS: u64 = 1_000;
 
@@ -126,6 +129,9 @@ pub fn family(name: &str, seed: u64) -> Config {
         if seed >= SCRIPTS_FROM {
             config.workload.scripts_percent = 20;
         }
+        if seed >= APPENDS_FROM {
+            config.workload.appends_percent = config.workload.appends_percent.max(10);
+        }
     }
     config
 }
@@ -151,6 +157,8 @@ fn of_strings(name: &str, seed: u64) -> Config {
             config.workload.streams_percent = 80;
         }
         "transactions" => transactions(&mut config, &mut mix, random),
+        "appends" => transactions::appends(&mut config, &mut mix, random),
+        LOCKS => transactions::locks(&mut config, &mut mix, random),
         "queues" => {
             transactions(&mut config, &mut mix, random);
             config.workload.has_workers = true;
@@ -300,6 +308,7 @@ fn workload(random: &mut Random) -> Workload {
         lives_max_ms: LIVES_MAX_MS,
         collections_percent: 0,
         streams_percent: 0,
+        appends_percent: 0,
         groups_percent: 0,
         scripts_percent: 0,
         read_percent: *random.pick(&[20, 40, 70]),
@@ -312,7 +321,7 @@ fn workload(random: &mut Random) -> Workload {
 }
 
 /// Either a local layout or the static list form: one shard per list.
-fn layout(nodes: usize, random: &mut Random) -> Layout {
+pub(crate) fn layout(nodes: usize, random: &mut Random) -> Layout {
     if random.chance(20) {
         let addresses: Vec<String> = (0..nodes).map(address).collect();
         let cut = if nodes > 3 && random.chance(50) { 3 } else { nodes };
@@ -629,22 +638,6 @@ fn wires(mix: &mut Mix, random: &mut Random) {
     ]);
 }
 
-/// Links between nodes break and nodes are lost while transactions over several shards go on.
-fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Random) {
-    config.layout = layout(*random.pick(&[3, 5]), random);
-    config.workload.groups_percent = 80;
-    mix.every = random.between(20, 150) * MILLI;
-    mix.add(&[
-        (Fault::Reset, 12),
-        (Fault::Flapping, 3),
-        (Fault::Clog, 3),
-        (Fault::SlowLink, 2),
-        (Fault::Isolate, 2),
-        (Fault::Kill, 2),
-        (Fault::CrashLeader, 1),
-    ]);
-}
-
 fn everything(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = *random.pick(&[3, 5, 5]);
     config.layout = layout(nodes, random);
@@ -735,6 +728,7 @@ fn sectors(config: &mut Config, mix: &mut Mix) {
         lives_max_ms: LIVES_MAX_MS,
         collections_percent: 0,
         streams_percent: 0,
+        appends_percent: 0,
         groups_percent: 0,
         scripts_percent: 0,
         read_percent: 20,

@@ -1,6 +1,7 @@
 //! What clients ask: commands over keys that live for a short while, so that every key's history
 //! can be checked.
 
+mod appends;
 mod collections;
 mod streams;
 
@@ -11,6 +12,7 @@ use crate::config::Workload;
 use crate::history::{Answer, Call};
 use crate::random::Random;
 
+pub(crate) use collections::is_list;
 use streams::Taken;
 pub(crate) use streams::has_nothing;
 
@@ -96,6 +98,8 @@ pub(crate) enum Shape {
     Score,
     /// The elements of a list.
     Elements,
+    /// The replies of a transaction over lists, one for each list.
+    Steps,
     /// The entries of a stream.
     Entries,
     /// The id of an entry that was added, and whether a group was.
@@ -182,15 +186,12 @@ impl Command {
 
     /// `ECHO text`, about no key.
     pub(crate) fn echo(text: &[u8]) -> Self {
-        let words = vec![b"ECHO".to_vec(), text.to_vec()];
-        Self {
-            words,
-            parts: Vec::new(),
-            shape: Shape::Echo,
-            lives_ms: None,
-            transaction: None,
-            script: None,
-        }
+        Self::unrecorded(&[b"ECHO", text], Shape::Echo)
+    }
+
+    /// A command that is not part of the history.
+    pub(crate) fn unrecorded(words: &[&[u8]], shape: Shape) -> Self {
+        Self { parts: Vec::new(), ..Self::new(words, "", Call::Get, shape) }
     }
 
     /// Its bytes on the wire.
@@ -229,7 +230,11 @@ impl Command {
             _ if words.len().is_multiple_of(2) => LONG_COMMENT,
             _ => "",
         };
-        let text = format!("local reply = redis.call(unpack(ARGV)) {looks}\nreturn reply");
+        let calls = match self.shape {
+            Shape::Steps => appends::EACH_COMMAND,
+            _ => "local reply = redis.call(unpack(ARGV))",
+        };
+        let text = format!("{calls} {looks}\nreturn reply");
         let count = keys.len().to_string();
         let mut whole: Vec<&[u8]> = vec![b"EVAL", text.as_bytes(), count.as_bytes()];
         whole.extend(keys.iter().map(Vec::as_slice));
@@ -315,6 +320,9 @@ impl Shape {
                 let texts: Vec<&[u8]> = elements.iter().filter_map(Value::as_bytes).collect();
                 let value = (!texts.is_empty()).then(|| texts.concat());
                 Ok(vec![Answer::Value(value)])
+            }
+            (Self::Steps, Value::Array(replies)) if replies.len() == keys => {
+                appends::answers(replies, command)
             }
             (Self::Number, Value::Integer(number)) => Ok(vec![Answer::Number(*number)]),
             (Self::Count, Value::Integer(_)) => Ok(vec![Answer::Done; keys]),
@@ -419,6 +427,9 @@ impl Commands {
     }
 
     fn next_plain(&mut self, random: &mut Random) -> Command {
+        if self.options.appends_percent > 0 && random.chance(self.options.appends_percent) {
+            return self.of_lists(random);
+        }
         if self.options.streams_percent > 0 && random.chance(self.options.streams_percent) {
             return self.of_stream(random);
         }

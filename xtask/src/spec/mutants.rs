@@ -164,6 +164,23 @@ const MUTANTS: [Mutant; 22] = [
     ),
 ];
 
+/// The rules that `Transactions.tla` leaves out if its constant `Mut` names them, each with the
+/// model in which that does harm.
+const LEFT_OUT: [(&str, &str); 12] = [
+    ("any_home", "watches"),
+    ("wait_all", "contention"),
+    ("early_run", "transactions"),
+    ("early_close", "transactions"),
+    ("no_tombstone", "transactions"),
+    ("timeout", "transactions"),
+    ("same_id", "retries"),
+    ("no_dedup", "transactions"),
+    ("read_locked", "peeks"),
+    ("no_check", "peeks"),
+    ("check_locked", "peeks"),
+    ("no_touch", "watches"),
+];
+
 /// Runs TLC on every mutant whose name has these words. Fails if one survives.
 pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
     let specification = read(&directory().join("Raft.tla"))?;
@@ -175,13 +192,12 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
     println!("| what is broken | model | what TLC says | states | seconds |");
     println!("|---|---|---|--:|--:|");
     let mut survivors = Vec::new();
-    for (number, mutant) in MUTANTS.iter().enumerate() {
-        let Mutant { name, model, .. } = mutant;
+    let mut judge = |name: String, model: &str, run: &dyn Fn() -> anyhow::Result<Report>| {
         if !name.contains(words) {
-            continue;
+            return Ok(());
         }
         let began = Instant::now();
-        let report = run(tlc, &specification, number, mutant)?;
+        let report = run()?;
         let says = match &report.verdict {
             Verdict::Broken(invariant) => format!("{invariant} is broken"),
             Verdict::Holds => "nothing".to_owned(),
@@ -190,8 +206,15 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
         let (states, seconds) = (report.states, began.elapsed().as_secs());
         println!("| {name} | {model} | {says} | {states} | {seconds} |");
         if report.verdict == Verdict::Holds {
-            survivors.push(*name);
+            survivors.push(name);
         }
+        Ok(())
+    };
+    for (number, mutant) in MUTANTS.iter().enumerate() {
+        judge(mutant.name.to_owned(), mutant.model, &|| run(tlc, &specification, number, mutant))?;
+    }
+    for (rule, model) in LEFT_OUT {
+        judge(format!("transactions: {rule}"), model, &|| run_without(tlc, rule, model))?;
     }
     if !survivors.is_empty() {
         bail!("not refuted:\n  {}", survivors.join("\n  "));
@@ -210,6 +233,18 @@ fn run(tlc: &Tlc, specification: &str, number: usize, mutant: &Mutant) -> anyhow
     let config = format!("models/{model}.cfg");
     fs::copy(directory().join(&config), place.join(&config))?;
     let report = tlc.run(&place, "Raft", model, Some(STATES_MAX))?;
+    fs::remove_dir_all(&place)?;
+    Ok(report)
+}
+
+fn run_without(tlc: &Tlc, rule: &str, model: &str) -> anyhow::Result<Report> {
+    let place = scratch(&format!("mutant-{rule}"))?;
+    fs::copy(directory().join("Transactions.tla"), place.join("Transactions.tla"))?;
+    fs::create_dir(place.join("models"))?;
+    let config = format!("models/{model}.cfg");
+    let whole = read(&directory().join(&config))?;
+    fs::write(place.join(&config), whole.replace("Mut = {}", &format!("Mut = {{\"{rule}\"}}")))?;
+    let report = tlc.run(&place, "Transactions", model, None)?;
     fs::remove_dir_all(&place)?;
     Ok(report)
 }

@@ -33,7 +33,7 @@ pub(super) struct Report {
 pub(super) enum Verdict {
     /// Everything holds in every state.
     Holds,
-    /// This invariant does not.
+    /// This invariant does not, or `liveness`.
     Broken(String),
     /// It did not come to an end.
     Failed,
@@ -96,6 +96,9 @@ impl Report {
         let broken = text.split("Error: Invariant ").nth(1).and_then(|rest| rest.split(' ').next());
         let verdict = match broken {
             Some(invariant) => Verdict::Broken(invariant.to_owned()),
+            None if text.contains("Error: Temporal properties were violated") => {
+                Verdict::Broken("liveness".to_owned())
+            }
             None if holds => Verdict::Holds,
             None => Verdict::Failed,
         };

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 
 use super::fetch::{Answer, post};
-use super::{Sources, Task};
+use super::{Sources, Task, answering};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 /// The first pause of the clients. Each further attempt doubles it.
@@ -110,10 +110,6 @@ impl Task<'_> {
             code => Err(anyhow!("{}: {} ({code})", node.address, answer.line()?.trim())),
         }
     }
-}
-
-fn answering(shard: &ShardView) -> impl Iterator<Item = &ReplicaView> {
-    shard.replicas.iter().filter(|replica| replica.role != "unknown")
 }
 
 /// For each data shard, a node whose replica has no open transaction and has applied all that was

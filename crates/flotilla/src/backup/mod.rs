@@ -371,20 +371,14 @@ impl<'a> Sources<'a> {
     fn of(view: &'a ClusterView, shard: u32) -> Result<Self, String> {
         let found = view.shards.iter().find(|found| found.id == shard);
         let found = found.ok_or("no node that answered knows the shard")?;
-        let answered = |replica: &&ReplicaView| replica.role != "unknown";
         let voters = found.replicas.iter().filter(|replica| replica.voter);
         // A blank disk that was given a new replica is a learner still, and knows nothing.
-        let knows = |replica: &&ReplicaView| answered(replica) && replica.role != "learner";
-        let heard = voters.clone().filter(knows).count();
+        let heard = answering(found).filter(|it| it.voter && it.role != "learner").count();
         if heard <= voters.count() / 2 {
             return Err(format!("only {heard} of the shard's voters answer, not a majority"));
         }
-        let logs = found.replicas.iter().filter(answered).map(|replica| replica.durable);
-        let from = logs.max().unwrap_or(0);
-        let mut nodes: Vec<_> = found
-            .replicas
-            .iter()
-            .filter(answered)
+        let from = answering(found).map(|replica| replica.durable).max().unwrap_or(0);
+        let mut nodes: Vec<_> = answering(found)
             .filter_map(|replica| view.nodes.iter().find(|node| node.id == replica.node))
             .filter(|node| node.http_port != 0)
             .collect();
@@ -394,6 +388,11 @@ impl<'a> Sources<'a> {
         nodes.sort_by_key(|node| leads(found, node));
         Ok(Self { nodes, from })
     }
+}
+
+/// The replicas of a shard whose nodes have answered.
+fn answering(shard: &ShardView) -> impl Iterator<Item = &ReplicaView> {
+    shard.replicas.iter().filter(|replica| replica.role != "unknown")
 }
 
 fn leads(shard: &ShardView, node: &NodeView) -> bool {

@@ -15,6 +15,10 @@ const NEGATIVE: Failure = Failure::Text(b"ERR timeout is negative");
 
 /// Parses seconds into milliseconds, rounded up.
 pub(crate) fn seconds(text: &[u8]) -> Result<u64, Failure> {
+    // Nearly all timeouts are small integers, for which the exact arithmetic is too slow.
+    if let Some(seconds) = parse_i64(text).and_then(|it| u32::try_from(it).ok()) {
+        return Ok(u64::from(seconds) * 1_000);
+    }
     let seconds = LongDouble::parse(text).ok_or(NO_FLOAT)?;
     in_range(seconds.and_then(LongDouble::thousandfold).map_err(|Infinite| OUT_OF_RANGE)?)
 }

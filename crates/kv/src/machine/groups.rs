@@ -68,16 +68,21 @@ impl Execution<'_> {
         {
             group.push(next);
         }
+        self.execute_group(&group, sender, told);
+    }
+
+    /// Executes a group, or queues it if it has to wait for locks.
+    fn execute_group(&mut self, group: &Group<'_>, sender: u8, told: &mut Told<'_>) {
         let last = group.last().map_or(0, |last| last.seq);
         if !matches!(self.stream.position(last), Position::New(_)) {
-            return self.execute_all(&group, told);
+            return self.execute_all(group, told);
         }
         let origin = told.head.origin;
         if self.keyspace.line().is_some_and(|line| line.has_waiting(origin, last)) {
             return;
         }
         let from = (origin.node, sender);
-        let wants = wants_of(self.keyspace, from, &group, self.clock_ms);
+        let wants = wants_of(self.keyspace, from, group, self.clock_ms);
         let is_in_the_way = |keyspace: &Keyspace| {
             keyspace.line().is_some_and(|line| line.is_in_the_way(&wants, u64::MAX))
         };
@@ -86,20 +91,20 @@ impl Execution<'_> {
             // The transaction already holds its locks here and sends more commands for these keys.
             let held = self.keyspace.line_mut().remove(place);
             let wants = held.map_or(wants, |held| held.wants);
-            return self.go(&group, (place, wants), None, told);
+            return self.go(group, (place, wants), None, told);
         }
         let place = self.keyspace.next_place();
         if !is_in_the_way(self.keyspace) {
-            if self.is_put_off(&group) {
-                let (state, group) = (State::Waits(id), bytes_of(told.head, sender, &group));
+            if self.is_put_off(group) {
+                let (state, group) = (State::Waits(id), bytes_of(told.head, sender, group));
                 return self.keyspace.line_mut().put_off(place, Place { wants, state, group });
             }
-            self.go(&group, (place, wants), Some(sender), told);
+            self.go(group, (place, wants), Some(sender), told);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
-            self.refuse(&group, |out| encode::error(out, BUSY), told);
+            self.refuse(group, |out| encode::error(out, BUSY), told);
         } else {
             let state = State::Waits(id);
-            let group = bytes_of(told.head, sender, &group);
+            let group = bytes_of(told.head, sender, group);
             self.keyspace.line_mut().add(place, Place { wants, state, group });
         }
     }

@@ -9,7 +9,6 @@ pub(crate) mod following;
 use std::sync::Arc;
 
 use flotilla_access::{AccessLog, PasswordHash, Place, Reason, Secrets, User, Users};
-use flotilla_raft::Time;
 
 use crate::clients::Clients;
 use crate::clients::access::following::Following;
@@ -37,18 +36,12 @@ impl Access {
 
 impl Clients {
     /// Adds or updates a user, and applies its rules to the connected clients.
-    pub(crate) fn set_user(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        user: User,
-        now: Time,
-    ) {
+    pub(crate) fn set_user(&mut self, cx: &mut Context, shards: &mut Shards, user: User) {
         let name = user.name().to_vec();
         Arc::make_mut(&mut self.access.users).set(user);
         let Some(user) = self.access.users.find(&name).cloned() else { return };
         if !user.is_on() {
-            return self.close_clients_of(cx, shards, &name, now);
+            return self.close_clients_of(cx, shards, &name);
         }
         for conn in self.clients_of(&name) {
             let Some(caller) = self.callers.get_mut(conn) else { continue };
@@ -56,7 +49,7 @@ impl Clients {
             let may_hear =
                 |(topic, name): &(Topic, Vec<u8>)| user.may_hear(name, *topic == Topic::Pattern);
             if !caller.listened.names().all(may_hear) {
-                self.close_client(cx, shards, conn, now);
+                self.close_client(cx, shards, conn);
             }
         }
     }
@@ -67,17 +60,16 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         names: &[Vec<u8>],
-        now: Time,
     ) {
         for name in names {
             Arc::make_mut(&mut self.access.users).remove(name);
-            self.close_clients_of(cx, shards, name, now);
+            self.close_clients_of(cx, shards, name);
         }
     }
 
-    fn close_clients_of(&mut self, cx: &mut Context, shards: &mut Shards, name: &[u8], now: Time) {
+    fn close_clients_of(&mut self, cx: &mut Context, shards: &mut Shards, name: &[u8]) {
         for conn in self.clients_of(name) {
-            self.close_client(cx, shards, conn, now);
+            self.close_client(cx, shards, conn);
         }
     }
 
@@ -88,8 +80,8 @@ impl Clients {
     }
 
     /// Starts no more commands of a client, and closes it after the outstanding replies.
-    fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId, now: Time) {
-        if self.close_asleep(cx, shards, conn, now) {
+    fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+        if self.close_asleep(cx, shards, conn) {
             return;
         }
         if let Some(caller) = self.callers.get_mut(conn) {

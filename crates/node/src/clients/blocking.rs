@@ -203,7 +203,7 @@ impl Clients {
             self.ask_for_ends(cx, number, &ends, sleeper.args.as_args().database());
         }
         self.sleepers.all.insert(number, Sleeper { ends, ..sleeper });
-        self.hang_bells(cx, shards, number, None, now.time);
+        self.hang_bells(cx, shards, number, None);
         true
     }
 
@@ -214,7 +214,6 @@ impl Clients {
         shards: &mut Shards,
         number: u64,
         only: Option<ShardId>,
-        now: Time,
     ) {
         let sleeper = self.sleepers.all.get_mut(&number).filter(|it| it.ends.are_known());
         let Some(sleeper) = sleeper else { return };
@@ -222,13 +221,13 @@ impl Clients {
         let news = BellNews::Hang { is_first: sleeper.is_first, command };
         for shard in sleeper.shards.iter().filter(|shard| only.is_none_or(|it| it == **shard)) {
             if let Some((_, node)) = self.sleepers.leaders.get(shard).copied().flatten() {
-                shards.tell_of_bell(cx, node, (*shard, sleeper.since, news), now);
+                shards.tell_of_bell(cx, node, (*shard, sleeper.since, news));
             }
         }
     }
 
     /// Registers the blocked clients again wherever a shard has a new leader or a new link.
-    pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+    pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards) {
         if self.sleepers.leaders.is_empty() {
             return;
         }
@@ -243,7 +242,7 @@ impl Clients {
                 (!it.is_trying && it.shards.contains(&shard)).then_some(*number)
             };
             for number in self.sleepers.all.iter().filter_map(waits).collect::<Vec<_>>() {
-                self.hang_bells(cx, shards, number, Some(shard), now);
+                self.hang_bells(cx, shards, number, Some(shard));
             }
         }
     }
@@ -251,7 +250,7 @@ impl Clients {
     /// Processes resolved ids, attempts and probes, and starts attempts for woken clients.
     pub(crate) fn wake_sleepers(&mut self, cx: &mut Context, shards: &mut Shards) {
         for number in std::mem::take(&mut self.sleepers.opened) {
-            self.hang_bells(cx, shards, number, None, cx.last_now.time);
+            self.hang_bells(cx, shards, number, None);
         }
         for (number, reply) in std::mem::take(&mut self.sleepers.tried) {
             self.on_attempt_reply(cx, shards, number, &reply);
@@ -313,13 +312,12 @@ impl Clients {
         let sleeper = self.sleepers.all.get_mut(&number).filter(|it| it.probes > 0);
         let Some(sleeper) = sleeper else { return };
         sleeper.probes -= 1;
-        let now = cx.last_now.time;
         if reply == awaited_type(sleeper.spec) {
             self.begin_attempt(cx, number);
         } else if reply.starts_with(b"-") {
-            self.end_sleep(cx, shards, number, reply, now);
+            self.end_sleep(cx, shards, number, reply);
         } else if let Some(end) = sleeper.end.take_if(|_| sleeper.probes == 0) {
-            self.end_sleep(cx, shards, number, &end, now);
+            self.end_sleep(cx, shards, number, &end);
         }
     }
 
@@ -333,17 +331,16 @@ impl Clients {
     ) {
         let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
         sleeper.is_trying = false;
-        let now = cx.last_now.time;
         if found_nothing(sleeper.spec, reply) {
             sleeper.needs_look = false;
         } else if !is_out_of_reach(reply) {
-            return self.end_sleep(cx, shards, number, reply, now);
+            return self.end_sleep(cx, shards, number, reply);
         }
         match sleeper.end.take() {
             // No attempt has reached a leader, so a null reply could be false.
-            Some(_) if sleeper.needs_look => self.end_sleep(cx, shards, number, reply, now),
-            Some(end) => self.end_sleep(cx, shards, number, &end, now),
-            None => self.hang_bells(cx, shards, number, None, now),
+            Some(_) if sleeper.needs_look => self.end_sleep(cx, shards, number, reply),
+            Some(end) => self.end_sleep(cx, shards, number, &end),
+            None => self.hang_bells(cx, shards, number, None),
         }
     }
 
@@ -351,7 +348,7 @@ impl Clients {
     pub(crate) fn wake_due(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
         while let Some(&(at, number)) = self.sleepers.due.first().filter(|(at, _)| *at <= now) {
             self.sleepers.due.remove(&(at, number));
-            self.wake(cx, shards, number, false, now);
+            self.wake(cx, shards, number, false);
         }
     }
 
@@ -366,19 +363,12 @@ impl Clients {
         if let Some((&number, sleeper)) = sleeper {
             // The operator ends the wait, whatever the keys hold.
             sleeper.needs_look = false;
-            self.wake(cx, shards, number, by_error, cx.last_now.time);
+            self.wake(cx, shards, number, by_error);
         }
     }
 
     /// Unblocks a client with a null reply, an error, or the result of a probe or an attempt.
-    fn wake(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        number: u64,
-        by_error: bool,
-        now: Time,
-    ) {
+    fn wake(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, by_error: bool) {
         let Some(sleeper) = self.sleepers.all.get(&number) else { return };
         let caller = self.callers.get(sleeper.client.conn);
         let end = match caller.map(|caller| caller.client.protocol()) {
@@ -390,19 +380,12 @@ impl Clients {
         let must_wait = is_trying || (needs_look && self.begin_probe(cx, number));
         match self.sleepers.all.get_mut(&number) {
             Some(sleeper) if must_wait => sleeper.end = Some(end),
-            _ => self.end_sleep(cx, shards, number, &end, now),
+            _ => self.end_sleep(cx, shards, number, &end),
         }
     }
 
-    fn end_sleep(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        number: u64,
-        reply: &[u8],
-        now: Time,
-    ) {
-        if let Some(client) = self.forget_sleeper(cx, shards, number, now) {
+    fn end_sleep(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, reply: &[u8]) {
+        if let Some(client) = self.forget_sleeper(cx, shards, number) {
             self.answer_waiting(cx, &client, &[], &[reply.to_vec()]);
         }
     }
@@ -413,7 +396,6 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         number: u64,
-        now: Time,
     ) -> Option<Waiting> {
         let sleeper = self.sleepers.all.remove(&number)?;
         self.sleepers.due.remove(&(sleeper.until.unwrap_or(Time::NEVER), number));
@@ -423,7 +405,7 @@ impl Clients {
         for shard in &sleeper.shards {
             if let Some((_, node)) = self.sleepers.leaders.get(shard).copied().flatten() {
                 let news = (*shard, sleeper.since, BellNews::TakeDown);
-                shards.tell_of_bell(cx, node, news, now);
+                shards.tell_of_bell(cx, node, news);
             }
         }
         if self.sleepers.all.is_empty() {
@@ -439,14 +421,13 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         conn: ConnId,
-        now: Time,
     ) -> bool {
         let number = self.callers.get(conn).and_then(|caller| caller.sleeps);
         let Some(number) = number.filter(|number| self.sleepers.is_asleep(*number)) else {
             return false;
         };
-        self.forget_sleeper(cx, shards, number, now);
-        self.on_closed(cx, shards, conn, now);
+        self.forget_sleeper(cx, shards, number);
+        self.on_closed(cx, shards, conn);
         cx.outputs.push(Output::Close { conn });
         true
     }

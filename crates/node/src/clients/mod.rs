@@ -161,16 +161,10 @@ impl Clients {
     }
 
     /// A client's connection is gone.
-    pub(crate) fn on_closed(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        conn: ConnId,
-        now: Time,
-    ) {
+    pub(crate) fn on_closed(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if let Some(mut caller) = self.callers.remove(conn) {
             if let Some(number) = caller.sleeps {
-                self.forget_sleeper(cx, shards, number, now);
+                self.forget_sleeper(cx, shards, number);
             }
             self.held.remove(&conn);
             self.forget_requests(&mut caller);
@@ -204,7 +198,7 @@ impl Clients {
     /// On a node that leaves, closes the connections that were refused a command, are blocked on a
     /// key, or listen to channels, once they have their answers. Their clients try another node.
     #[cold]
-    pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
         let is_over = |caller: &&Caller| match caller.sleeps {
             Some(number) => self.sleepers.is_asleep(number),
             None => {
@@ -213,7 +207,7 @@ impl Clients {
             }
         };
         let conns = self.callers.iter().filter(is_over).map(|it| ConnId(it.client.id())).collect();
-        self.carry_out(cx, shards, Order::Close(conns), now);
+        self.carry_out(cx, shards, Order::Close(conns));
     }
 
     /// Clients that wait for room in a stream may try again.

@@ -10,7 +10,7 @@ use crate::clients::callers::Caller;
 use crate::clients::command_counts::CommandCounts;
 use crate::clients::pause::Paused;
 use crate::context::Context;
-use crate::event::{ConnId, Now, Output};
+use crate::event::{ConnId, Output};
 use crate::shards::Shards;
 use crate::status::turn_times::TurnTimes;
 
@@ -44,13 +44,7 @@ pub(crate) enum Order {
 
 impl Clients {
     /// Carries out an order.
-    pub(crate) fn carry_out(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        order: Order,
-        now: Now,
-    ) {
+    pub(crate) fn carry_out(&mut self, cx: &mut Context, shards: &mut Shards, order: Order) {
         match order {
             Order::ForgetSlowLog => self.timing.slow_log.reset(),
             Order::ForgetSpikes(events) => {
@@ -60,7 +54,7 @@ impl Clients {
             }
             Order::Close(conns) => {
                 for conn in conns {
-                    self.on_closed(cx, shards, conn, now.time);
+                    self.on_closed(cx, shards, conn);
                     cx.outputs.push(Output::Close { conn });
                 }
             }

@@ -1,7 +1,5 @@
 //! Handles clients that read too slowly, stop sending or are idle (P15).
 
-use flotilla_raft::Time;
-
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
@@ -20,14 +18,8 @@ const OVERRUN: &str = "ERR this connection is closed, and what follows was not d
 
 impl Clients {
     /// Handles the end of a client's input: drops a partial request and answers the complete ones.
-    pub(crate) fn on_ended(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        conn: ConnId,
-        now: Time,
-    ) {
-        if self.close_asleep(cx, shards, conn, now) {
+    pub(crate) fn on_ended(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+        if self.close_asleep(cx, shards, conn) {
             return;
         }
         if let Some(caller) = self.callers.get_mut(conn) {

@@ -28,6 +28,8 @@ pub(crate) struct CutChunk {
     pub(crate) first_seq: u64,
     /// How many writes.
     pub(crate) commands: usize,
+    /// Whether it has a command that releases locks on a full disk (P16).
+    pub(crate) is_urgent: bool,
     /// Its encoding.
     pub(crate) bytes: Vec<u8>,
 }
@@ -124,7 +126,8 @@ impl Shards {
         }
         if let Some(lead) = self.replicas.get_mut(shard).and_then(|r| r.lead.as_mut()) {
             let (begins, bytes) = (head.unsettled.is_some(), bytes.to_vec());
-            let chunk = CutChunk { epoch, begins, first_seq, commands, bytes };
+            let is_urgent = lead.is_refusing() && chunk.commands().any(|it| is_resolve(it.args));
+            let chunk = CutChunk { epoch, begins, first_seq, commands, is_urgent, bytes };
             lead.take_chunk(shard, from, chunk, &mut self.replies);
         } else {
             refuse(shard, from, epoch, first_seq, &mut self.replies);
@@ -198,8 +201,14 @@ impl Shards {
 
     /// Whether another round of the turn would do something.
     pub(crate) fn has_local_work(&self, cx: &Context) -> bool {
-        self.replicas.glance().has_work || self.next_entry_at(cx) <= cx.last_now.time
+        let replicas = self.replicas.glance();
+        replicas.has_work || replicas.has_rings || self.next_entry_at(cx) <= cx.last_now.time
     }
+}
+
+/// Whether a command asks the home shard for a transaction's outcome.
+fn is_resolve(args: Args<'_>) -> bool {
+    resolve(args).is_ok_and(|spec| spec.name == "flotilla|resolve")
 }
 
 /// Whether a command is of a later feature level than the cluster's, as far as that is known

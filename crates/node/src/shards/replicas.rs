@@ -121,7 +121,7 @@ impl Glance {
             holds_reads: lead.holds_reads(),
             expires: machine.next_expiry_ms().is_some(),
             has_transactions: machine.has_open_transactions(),
-            has_rings: machine.has_awaited_news(),
+            has_rings: machine.has_awaited_news() || lead.bells.has_unchecked(),
             bells_at: lead.bells.deadline(),
             leads: true,
             ..of_follower

@@ -76,8 +76,14 @@ impl Shards {
                     let unsettled = Some(Vec::new());
                     let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 1, unsettled };
                     let bytes = ChunkWriter::begin(&head).finish();
-                    let chunk =
-                        CutChunk { epoch: 1, begins: true, first_seq: 1, commands: 1, bytes };
+                    let chunk = CutChunk {
+                        epoch: 1,
+                        begins: true,
+                        first_seq: 1,
+                        commands: 1,
+                        is_urgent: false,
+                        bytes,
+                    };
                     lead.take_chunk(shard, origin, chunk, &mut self.replies);
                 }
             }

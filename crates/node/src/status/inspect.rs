@@ -65,6 +65,13 @@ impl Node {
         self.shards.replicas.get(shard).into_iter().flat_map(Replica::voters).collect()
     }
 
+    /// How many cross-shard transactions hold locks in the replica of a shard.
+    pub fn lock_holders(&self, shard: ShardId) -> usize {
+        let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
+        let open = machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions);
+        open.filter(|it| matches!(it.share, flotilla_kv::Share::Held(_))).count()
+    }
+
     /// The nodes and placements of the newest map; empty before the founding.
     pub fn members(&self) -> &Membership {
         &self.cx.members

@@ -124,7 +124,7 @@ impl Clients {
         }
         change.users = change.users.or(default_user);
         if let Some(order) = change.order.take() {
-            self.carry_out(cx, shards, order, now);
+            self.carry_out(cx, shards, order);
         }
         if let Some(max_bytes) = max_memory {
             shards.change_max_memory(cx, max_bytes, now);

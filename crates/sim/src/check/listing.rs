@@ -34,19 +34,11 @@ impl World {
         Ok(())
     }
 
-    fn ask_strictly(&mut self, at: usize, words: &[&[u8]], shape: Shape) {
-        let words = words.iter().map(|word| word.to_vec()).collect();
-        let command = Command {
-            words,
-            parts: Vec::new(),
-            shape,
-            lives_ms: None,
-            transaction: None,
-            script: None,
-        };
+    /// Adds a client that sends one command, which must not fail. Returns the client's position.
+    pub(crate) fn ask_strictly(&mut self, at: usize, words: &[&[u8]], shape: Shape) -> usize {
         let mut auditor = Client::auditor(at);
-        auditor.script.push_back(Ask { command, again: None });
-        self.add_client(auditor);
+        auditor.script.push_back(Ask { command: Command::unrecorded(words, shape), again: None });
+        self.add_client(auditor)
     }
 
     /// Whether an answer to `KEYS` is what there is.

@@ -14,6 +14,8 @@
 //! | a node comes up with all it promised | `recovery.rs` |
 //! | every key's history has an order | `linearizability.rs` |
 //! | a write to several keys is seen whole | `atomicity.rs` |
+//! | transactions over lists have one order | `serializability.rs` |
+//! | no lock outlives its transaction | `locks.rs` |
 //! | what is there is listed, and can be removed at once | `listing.rs` |
 //! | one connection's commands keep their order | `order.rs` |
 //! | every write takes effect once | `once.rs` |
@@ -48,11 +50,13 @@ pub(crate) mod levels;
 pub mod linearizability;
 mod listing;
 mod liveness;
+mod locks;
 mod log_matching;
 mod monotonic;
 pub mod once;
 pub mod order;
 mod recovery;
+pub(crate) mod serializability;
 pub(crate) mod shadow;
 pub(crate) mod shard_clock;
 mod slots;

@@ -12,7 +12,8 @@ use crate::marks::Mark;
 use crate::network::{Party, Piece};
 use crate::queue::Micros;
 use crate::scenario::SECOND;
-use crate::workload::{Command, Shape, Transaction, has_nothing};
+use crate::transactions::LOCKS;
+use crate::workload::{Command, Shape, Transaction, has_nothing, is_list};
 
 /// A client whose dial failed tries again after about this time.
 const REDIAL: Micros = 60_000;
@@ -153,6 +154,9 @@ impl World {
             if let (Some(lives_ms), Call::Set(value)) = (command.lives_ms, call) {
                 self.expect_expiry(key, value, lives_ms, command.names_moment());
             }
+        }
+        if command.parts.first().is_some_and(|(name, _)| is_list(name)) {
+            self.history.join(&ids);
         }
         ids
     }
@@ -356,6 +360,7 @@ impl World {
             "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
             "CLUSTERDOWN" if error.contains("this node leaves") => self.config.joiners > 0,
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
+            "MISCONF" if self.config.family == LOCKS => true,
             "MISCONF" => self.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
             "CROSSSLOT" => cluster && pending.command.has_several_slots(),
             // A script that has always run at once, and does not now.

@@ -15,6 +15,7 @@ mod faults;
 mod figure_8;
 mod forgotten;
 mod links;
+mod locks;
 pub(crate) mod mounts;
 mod nodes;
 mod partitions;

@@ -17,6 +17,7 @@ use crate::elastic::{COPIES, LATE, LOST_SEED};
 use crate::fault::Fault;
 use crate::queue::Micros;
 use crate::scenario::{MILLI, SECOND};
+use crate::transactions::LOCKS;
 
 const LOOK_EVERY: Micros = 10 * MILLI;
 /// Each step of a play ends within this time.
@@ -33,11 +34,13 @@ impl World {
             LOST_SEED => self.lose_the_seed(),
             COPIES if self.config.node.catch_up_bytes < 1 << 20 => self.copy_to_slow_disk(),
             COPIES => self.copy_to_stalled_disk(),
+            LOCKS => self.play_with_locks(),
             _ => Ok(()),
         }
     }
 
-    fn await_step(
+    /// Lets time pass until a step of a play is done.
+    pub(super) fn await_step(
         &mut self,
         step: &str,
         mut is_done: impl FnMut(&mut Self) -> bool,

@@ -52,22 +52,27 @@ impl fmt::Display for StreamId {
 }
 
 /// A sequence of encoded numbers.
-pub(super) type Numbers = SmallVec<[u8; 32]>;
+pub(super) type Numbers = SmallVec<[u8; NUMBERS_BYTES]>;
+const NUMBERS_BYTES: usize = 64;
 
 /// Writes numbers one after the other.
 pub(super) fn write<const COUNT: usize>(numbers: [u64; COUNT]) -> Numbers {
-    let mut text = Numbers::new();
+    const { assert!(9 * COUNT <= NUMBERS_BYTES) };
+    let (mut text, mut len) = ([0; NUMBERS_BYTES], 0);
     for number in numbers {
         match u8::try_from(number) {
-            Ok(byte) if byte <= ONE_BYTE_MAX => text.push(byte),
+            Ok(byte) if byte <= ONE_BYTE_MAX => text[len] = byte,
             _ => {
                 let unused = number.leading_zeros() as usize / 8;
-                text.push(ONE_BYTE_MAX + 8 - unused as u8);
-                text.extend_from_slice(&number.to_be_bytes()[unused..]);
+                text[len] = ONE_BYTE_MAX + 8 - unused as u8;
+                // A copy of fixed length is faster; the next number overwrites the excess.
+                text[len + 1..len + 9].copy_from_slice(&(number << (8 * unused)).to_be_bytes());
+                len += 8 - unused;
             }
         }
+        len += 1;
     }
-    text
+    Numbers::from_buf_and_len(text, len)
 }
 
 /// Decodes exactly `COUNT` numbers; `None` if the bytes are not an output of [`write()`].

@@ -22,6 +22,9 @@ const SHAPES_MAX: usize = 32;
 /// Maximum bytes of a shape; a longer list of names is stored in each entry.
 const SHAPE_BYTES_MAX: usize = 1 << 10;
 
+/// Most records fit a buffer of this many bytes.
+const USUAL_RECORD_BYTES: usize = 256;
+
 /// The shapes of a stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shapes {
@@ -49,13 +52,14 @@ impl Shapes {
         &mut self,
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
     ) -> Vec<u8> {
-        let (mut names, mut len) = (Vec::new(), 0);
+        let (mut record, mut len) = (Vec::with_capacity(USUAL_RECORD_BYTES), 0);
         for (name, _) in fields.clone() {
-            put(Element::new(name), &mut names);
+            put(Element::new(name), &mut record);
             len += 1;
         }
-        let number = self.obtain(&names, len);
-        let mut record = vec![number];
+        let number = self.obtain(&record, len);
+        record.clear();
+        record.push(number);
         for (name, value) in fields {
             if number == 0 {
                 put(Element::new(name), &mut record);

@@ -179,7 +179,7 @@ impl Clients {
         if version != self.access.following.version {
             let users = documents(shards).map(users_in).unwrap_or_default();
             self.access.following.version = version;
-            self.set_users(cx, shards, users, now);
+            self.set_users(cx, shards, users);
             if version > cluster.founding.users() {
                 cluster.founding.note_users(version);
             }
@@ -224,21 +224,15 @@ impl Clients {
     }
 
     /// Replaces all users.
-    fn set_users(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        users: BTreeMap<Vec<u8>, User>,
-        now: Time,
-    ) {
+    fn set_users(&mut self, cx: &mut Context, shards: &mut Shards, users: BTreeMap<Vec<u8>, User>) {
         let before = Arc::clone(&self.access.users);
         let gone = before.iter().map(|user| user.name().to_vec());
         let is_gone = |name: &Vec<u8>| name != DEFAULT && !users.contains_key(name);
         let gone: Vec<Vec<u8>> = gone.filter(is_gone).collect();
-        self.delete_users(cx, shards, &gone, now);
+        self.delete_users(cx, shards, &gone);
         for (name, user) in users {
             if before.find(&name).is_none_or(|old| **old != user) {
-                self.set_user(cx, shards, user, now);
+                self.set_user(cx, shards, user);
             }
         }
     }

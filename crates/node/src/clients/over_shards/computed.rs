@@ -27,6 +27,7 @@ use crate::clients::over_shards::out_of_reach;
 use crate::clients::plan::Requests;
 use crate::clients::refusals::is_refusal;
 use crate::context::Context;
+use crate::shards::Shards;
 
 /// The most bytes that one transaction may borrow.
 const LENT_BYTES_MAX: usize = 64 << 20;
@@ -223,7 +224,7 @@ impl Clients {
         if has_keys {
             self.ask_lenders(number);
         } else {
-            self.compute(cx, number);
+            self.compute(cx, number, cx.last_now.wall_ms);
         }
     }
 
@@ -259,9 +260,8 @@ impl Clients {
     pub(super) fn on_lender_reply(
         &mut self,
         cx: &mut Context,
-        number: u64,
-        shard: ShardId,
-        part: u32,
+        shards: &Shards,
+        (number, shard, part): (u64, ShardId, u32),
         reply: &[u8],
     ) {
         let Some(it) = self.transactions.computing.get_mut(&number) else { return };
@@ -295,15 +295,14 @@ impl Clients {
         let Some(it) = self.transactions.computing.get(&number) else { return };
         let is_told = |lent: &Lent| lent.value.is_some() && lent.expires_at.is_some();
         if it.held == it.shards.len() && it.keys.iter().all(is_told) {
-            self.compute(cx, number);
+            self.compute(cx, number, shards.clock.of_cluster_ms(cx));
         }
     }
 
-    /// Executes the commands once all values have arrived, and starts the write-back.
-    fn compute(&mut self, cx: &mut Context, number: u64) {
+    /// Executes the commands at `now_ms`, once all values have arrived, and starts the write-back.
+    fn compute(&mut self, cx: &mut Context, number: u64, now_ms: u64) {
         let Some(mut it) = self.transactions.computing.remove(&number) else { return };
         let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
-        let now_ms = cx.last_now.wall_ms;
         let seeds = (hash_seed, cx.jitter(u64::MAX));
         let is_cut = it.group_read.is_some();
         let deeds = it.moved().or_else(|| it.taken()).or_else(|| it.delivered());

@@ -7,6 +7,7 @@ use flotilla_shard::ShardId;
 
 use super::{THE_END, about};
 use crate::clients::Clients;
+use crate::clients::requests::stream::RESCUE;
 use crate::context::Context;
 use crate::event::Now;
 
@@ -51,6 +52,11 @@ impl Ending {
         Self { are_all: false, ..Self::new(id, home, None, vec![shard]) }
     }
 
+    /// Whether a participant's leader resolves the transaction for its own shard.
+    pub(super) fn is_of_one(&self) -> bool {
+        !self.are_all
+    }
+
     /// The next verb to send, and the shards to send it to.
     fn next(&self) -> (&'static [u8], Vec<ShardId>) {
         match self.outcome {
@@ -86,8 +92,9 @@ impl Clients {
         let outcome = if ending.outcome == Some(true) { "COMMIT" } else { "ABORT" };
         let words = if verb == b"FINISH" { vec![outcome.to_owned()] } else { Vec::new() };
         let args = about(verb, ending.id, &words);
+        let part = if ending.is_of_one() { RESCUE } else { THE_END };
         for shard in shards {
-            let command = vec![(THE_END, WHOLE_SHARD, args.clone())];
+            let command = vec![(part, WHOLE_SHARD, args.clone())];
             self.ask_joined(shard, number, command, deadline);
         }
     }

@@ -37,7 +37,7 @@ use crate::clients::callers::OpenRequests;
 use crate::clients::gather::Gather;
 use crate::clients::plan::{Request, Requests};
 use crate::clients::refusals::is_refusal;
-use crate::clients::requests::stream::{Ask, ReplyTo, Way};
+use crate::clients::requests::stream::{Ask, RESCUE, ReplyTo, Way};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -313,7 +313,7 @@ impl Clients {
         {
             return;
         }
-        if part == THE_END {
+        if matches!(part, THE_END | RESCUE) {
             return self.on_ending_reply(cx, number, shard, reply);
         }
         if self.transactions.reading.contains_key(&number) {
@@ -326,7 +326,7 @@ impl Clients {
             return self.on_question_reply(cx, number, part, reply);
         }
         if self.transactions.computing.contains_key(&number) {
-            return self.on_lender_reply(cx, number, shard, part, reply);
+            return self.on_lender_reply(cx, shards, (number, shard, part), reply);
         }
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         if part != ABOUT_ALL {

@@ -3,6 +3,9 @@
 //! Several times a second, each leader checks its shard for transactions whose coordinator is gone
 //! or too slow. The home shard decides their outcome. Mistaking a live coordinator for dead only
 //! costs it one attempt.
+//!
+//! A leader with a full disk rejects the coordinators' decisions like other writes. So it ends all
+//! transactions that hold locks in its shard itself, in the log's reserve, and reads go on.
 
 use flotilla_kv::{OpenTransaction, Share, TransactionId};
 use flotilla_raft::Time;
@@ -13,6 +16,7 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
+use crate::shards::leader::Lead;
 use crate::transport::peers::Peer;
 
 /// The interval between checks, microseconds.
@@ -27,22 +31,24 @@ impl Clients {
             return;
         }
         self.transactions.look_at = now.time + LOOK_MICROS;
-        let mut left: Vec<(ShardId, OpenTransaction)> = Vec::new();
+        let mut left: Vec<(ShardId, OpenTransaction, bool)> = Vec::new();
         for shard in shards.replicas.shards_of(|it| it.has_transactions) {
-            let Some(machine) = shards.replicas.get(shard).and_then(|it| it.machine()) else {
-                continue;
-            };
+            let Some(replica) = shards.replicas.get(shard) else { continue };
+            let Some(machine) = replica.machine() else { continue };
+            let is_full = replica.lead.as_ref().is_some_and(Lead::is_refusing);
             let clock_ms = machine.clock_ms();
             let is_left = |open: &OpenTransaction| {
                 let age_ms = clock_ms.saturating_sub(open.since_ms);
                 let is_silent =
                     age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
-                age_ms >= LONGEST_MS || is_silent || self.is_gone(cx, open.id)
+                let is_stuck = is_full && matches!(open.share, Share::Held(_));
+                age_ms >= LONGEST_MS || is_silent || is_stuck || self.is_gone(cx, open.id)
             };
-            left.extend(machine.open_transactions().filter(is_left).map(|it| (shard, it)));
+            left.extend(machine.open_transactions().filter(is_left).map(|it| (shard, it, is_full)));
         }
-        for (shard, OpenTransaction { id, share, .. }) in left {
-            let is_ended = |ending: &Ending| ending.id == id;
+        for (shard, OpenTransaction { id, share, .. }, is_full) in left {
+            let needs_own = is_full && matches!(share, Share::Held(_));
+            let is_ended = |ending: &Ending| ending.id == id && (ending.is_of_one() || !needs_own);
             if self.transactions.ending.values().any(is_ended) {
                 continue;
             }

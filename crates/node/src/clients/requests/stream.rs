@@ -23,7 +23,7 @@ use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;
 use crate::shards::forwarded::CutChunk;
 
-pub(crate) use requests::{Ask, Ended, Read, ReadToSend, ReplyTo, Way, Write};
+pub(crate) use requests::{Ask, Ended, RESCUE, Read, ReadToSend, ReplyTo, Way, Write};
 
 /// The stream resends its requests after this long without a reply, microseconds.
 const SILENCE_MICROS: u64 = 1_000_000;
@@ -243,10 +243,18 @@ impl Stream {
         now < self.no_room_until
     }
 
-    /// Removes the log requests that were certainly not applied and are due by `until`.
+    /// The earliest time for sending writes. An urgent write does not wait for disk space.
+    fn writes_at(&self) -> Time {
+        let waits = self.no_room_until > self.not_before
+            && !self.writes.range(self.sent..).any(Write::is_urgent);
+        if waits { self.no_room_until } else { self.not_before }
+    }
+
+    /// Removes the log requests that were certainly not applied and are due by `until`, except
+    /// urgent ones.
     pub(crate) fn give_up_certain(&mut self, until: Time) -> Vec<Ended> {
-        let ended = self.take_certain(|write| write.deadline <= until).into_iter();
-        ended.map(|write| write.ended(false)).collect()
+        let ended = self.take_certain(|write| write.deadline <= until && !write.is_urgent());
+        ended.into_iter().map(|write| write.ended(false)).collect()
     }
 
     /// Converts logged reads into ordinary reads, because the log accepts no more entries, and
@@ -265,11 +273,10 @@ impl Stream {
         clients
     }
 
-    /// Removes the log requests that were certainly not applied and match `wanted`.
+    /// Removes the unsent log requests that were certainly not applied and match `wanted`.
     fn take_certain(&mut self, wanted: impl Fn(&Write) -> bool) -> Vec<Write> {
-        assert_eq!(self.sent, 0, "what is out is not given up");
         let mut taken = Vec::new();
-        let mut at = 0;
+        let mut at = self.sent;
         while let Some(write) = self.writes.get(at) {
             if write.uncertain || !wanted(write) {
                 at += 1;
@@ -414,7 +421,7 @@ impl Stream {
         names_senders: bool,
         now: Time,
     ) -> Option<CutChunk> {
-        if self.sent == self.writes.len() || now < self.not_before.max(self.no_room_until) {
+        if self.sent == self.writes.len() || now < self.writes_at() {
             return None;
         }
         let (epoch, begins, first_seq) = (self.epoch, !self.announced, self.writes[self.sent].seq);
@@ -426,7 +433,7 @@ impl Stream {
         }
         let (count, bytes) = self.next_chunk_size();
         let mut chunk = ChunkWriter::with_room(&head, count, bytes);
-        let mut joined = true;
+        let (mut joined, mut is_urgent) = (true, false);
         while let Some(write) = self.writes.get(self.sent) {
             if chunk.count() > 0 && !joined && chunk.len_bytes() + write.bytes() > self.chunk_bytes
             {
@@ -435,6 +442,7 @@ impl Stream {
             let sender = if names_senders { write.reply_to.sender() } else { 0 };
             let Write { seq, slot, generation, .. } = *write;
             joined = write.joined;
+            is_urgent |= write.is_urgent();
             chunk.push_of(sender, seq, slot, generation, joined, write.args.as_args());
             self.sent += 1;
             self.unsent_bytes -= write.bytes();
@@ -442,7 +450,7 @@ impl Stream {
         self.started = true;
         self.announced = true;
         let commands = chunk.count();
-        Some(CutChunk { epoch, begins, first_seq, commands, bytes: chunk.finish() })
+        Some(CutChunk { epoch, begins, first_seq, commands, is_urgent, bytes: chunk.finish() })
     }
 
     /// Estimates the next batch's number of writes and bytes of arguments. A leader under back
@@ -534,7 +542,7 @@ impl Stream {
         } else if !self.unsent_reads.is_empty() {
             self.not_before
         } else if self.sent < self.writes.len() {
-            self.not_before.max(self.no_room_until)
+            self.writes_at()
         } else {
             Time::NEVER
         };

@@ -44,6 +44,8 @@ pub(crate) struct Bells {
     by_key: BTreeMap<AwaitedKey, BTreeSet<Sleeper>>,
     /// The clients in `by_key` that run `XREADGROUP`. A missing key wakes them, for an error.
     consumers: BTreeMap<AwaitedKey, BTreeSet<Sleeper>>,
+    /// The keys whose queue has changed. One pass over a queue serves all changes of a turn.
+    unchecked: BTreeSet<AwaitedKey>,
     /// The next timeout of a woken client; may be stale.
     late_at: Option<Time>,
 }
@@ -58,16 +60,15 @@ struct Bell {
 }
 
 impl Bells {
-    /// Registers a blocked client. Returns the clients to wake now, possibly including this one.
+    /// Registers a blocked client. Returns true if it must be woken at once, for an error.
     pub(crate) fn hang(
         &mut self,
         machine: &mut Machine,
         sleeper: Sleeper,
         (args, is_first): (ArgsBuf, bool),
-        now: Time,
-    ) -> Vec<Sleeper> {
+    ) -> bool {
         self.remove(machine, sleeper);
-        let Ok(spec) = resolve(args.as_args()) else { return Vec::new() };
+        let Ok(spec) = resolve(args.as_args()) else { return false };
         let database = args.as_args().database();
         let named = awaited_keys(spec, args.as_args());
         let here =
@@ -78,33 +79,19 @@ impl Bells {
         let is_error = is_first && first == Some(Supply::WrongKind);
         for (key, _) in &keys {
             machine.set_awaited(*key, true);
+            self.unchecked.insert(*key);
             self.by_key.entry(*key).or_default().insert(sleeper);
             if spec.name == "xreadgroup" {
                 self.consumers.entry(*key).or_default().insert(sleeper);
             }
         }
-        let awaited: Vec<AwaitedKey> = keys.iter().map(|(key, _)| *key).collect();
         self.all.insert(sleeper, Bell { args, keys, rung: None });
-        if is_error {
-            return vec![sleeper];
-        }
-        awaited.into_iter().flat_map(|key| self.look(machine, key, now)).collect()
+        is_error
     }
 
-    /// Unregisters a client. Returns the clients to wake now for any elements that it has left.
-    pub(crate) fn take_down(
-        &mut self,
-        machine: &mut Machine,
-        sleeper: Sleeper,
-        now: Time,
-    ) -> Vec<Sleeper> {
-        let keys = self.remove(machine, sleeper);
-        keys.into_iter().flat_map(|key| self.look(machine, key, now)).collect()
-    }
-
-    fn remove(&mut self, machine: &mut Machine, sleeper: Sleeper) -> Vec<AwaitedKey> {
-        let Some(bell) = self.all.remove(&sleeper) else { return Vec::new() };
-        let mut left = Vec::new();
+    /// Unregisters a client. The next check wakes others for any elements that it has left.
+    fn remove(&mut self, machine: &mut Machine, sleeper: Sleeper) {
+        let Some(bell) = self.all.remove(&sleeper) else { return };
         for (key, _) in bell.keys {
             if let Some(consumers) = self.consumers.get_mut(&key) {
                 consumers.remove(&sleeper);
@@ -118,10 +105,9 @@ impl Bells {
                 self.by_key.remove(&key);
                 machine.set_awaited(key, false);
             } else {
-                left.push(key);
+                self.unchecked.insert(key);
             }
         }
-        left
     }
 
     /// Drops the registrations of an unreachable node. Clients that still wait will register again.
@@ -134,13 +120,13 @@ impl Bells {
 
     /// Checks the changed keys and the timeouts of woken clients. Returns the clients to wake now.
     pub(crate) fn look_around(&mut self, machine: &mut Machine, now: Time) -> Vec<Sleeper> {
-        let mut keys = BTreeSet::new();
-        if let Some(news) = machine.take_awaited_news() {
+        if let Some(mut news) = machine.take_awaited_news() {
             if news.are_exchanged {
-                return self.hang_all_again(machine, now);
+                self.hang_all_again(machine);
             }
-            keys = news.changed;
+            self.unchecked.append(&mut news.changed);
         }
+        let mut keys = std::mem::take(&mut self.unchecked);
         if self.late_at.take_if(|at| *at <= now).is_some() {
             let rung = self.all.values().filter_map(|bell| bell.rung);
             keys.extend(rung.clone().filter(|(_, at)| is_late(*at, now)).map(|(key, _)| key));
@@ -151,14 +137,12 @@ impl Bells {
     }
 
     /// Registers all clients again after `SWAPDB`, since their key names now refer to other keys.
-    fn hang_all_again(&mut self, machine: &mut Machine, now: Time) -> Vec<Sleeper> {
-        let mut rung = Vec::new();
+    fn hang_all_again(&mut self, machine: &mut Machine) {
         for sleeper in self.all.keys().copied().collect::<Vec<_>>() {
             if let Some(args) = self.all.get(&sleeper).map(|bell| bell.args.clone()) {
-                rung.extend(self.hang(machine, sleeper, (args, false), now));
+                self.hang(machine, sleeper, (args, false));
             }
         }
-        rung
     }
 
     /// Wakes as many clients as the key can serve, minus the clients already woken for it.
@@ -206,6 +190,11 @@ impl Bells {
         std::mem::take(self).all.into_keys().collect()
     }
 
+    /// Whether a queue has changed since the last check.
+    pub(crate) fn has_unchecked(&self) -> bool {
+        !self.unchecked.is_empty()
+    }
+
     /// The next timeout of a woken client.
     pub(crate) fn deadline(&self) -> Time {
         self.late_at.unwrap_or(Time::NEVER)
@@ -219,15 +208,9 @@ fn is_late(rung_at: Time, now: Time) -> bool {
 /// Wake-ups of blocked clients, for all shards that this node leads.
 impl Shards {
     /// Sends a registration or its cancellation to a local or remote leader.
-    pub(crate) fn tell_of_bell(
-        &mut self,
-        cx: &mut Context,
-        node: NodeId,
-        item: BellItem<'_>,
-        now: Time,
-    ) {
+    pub(crate) fn tell_of_bell(&mut self, cx: &mut Context, node: NodeId, item: BellItem<'_>) {
         if node == cx.me {
-            self.on_bell(cx, node, item, now);
+            self.on_bell(cx, node, item);
         } else if let Some(outbox) = cx.peers.outbox(node) {
             outbox.add(PacketKind::Bells, |out| put_bell(out, item));
         }
@@ -239,40 +222,36 @@ impl Shards {
         cx: &mut Context,
         node: NodeId,
         body: &[u8],
-        now: Time,
     ) -> Result<(), LinkError> {
         for item in BellItems::new(body) {
-            self.on_bell(cx, node, item?, now);
+            self.on_bell(cx, node, item?);
         }
         Ok(())
     }
 
-    fn on_bell(
-        &mut self,
-        cx: &mut Context,
-        node: NodeId,
-        (shard, since, news): BellItem<'_>,
-        now: Time,
-    ) {
+    fn on_bell(&mut self, cx: &mut Context, node: NodeId, (shard, since, news): BellItem<'_>) {
         if news == BellNews::Ring {
             return cx.news.rung.push((shard, since));
         }
         let sleeper = (since, node);
         let replica = self.replicas.get_mut(shard).filter(|replica| replica.lead.is_some());
         let Some(Replica { lead: Some(lead), state, .. }) = replica else { return };
-        let rung = match (news, state) {
+        let is_woken = match (news, state) {
             (BellNews::Hang { is_first, command }, State::Serving(machine)) => {
                 let Ok(args) = Args::parse(command) else { return };
-                lead.bells.hang(machine, sleeper, (args.into(), is_first), now)
+                lead.bells.hang(machine, sleeper, (args.into(), is_first))
             }
             // Wake the client: its command waits until the data is loaded, then registers again.
-            (BellNews::Hang { .. }, _) => vec![sleeper],
+            (BellNews::Hang { .. }, _) => true,
             (BellNews::TakeDown, State::Serving(machine)) => {
-                lead.bells.take_down(machine, sleeper, now)
+                lead.bells.remove(machine, sleeper);
+                false
             }
-            _ => Vec::new(),
+            _ => false,
         };
-        ring(cx, shard, rung);
+        if is_woken {
+            ring(cx, shard, vec![sleeper]);
+        }
     }
 
     /// Wakes the clients whose keys now have data.

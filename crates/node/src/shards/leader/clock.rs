@@ -77,6 +77,13 @@ impl Clock {
         known.sort_unstable();
         Some(known[(known.len() - 1) / 2].max(0) as u64)
     }
+
+    /// The median of all nodes' wall clocks, for commands that run on this node and not in a shard.
+    /// This node's own clock while fewer than a majority are known.
+    pub(crate) fn of_cluster_ms(&self, cx: &Context) -> u64 {
+        let nodes = cx.peers.map.keys().copied().chain([cx.me]);
+        self.median_ms(nodes, cx.me, cx.last_now).unwrap_or(cx.last_now.wall_ms)
+    }
 }
 
 /// The clock of a shard, as its leader keeps it.

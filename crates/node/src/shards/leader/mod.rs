@@ -45,6 +45,8 @@ const SERVED_BYTES: usize = 4 << 20;
 /// The cost of a `KEYS` and of a `SCAN`, in reply bytes.
 const WALK_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
+/// The longest batch that may use the reserve of a full disk to release locks.
+const URGENT_BYTES_MAX: usize = 16 << 10;
 /// Placeholder for the index of a clock entry (tick) that is not proposed yet.
 const TICK: Index = Index(u64::MAX);
 
@@ -189,8 +191,8 @@ impl Lead {
         chunk: CutChunk,
         replies: &mut Replies,
     ) {
-        let CutChunk { epoch, begins, first_seq, commands, bytes } = chunk;
-        if self.shortage == Shortage::Refuses {
+        let CutChunk { epoch, begins, first_seq, commands, is_urgent, bytes } = chunk;
+        if self.is_refusing() && !(is_urgent && bytes.len() <= URGENT_BYTES_MAX) {
             self.intake.refuse(origin, epoch);
             let reason = RefusalReason::NoRoom;
             replies.push(shard, origin, Answer::Refused { epoch, from_seq: first_seq, reason });
@@ -204,6 +206,11 @@ impl Lead {
         } else {
             refuse(shard, origin, epoch, first_seq, replies);
         }
+    }
+
+    /// Whether the leader rejects writes because its disk is full.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.shortage == Shortage::Refuses
     }
 
     /// Rejects all further requests of an epoch.
@@ -567,7 +574,14 @@ mod tests {
         let head = ChunkHead { origin: ORIGIN, epoch: 1, acked: 0, floor: 0, unsettled: None };
         let mut writer = ChunkWriter::begin(&head);
         writer.push(1, slot_of(b"k").0, 0, false, ArgsBuf::from_slices(&[b"INCR", b"k"]).as_args());
-        CutChunk { epoch: 1, begins, first_seq: 1, commands: 1, bytes: writer.finish() }
+        CutChunk {
+            epoch: 1,
+            begins,
+            first_seq: 1,
+            commands: 1,
+            is_urgent: false,
+            bytes: writer.finish(),
+        }
     }
 
     fn read(id: u64) -> LeaderRead {

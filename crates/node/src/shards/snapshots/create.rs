@@ -68,6 +68,8 @@ impl Shards {
             self.begin_snapshot(cx, now);
         }
         let Some(making) = &mut self.snapshots.making else { return };
+        // The log grows during a pause between two parts, too.
+        making.hurries |= size.is_some_and(|size| size.is_times(HURRY_FACTOR));
         if !making.can_walk() || (now.time < making.walk_at && !making.hurries) {
             return;
         }
@@ -82,7 +84,9 @@ impl Shards {
         if let Some(part) = walked.part {
             let content = std::mem::take(&mut making.chunk);
             let rate = cx.options.snapshot_write_bytes_per_second;
-            making.walk_at = paced(making.walk_at, content.len() as u64, rate, now.time);
+            // Parts that were written in a hurry are not paid for by a pause afterwards.
+            let from = if making.hurries { now.time } else { making.walk_at };
+            making.walk_at = paced(from, content.len() as u64, rate, now.time);
             making.written += content.len() as u64;
             making.appends_open += 1;
             let chunk = SnapshotChunk { slots: part.slots, content };

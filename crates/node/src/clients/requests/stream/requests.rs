@@ -6,6 +6,9 @@ use flotilla_shard::ShardId;
 
 use crate::event::ConnId;
 
+/// The part number of a request with which a leader ends a transaction for its own shard.
+pub(crate) const RESCUE: u32 = u32::MAX - 2;
+
 /// The destination of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTo {
@@ -103,6 +106,11 @@ impl Write {
     /// Whether the request never times out.
     pub(crate) fn is_patient(&self) -> bool {
         self.deadline == Time::NEVER
+    }
+
+    /// Whether the request releases locks, and so is sent even if the leader's disk is full.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self.reply_to, ReplyTo::Transaction { part: RESCUE, .. })
     }
 
     /// How the request is executed.

@@ -107,6 +107,22 @@ fn snapshots_are_made_before_the_log_is_twice_as_long() {
     assert!(outruns(100, 200, 1) && outruns(250, 300, 0));
 }
 
+/// Otherwise the log fills up during the pause, and a follower takes no entries until it is over.
+#[test]
+fn a_pause_between_two_parts_ends_when_the_log_is_twice_as_long() {
+    let mut host = host();
+    let options = &mut host.node.cx.options;
+    (options.snapshot_write_bytes_per_second, options.snapshot_part_bytes) = (1, 1);
+    let due = options.snapshot_log_bytes;
+    host.node.note_log_on_disk(due);
+    host.wait(1_000_000);
+    assert!(host.node.shards.snapshots.making.is_some(), "one byte a second takes long");
+    assert_eq!(made(&host), []);
+    host.node.note_log_on_disk(2 * due);
+    host.wait(10_000);
+    assert!(host.disk.values().any(|kept| !kept.chunks.is_empty()), "no snapshot was finished");
+}
+
 #[test]
 fn before_its_replicas_live_a_node_with_a_long_log_waits_like_any_other() {
     let mut host = host();

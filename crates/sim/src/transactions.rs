@@ -1,0 +1,56 @@
+//! The families of runs that are about transactions over several shards.
+
+use crate::config::Config;
+use crate::elastic::without_faults;
+use crate::fault::Fault;
+use crate::random::Random;
+use crate::scenario::{MILLI, Mix, layout, local};
+
+/// The family whose stories are played by `world/locks`.
+pub(crate) const LOCKS: &str = "locks";
+
+/// Links between nodes break and nodes are lost while transactions over several shards go on.
+pub(crate) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    config.layout = layout(*random.pick(&[3, 5]), random);
+    config.workload.groups_percent = 80;
+    mix.every = random.between(20, 150) * MILLI;
+    mix.add(&[
+        (Fault::Reset, 12),
+        (Fault::Flapping, 3),
+        (Fault::Clog, 3),
+        (Fault::SlowLink, 2),
+        (Fault::Isolate, 2),
+        (Fault::Kill, 2),
+        (Fault::CrashLeader, 1),
+    ]);
+}
+
+/// Transactions contend for a few lists in several shards, while their coordinators restart and
+/// replicas load snapshots.
+pub(crate) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    transactions(config, mix, random);
+    contention(config, random);
+    config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 16 << 10, 1 << 20]);
+    config.lasts_max = random.between(20, 600) * MILLI;
+    mix.every = random.between(100, 600) * MILLI;
+    mix.add(&[(Fault::Kill, 8), (Fault::Crash, 4)]);
+}
+
+/// The same load without faults, for the stories about locks.
+pub(crate) fn locks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    without_faults(config, mix);
+    contention(config, random);
+    config.node.hold_ms = 3_000;
+    config.workload.expiring_percent = 0;
+    config.latency = random.between(100, 400);
+    config.disk_latency = random.between(50, 400);
+}
+
+fn contention(config: &mut Config, random: &mut Random) {
+    config.layout = local(3, random.between(2, 3) as usize, 3);
+    config.workload.appends_percent = 70;
+    config.workload.collections_percent = 50;
+    config.workload.keys = random.between(3, 6) as usize;
+    config.workload.rest = random.between(5, 30) * MILLI;
+    config.workload.cluster_clients = 0;
+}
