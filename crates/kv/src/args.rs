@@ -218,7 +218,8 @@ impl ArgsBuf {
 
     /// A command of these arguments, the name first.
     pub fn from_slices(args: &[&[u8]]) -> Self {
-        let mut buf = Self::new();
+        let length = 4 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>();
+        let mut buf = Self { bytes: Vec::with_capacity(length) };
         buf.set(args.iter().copied());
         buf
     }

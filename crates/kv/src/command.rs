@@ -233,8 +233,8 @@ impl Spec {
 
     /// The subcommand of this name, in any case.
     pub fn subcommand(&self, verb: &[u8]) -> Option<&'static Spec> {
-        let found = self.subcommands.iter();
-        found.into_iter().find(|sub| sub.verb().as_bytes().eq_ignore_ascii_case(verb))
+        let start = self.name.len() + "|".len();
+        self.subcommands.iter().find(|sub| sub.name.as_bytes()[start..].eq_ignore_ascii_case(verb))
     }
 
     /// Whether `argc` arguments (with the name) are a number that the arity allows.

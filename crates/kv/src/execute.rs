@@ -221,6 +221,9 @@ fn several_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool,
 
 #[inline(never)]
 fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool, Failure> {
+    if spec.only_key(args).is_some_and(|key| Some(slot_of(key)) == scope.slot) {
+        return Ok(false);
+    }
     let mut slots = spec.keys(args).map_err(|_| Failure::Syntax)?.map(|(_, key)| slot_of(key));
     let first = slots.next();
     if first.is_some() && first != scope.slot {

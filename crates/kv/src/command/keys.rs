@@ -37,6 +37,14 @@ impl Spec {
         Ok(fixed.chain(self.further_keys.of(args)))
     }
 
+    /// The first argument of a request, if that is its only key. Much faster than [`Spec::keys`].
+    #[inline]
+    pub(crate) fn only_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+        let is_first = self.first_key == 1 && self.further_keys == FurtherKeys::None;
+        let last = self.last_key_of(args.len()).ok().filter(|_| is_first)?;
+        args.first().filter(|_| (1..=self.key_step as usize).contains(&last))
+    }
+
     /// The slot that all keys of a request share, or `None` if they lie in several: then the
     /// request has to be [`super::split`].
     #[inline]
@@ -109,5 +117,22 @@ impl FurtherKeys {
             move |word: &[u8]| words.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
         // If there are several keywords, the last one wins.
         counted.chain(pairs.filter(move |(word, _)| is_one(word)).last().map(|(_, key)| key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_only_key_is_all_that_the_general_way_finds() {
+        let words: [&[u8]; 6] = [b"name", b"1", b"2", b"3", b"4", b"5"];
+        let mut found = 0;
+        for (spec, count) in crate::command::all().flat_map(|it| (1..=6).map(move |n| (it, n))) {
+            let args = crate::ArgsBuf::from_slices(&words[..count]);
+            let Some(key) = spec.only_key(args.as_args()) else { continue };
+            let all: Vec<_> = spec.keys(args.as_args()).into_iter().flatten().collect();
+            assert_eq!(all, [(1, key)], "{} with {count} words", spec.name);
+            found += usize::from(!spec.has_one_key());
+        }
+        assert!(found > 0, "MSET and DEL may have one key");
     }
 }

@@ -3,6 +3,7 @@
 use super::{KeysError, Spec};
 use crate::args::{Args, ArgsBuf};
 use flotilla_shard::{Slot, slot_of};
+use smallvec::SmallVec;
 
 /// The part of a command whose keys are all in one slot.
 #[derive(Debug)]
@@ -53,10 +54,11 @@ struct Group<'a> {
 
 /// The command of one slot: the arguments before the first key, then the slot's groups.
 fn part(whole: Args<'_>, head: &[&[u8]], groups: &[Group<'_>]) -> Part {
-    let mut args = ArgsBuf::new().with_context_of(whole);
-    for word in head.iter().chain(groups.iter().flat_map(|group| group.words)) {
-        args.push(word);
+    let mut words: SmallVec<[&[u8]; 8]> = head.into();
+    for group in groups {
+        words.extend_from_slice(group.words);
     }
+    let args = ArgsBuf::from_slices(&words).with_context_of(whole);
     let positions = groups.iter().map(|group| group.position).collect();
     Part { slot: groups[0].slot, args, positions }
 }

@@ -157,7 +157,7 @@ impl Keyspace {
 
     /// Bytes of the strings that a dry run would copy.
     pub(crate) fn trial_bytes(&self, wants: &Wants) -> usize {
-        let items = wants.keys.iter().flat_map(|key| self.items_at(*key));
+        let items = wants.keys().iter().flat_map(|key| self.items_at(*key));
         items
             .map(|(_, item)| if let Value::String(text) = item.content() { text.len() } else { 0 })
             .sum()
@@ -194,7 +194,7 @@ impl Keyspace {
 
     /// Copies of all items that these locks cover.
     fn copies_of(&self, wants: &Wants) -> Vec<Item> {
-        let items = wants.keys.iter().flat_map(|key| self.items_at(*key));
+        let items = wants.keys().iter().flat_map(|key| self.items_at(*key));
         let copy = |(at, item): (TableId, ItemView<'_>)| Item {
             at,
             key: item.key().to_vec(),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use smallvec::{SmallVec, smallvec};
 
 use super::scripts::has_scripts;
-use super::{Answer, Answers, Execution, Machine, Outcome, scope_of};
+use super::{Answer, Answers, Execution, LOOKED_AT, MANY, Machine, Outcome, scope_of};
 use crate::args::Args;
 use crate::command::{Spec, entry_of};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
@@ -20,7 +20,7 @@ use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
 use crate::transactions::{Held, Moment, Place, State, Wants};
 use flotilla_resp::encode;
-use flotilla_shard::slot_of;
+use flotilla_shard::{Slot, slot_of};
 
 /// Joined commands, which are executed together.
 pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
@@ -78,6 +78,13 @@ impl Execution<'_> {
             return self.execute_all(group, told);
         }
         let origin = told.head.origin;
+        if self.keyspace.line().is_none()
+            && Hold::of(group[0].args).is_none()
+            && !has_scripts(group)
+        {
+            // Nothing is locked here, and the group locks nothing.
+            return self.execute_all(group, told);
+        }
         if self.keyspace.line().is_some_and(|line| line.has_waiting(origin, last)) {
             return;
         }
@@ -136,7 +143,8 @@ impl Execution<'_> {
     /// Executes a group; once a command aborts the transaction, the rest get null replies.
     fn execute_all(&mut self, group: &Group<'_>, told: &mut Told<'_>) {
         let mut is_in_vain = false;
-        for command in group {
+        for (at, command) in group.iter().enumerate() {
+            prefetch(self.keyspace, group, at);
             let out = &mut told.answers.bytes;
             let outcome = if is_in_vain {
                 self.leave_out(command, encode::null, out)
@@ -177,8 +185,10 @@ impl Execution<'_> {
         if hold.watcher.is_some_and(is_broken) {
             return self.refuse(group, encode::null, told);
         }
-        if group[1..].iter().all(|command| is_delete(command.args)) {
-            self.count_deleted(group, told);
+        let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
+        let deletes = all(is_delete);
+        if deletes || all(is_blind_set) {
+            self.predict_replies(group, deletes, told);
             let moment = self.keyspace.moment(now_ms);
             return self.take_place(group, (hold, moment), (place, wants), told);
         }
@@ -217,21 +227,22 @@ impl Execution<'_> {
         self.keyspace.line_mut().add(place, Place { wants, state, group });
     }
 
-    /// Computes the replies of a delete-only group without a dry run, so value sizes don't matter.
-    fn count_deleted(&mut self, group: &Group<'_>, told: &mut Told<'_>) {
+    /// Computes the replies of a group that only deletes keys, or only sets them, without a dry
+    /// run. So value sizes don't matter.
+    fn predict_replies(&mut self, group: &Group<'_>, deletes: bool, told: &mut Told<'_>) {
         let mut deleted = BTreeSet::new();
         for (number, command) in group.iter().enumerate() {
-            let (args, database) = (command.args, command.args.database());
-            let keys = entry_of(args).and_then(|spec| spec.keys(args).ok()).into_iter().flatten();
-            let mut count = 0;
-            for (_, key) in keys.filter(|_| number > 0) {
-                let at = self.keyspace.table(slot_of(key), database);
+            if deletes {
+                prefetch(self.keyspace, group, number);
+            }
+            let (counts, mut count) = (deletes && number > 0, 0);
+            for key in command.args.iter().skip(1).take_while(|_| counts) {
+                let at = self.keyspace.table(Slot(command.slot), command.args.database());
                 let is_there = self.keyspace.find(at, key, self.clock_ms).is_some();
                 count += i64::from(is_there && deleted.insert((at, key)));
             }
-            let reply = |out: &mut Vec<u8>| match number {
-                0 => encode::ok(out),
-                _ => encode::integer(out, count),
+            let reply = |out: &mut Vec<u8>| {
+                if counts { encode::integer(out, count) } else { encode::ok(out) }
             };
             let outcome = self.leave_out(command, reply, &mut told.answers.bytes);
             told.tell(command.seq, outcome);
@@ -253,7 +264,9 @@ impl Execution<'_> {
         }
         let present = self.keyspace.go_to(held.moment);
         let mut replies = Vec::new();
-        for command in Chunk::validated(&group).commands().skip(1) {
+        let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
+        for (at, command) in commands.iter().enumerate() {
+            prefetch(self.keyspace, &commands, at);
             let (slot, generation) = (command.slot, command.generation);
             if let Some(scope) = scope_of(self.ownership, slot, generation, held.moment.now_ms) {
                 execute::write(self.keyspace, &scope, command.args, &mut replies);
@@ -316,6 +329,21 @@ const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
     shard have more than 256 MiB";
 
+/// Prefetches the keys of a group's next commands, once for each [`LOOKED_AT`] commands.
+fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {
+    if at.is_multiple_of(LOOKED_AT) && group.len() - at >= MANY {
+        _ = keyspace.read_ahead(group[at..].iter().map(|command| (command.slot, command.args)));
+    }
+}
+
+/// Whether a command only sets strings and always replies `OK`, so that it needs no dry run.
+fn is_blind_set(args: Args<'_>) -> bool {
+    entry_of(args).is_some_and(|spec| match spec.name {
+        "mset" => spec.allows(args.len()),
+        name => name == "set" && args.len() == 3,
+    })
+}
+
 fn is_delete(args: Args<'_>) -> bool {
     entry_of(args).is_some_and(|spec| matches!(spec.name, "del" | "unlink"))
 }
@@ -328,38 +356,41 @@ fn wants_of(
     group: &Group<'_>,
     now_ms: u64,
 ) -> Wants {
-    let mut wants = Wants::default();
+    let (mut keys, mut whole) = (Vec::with_capacity(group.len() + 1), false);
     let is_of_node = |command: &ChunkCommand<'_>| {
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
         spec.is_some_and(|spec| spec.name.starts_with("flotilla|"))
     };
     if !is_of_node(&group[0]) || is_script(group[0].args) {
-        wants.keys.insert((SENDERS, u64::from(node) << 8 | u64::from(sender)));
+        keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }
     for ChunkCommand { slot, args, .. } in group {
         if let Some(script) = ScriptCall::of(*args) {
-            let keys = script.keys.iter().map(|key| keyspace.locked_key(slot_of(key).0, key));
-            wants.keys.extend(keys);
+            keys.extend(script.keys.iter().map(|key| keyspace.locked_key(slot_of(key).0, key)));
             continue;
         }
         let Some(spec) = entry_of(*args) else { continue };
         if spec.reads_others(*args) {
-            wants.whole = true;
+            whole = true;
+        } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
+            keys.push(keyspace.locked_key(*slot, key));
         } else if *slot != WHOLE_SHARD {
-            let keys = spec.keys(*args).into_iter().flatten();
-            wants.keys.extend(keys.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
+            let named = spec.keys(*args).into_iter().flatten();
+            keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.name.starts_with("flotilla|") {
-            wants.whole = true;
+            whole = true;
         } else if let Some(watcher) = execute::transaction::watcher_in(*args) {
-            wants.keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
+            keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }
-    wants
+    Wants::new(keys, whole)
 }
 
 /// Encodes a group as a chunk of its own.
 pub(super) fn bytes_of(head: &ChunkHead, sender: u8, group: &Group<'_>) -> Vec<u8> {
-    let mut chunk = ChunkWriter::begin(&ChunkHead { unsettled: None, ..head.clone() });
+    let bytes = group.iter().map(|command| command.args.bytes().len()).sum();
+    let head = ChunkHead { unsettled: None, ..*head };
+    let mut chunk = ChunkWriter::with_room(&head, group.len(), bytes);
     for (at, ChunkCommand { seq, slot, generation, args, .. }) in group.iter().enumerate() {
         chunk.push_of(sender, *seq, *slot, *generation, at + 1 < group.len(), *args);
     }

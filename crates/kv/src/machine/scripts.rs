@@ -78,7 +78,7 @@ impl ScriptAccess for Access<'_> {
         }
         let slot = slot_of(key);
         let locked = keyspace.locked_key(slot.0, key);
-        if attempt.wants.keys.contains(&locked) {
+        if attempt.wants.has(locked) {
             return !attempt.must_wait;
         }
         attempt.others.insert((database, key.to_vec()));
@@ -88,7 +88,7 @@ impl ScriptAccess for Access<'_> {
         }
         let is_taken = keyspace.line().is_some_and(|line| line.is_taken(locked, attempt.place));
         if is_taken {
-            attempt.wants.keys.insert(locked);
+            attempt.wants.add(locked);
             attempt.must_wait = true;
         }
         !is_taken

@@ -15,6 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use foldhash::fast::FixedState;
+use hashbrown::hash_map::{Entry, HashMap};
+use smallvec::SmallVec;
+
 use super::{OpenTransaction, Share, TransactionId};
 use crate::args::{Malformed, Reader};
 use crate::entry::{Chunk, ChunkHead, Origin};
@@ -25,10 +29,56 @@ pub(crate) type LockedKey = (u16, u64);
 /// The locks that a group of commands needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wants {
-    /// These keys.
-    pub(crate) keys: BTreeSet<LockedKey>,
+    /// These keys, in ascending order.
+    keys: Vec<LockedKey>,
     /// All keys of the shard.
     pub(crate) whole: bool,
+}
+
+impl Wants {
+    /// The locks on these keys, which may repeat, and perhaps on the whole shard.
+    pub(crate) fn new(mut keys: Vec<LockedKey>, whole: bool) -> Self {
+        keys.sort_unstable();
+        keys.dedup();
+        Self { keys, whole }
+    }
+
+    /// The keys, in ascending order.
+    pub(crate) fn keys(&self) -> &[LockedKey] {
+        &self.keys
+    }
+
+    /// Whether a key is among the keys.
+    pub(crate) fn has(&self, key: LockedKey) -> bool {
+        self.keys.binary_search(&key).is_ok()
+    }
+
+    /// Adds a key.
+    pub(crate) fn add(&mut self, key: LockedKey) {
+        if let Err(at) = self.keys.binary_search(&key) {
+            self.keys.insert(at, key);
+        }
+    }
+}
+
+/// The numbers of the places that want one lock, in ascending order. Most locks have one.
+#[derive(Clone, Debug, Default)]
+struct Queue(SmallVec<[u64; 2]>);
+
+impl Queue {
+    fn first(&self) -> Option<u64> {
+        self.0.first().copied()
+    }
+
+    fn insert(&mut self, number: u64) {
+        self.0.insert(self.0.partition_point(|it| *it < number), number);
+    }
+
+    fn remove(&mut self, number: u64) {
+        if let Ok(at) = self.0.binary_search(&number) {
+            self.0.remove(at);
+        }
+    }
 }
 
 /// The inputs of a command besides its keys: a command that is executed again at the same moment
@@ -76,8 +126,9 @@ pub(crate) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Line {
     places: BTreeMap<u64, Place>,
-    by_key: BTreeMap<LockedKey, BTreeSet<u64>>,
-    whole: BTreeSet<u64>,
+    /// Never iterated, so its order has no effect.
+    by_key: HashMap<LockedKey, Queue, FixedState>,
+    whole: Queue,
     /// The places of transactions, whether they hold locks or wait.
     named: BTreeMap<TransactionId, u64>,
     /// The waiting places, by origin and position of their last command.
@@ -94,7 +145,7 @@ const PLACES_PER_ENTRY: u64 = 1 << 24;
 impl Line {
     /// Whether a place ahead of `before` conflicts with these locks.
     pub(crate) fn is_in_the_way(&self, wants: &Wants, before: u64) -> bool {
-        let has_one = |places: &BTreeSet<u64>| places.first().is_some_and(|it| *it < before);
+        let has_one = |places: &Queue| places.first().is_some_and(|it| it < before);
         let has_any = || self.places.first_key_value().is_some_and(|(first, _)| *first < before);
         (wants.whole && has_any())
             || ((wants.whole || !wants.keys.is_empty()) && has_one(&self.whole))
@@ -136,13 +187,13 @@ impl Line {
             }
             State::Holds(held) => _ = self.named.remove(&held.id),
         }
-        self.whole.remove(&number);
+        self.whole.remove(number);
         for key in &place.wants.keys {
-            if let Some(places) = self.by_key.get_mut(key) {
-                places.remove(&number);
-                self.freed.extend(places.first());
-                if places.is_empty() {
-                    self.by_key.remove(key);
+            if let Entry::Occupied(mut places) = self.by_key.entry(*key) {
+                places.get_mut().remove(number);
+                match places.get().first() {
+                    Some(next) => _ = self.freed.insert(next),
+                    None => _ = places.remove(),
                 }
             }
         }
@@ -169,8 +220,7 @@ impl Line {
 
     /// Whether a place ahead of `before` wants this key, or any transaction holds it.
     pub(crate) fn is_taken(&self, key: LockedKey, before: u64) -> bool {
-        let is_taken =
-            |places: &BTreeSet<u64>| places.iter().any(|it| *it < before || self.holds(*it));
+        let is_taken = |places: &Queue| places.0.iter().any(|it| *it < before || self.holds(*it));
         is_taken(&self.whole) || self.by_key.get(&key).is_some_and(is_taken)
     }
 
@@ -229,7 +279,7 @@ impl Line {
 
     /// Whether a transaction holds a lock on this key, or on the whole shard.
     pub(crate) fn is_held(&self, key: LockedKey) -> bool {
-        let holds = |places: &BTreeSet<u64>| places.first().is_some_and(|first| self.holds(*first));
+        let holds = |places: &Queue| places.first().is_some_and(|first| self.holds(first));
         holds(&self.whole) || self.by_key.get(&key).is_some_and(holds)
     }
 
@@ -282,7 +332,7 @@ impl Line {
             let number = reader.u64("place")?;
             let mut wants = Wants { whole: reader.u64("whole shard")? > 0, ..Wants::default() };
             for _ in 0..reader.u64("number of keys")? {
-                wants.keys.insert((reader.u16("slot of a key")?, reader.u64("hash of a key")?));
+                wants.add((reader.u16("slot of a key")?, reader.u64("hash of a key")?));
             }
             let state = match reader.u8("state of a place")? {
                 0 => State::Waits(None),

@@ -48,7 +48,7 @@ const PROBE: u32 = ATTEMPT + 1;
 /// The blocked clients.
 #[derive(Debug, Default)]
 pub(crate) struct Sleepers {
-    all: BTreeMap<u64, Sleeper>,
+    all: BTreeMap<u64, Box<Sleeper>>,
     /// The clients' timeouts, earliest first.
     due: BTreeSet<(Time, u64)>,
     /// The replies of finished attempts.
@@ -109,9 +109,8 @@ impl Sleepers {
 
     /// Stores a shard's reply and returns true if `number` is a blocked client.
     pub(crate) fn take_part(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
-        let Some(Sleeper { ends, args, is_trying, probes, .. }) = self.all.get_mut(&number) else {
-            return false;
-        };
+        let Some(sleeper) = self.all.get_mut(&number) else { return false };
+        let Sleeper { ends, args, is_trying, probes, .. } = &mut **sleeper;
         match part {
             ATTEMPT => self.tried.push((number, reply.to_vec())),
             PROBE => self.probed.push((number, reply.to_vec())),
@@ -202,7 +201,7 @@ impl Clients {
         if !ends.are_known() {
             self.ask_for_ends(cx, number, &ends, sleeper.args.as_args().database());
         }
-        self.sleepers.all.insert(number, Sleeper { ends, ..sleeper });
+        self.sleepers.all.insert(number, Box::new(Sleeper { ends, ..sleeper }));
         self.hang_bells(cx, shards, number, None);
         true
     }
@@ -238,10 +237,10 @@ impl Clients {
         let new: Vec<_> = self.sleepers.leaders.iter().filter_map(is_new).collect();
         for (shard, target) in new {
             self.sleepers.leaders.insert(shard, target);
-            let waits = |(number, it): (&u64, &Sleeper)| {
+            let waiting = self.sleepers.all.iter().filter_map(|(number, it)| {
                 (!it.is_trying && it.shards.contains(&shard)).then_some(*number)
-            };
-            for number in self.sleepers.all.iter().filter_map(waits).collect::<Vec<_>>() {
+            });
+            for number in waiting.collect::<Vec<_>>() {
                 self.hang_bells(cx, shards, number, Some(shard));
             }
         }

@@ -202,7 +202,9 @@ impl<'a> Planner<'a> {
         };
         let parts = split(spec, args).unwrap_or_default();
         let request = |part: Part| {
-            let (slot, args, positions) = (part.slot.0, part.args, part.positions);
+            // Only the values of a read must be put back in the order of its keys.
+            let positions = if spec.is_write() { Vec::new() } else { part.positions };
+            let (slot, args) = (part.slot.0, part.args);
             let shard = map.owner(part.slot)?;
             Some(Request { shard, slot, args, positions, is_spread: false })
         };

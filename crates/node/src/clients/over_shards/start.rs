@@ -30,15 +30,18 @@ struct Row {
     members: Vec<Member>,
     places: Vec<u64>,
     is_write: bool,
+    /// The length of all requests.
+    bytes: usize,
+}
+
+fn bytes_of(requests: &[Request]) -> usize {
+    requests.iter().map(|request| request.args().bytes().len()).sum()
 }
 
 impl Row {
     fn has_room(&self) -> bool {
-        let bytes = |request: &Request| request.args().bytes().len();
-        let is_alone = self.requests.iter().any(|request| request.is_spread);
-        !is_alone
-            && self.members.len() < if self.is_write { COMMANDS_MAX } else { READS_MAX }
-            && self.requests.iter().map(bytes).sum::<usize>() < BYTES_MAX
+        let commands_max = if self.is_write { COMMANDS_MAX } else { READS_MAX };
+        self.members.len() < commands_max && self.bytes < BYTES_MAX
     }
 }
 
@@ -61,9 +64,10 @@ impl Clients {
         let members = vec![Member::Parts(requests.len(), combine)];
         let places = vec![caller.client.defer_whole()];
         let is_write = spec.is_write() || spec.is_of_node();
-        let mut row = Row { requests, members, places, is_write };
+        let is_spread = requests.iter().any(|request| request.is_spread);
+        let mut row = Row { bytes: bytes_of(&requests), requests, members, places, is_write };
         let mut left = None;
-        while row.has_room() && left.is_none() {
+        while !is_spread && row.has_room() && left.is_none() {
             let level = cx.level_for_clients();
             let caller = self.callers.get_mut(conn)?;
             let Next::Command(next) = caller.client.next(&cx.options, level) else { break };
@@ -73,13 +77,13 @@ impl Clients {
             }
             left = (!self.joins(cx, shards, conn, next, &mut row)).then_some(next);
         }
-        let Row { requests, members, places, is_write } = row;
+        let Row { requests, members, places, is_write, .. } = row;
         let caller = self.callers.get_mut(conn)?;
         let gather = Gather::of_row(places[0], is_write, members, positions_of(&requests));
         let (number, usual_bytes) = (caller.client.id(), caller.client.wait_alone());
         let user = Arc::clone(caller.client.user());
         let client = Waiting { conn, places, number, usual_bytes, is_write, user };
-        if is_write || requests.iter().any(|request| request.is_spread) {
+        if is_write || is_spread {
             self.begin_over_shards(cx, client, requests, &[], gather);
         } else {
             self.begin_reading(cx, client, requests, gather);
@@ -117,6 +121,7 @@ impl Clients {
         let Some(caller) = self.callers.get_mut(conn) else { return false };
         row.places.push(caller.client.defer_whole());
         row.members.push(Member::Parts(requests.len(), combine));
+        row.bytes += bytes_of(&requests);
         row.requests.extend(requests);
         true
     }

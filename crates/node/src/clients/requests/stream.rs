@@ -12,6 +12,7 @@
 mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, padding};
@@ -64,6 +65,9 @@ pub(crate) struct Stream {
     patience: u64,
     writes: VecDeque<Write>,
     sent: usize,
+    /// Sent writes of a transaction that are settled, but still in `writes`. They are removed
+    /// together, since each removal moves all writes ahead that wait for locks.
+    gap: Range<usize>,
     /// Bytes of the commands of the unsent writes.
     unsent_bytes: usize,
     reads: BTreeMap<u64, Read>,
@@ -96,6 +100,7 @@ impl Stream {
             patience: SILENCE_MICROS,
             writes: VecDeque::new(),
             sent: 0,
+            gap: 0..0,
             unsent_bytes: 0,
             reads: BTreeMap::new(),
             kept: BTreeMap::new(),
@@ -288,6 +293,7 @@ impl Stream {
     }
 
     fn start_over(&mut self, now: Time) {
+        self.close_gap();
         if self.started {
             self.epoch += 1;
             self.started = false;
@@ -305,12 +311,42 @@ impl Stream {
     #[inline]
     pub(crate) fn settle_write(&mut self, seq: u64, now: Time) -> Option<Write> {
         // Most replies arrive in the order of the writes.
-        let at = match self.writes.front() {
-            Some(first) if first.seq == seq => 0,
-            _ => self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?,
-        };
+        if self.gap.is_empty() && self.writes.front().is_some_and(|first| first.seq == seq) {
+            self.on_answer(now);
+            return self.take_write(0);
+        }
+        self.settle_out_of_order(seq, now)
+    }
+
+    #[inline(never)]
+    fn settle_out_of_order(&mut self, seq: u64, now: Time) -> Option<Write> {
+        if self.gap.is_empty() || self.writes.get(self.gap.end).is_none_or(|it| it.seq != seq) {
+            self.close_gap();
+            let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
+            self.gap = at..at;
+        }
         self.on_answer(now);
+        let at = self.gap.end;
+        let write = &mut self.writes[at];
+        let is_transaction = matches!(write.reply_to, ReplyTo::Transaction { .. });
+        if write.joined && is_transaction && (1..self.sent).contains(&at) {
+            let write = Write { args: std::mem::take(&mut write.args), ..*write };
+            self.gap.end += 1;
+            self.uncount(&write);
+            return Some(write);
+        }
+        let at = self.gap.start;
+        self.close_gap();
         self.take_write(at)
+    }
+
+    /// Removes the settled writes that are still queued.
+    fn close_gap(&mut self) {
+        let gap = std::mem::take(&mut self.gap);
+        if !gap.is_empty() {
+            self.sent -= gap.len();
+            self.writes.drain(gap);
+        }
     }
 
     /// Removes and returns the read `id`, whose reply has arrived in `epoch`.
@@ -363,22 +399,29 @@ impl Stream {
     #[inline(always)]
     fn take_write(&mut self, at: usize) -> Option<Write> {
         let write = if at == 0 { self.writes.pop_front() } else { self.writes.remove(at) }?;
-        let bytes = write.bytes();
         if at < self.sent {
             self.sent -= 1;
         } else {
-            self.unsent_bytes -= bytes;
+            self.unsent_bytes -= write.bytes();
         }
-        self.bytes -= bytes + write.padding;
-        if bytes >= LONG_BYTES {
-            self.long_bytes -= bytes;
-        }
+        self.uncount(&write);
         self.look_at_held_reads();
         Some(write)
     }
 
+    /// Subtracts a settled write from the stream's size.
+    #[inline(always)]
+    fn uncount(&mut self, write: &Write) {
+        let bytes = write.bytes();
+        self.bytes -= bytes + write.padding;
+        if bytes >= LONG_BYTES {
+            self.long_bytes -= bytes;
+        }
+    }
+
     /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Ended> {
+        self.close_gap();
         let mut expired = Vec::new();
         let mut at = self.patient();
         while self.writes.get(at).is_some_and(|write| write.deadline <= now) {

@@ -53,6 +53,40 @@ fn started() -> Stream {
     stream
 }
 
+fn of_transaction(part: u32) -> ReplyTo {
+    ReplyTo::Transaction { number: 1, shard: flotilla_shard::ShardId(1), part }
+}
+
+#[test]
+fn parts_of_a_transaction_are_settled_once_behind_writes_that_wait() {
+    for answered in 3..=6 {
+        let mut stream = started();
+        for seq in 3..=6 {
+            push(&mut stream, seq, Way::Write, seq < 6, &[b"INCR", b"k"], of_transaction(0));
+        }
+        write(&mut stream, 7, false);
+        assert_eq!(sent(&mut stream, 0), Some((1, None, vec![3, 4, 5, 6, 7])));
+        for seq in 3..=answered {
+            let write = stream.settle_write(seq, Time(1)).expect("it is open");
+            assert_eq!((write.seq, write.args.as_args().len()), (seq, 2));
+        }
+        stream.restart(Time(2));
+        assert!(stream.settle_write(answered, Time(2)).is_none());
+        let open: Vec<u64> = [1, 2].into_iter().chain(answered + 1..=7).collect();
+        assert_eq!(sent(&mut stream, 2), Some((2, Some(open.clone()), open)));
+    }
+}
+
+#[test]
+fn a_write_that_releases_locks_does_not_wait_for_disk_space() {
+    let mut stream = started();
+    stream.on_no_room(1, 1, Time(0), 10);
+    push(&mut stream, 3, Way::Write, false, &[b"FLOTILLA", b"FINISH"], of_transaction(RESCUE));
+    assert_eq!(waiting(stream.give_up_certain(Time::NEVER)), [to(1), to(2)]);
+    assert_eq!(stream.deadline(), Time(10));
+    assert!(stream.next_chunk(ORIGIN, 0, true, Time(10)).is_some_and(|chunk| chunk.is_urgent));
+}
+
 /// A leader under back pressure holds batches for long.
 #[test]
 fn a_chunk_has_no_more_memory_than_it_needs() {
