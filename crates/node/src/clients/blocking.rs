@@ -22,6 +22,7 @@ use flotilla_kv::{ArgsBuf, awaited_keys};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::{NodeId, ShardId, slot_of};
+use smallvec::SmallVec;
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
@@ -69,7 +70,7 @@ struct Sleeper {
     since: Since,
     until: Option<Time>,
     /// The shards that own the keys.
-    shards: Vec<ShardId>,
+    shards: SmallVec<[ShardId; 4]>,
     /// Whether the client has had no attempt yet.
     is_first: bool,
     /// Whether an attempt is in flight.
@@ -178,14 +179,16 @@ impl Clients {
         self.sleepers.due.extend(until.map(|until| (until, number)));
         let owners = awaited_keys(spec, args.as_args());
         let owners = owners.filter_map(|key| cx.map.as_ref()?.owner(slot_of(key)));
-        let concerned: BTreeSet<ShardId> = owners.collect();
+        let mut concerned: SmallVec<[ShardId; 4]> = owners.collect();
+        concerned.sort_unstable();
+        concerned.dedup();
         let sleeper = Sleeper {
             client,
             spec,
             args,
             since: Since { at_ms: now.wall_ms, number },
             until,
-            shards: concerned.into_iter().collect(),
+            shards: concerned,
             is_first: true,
             is_trying: false,
             needs_look: true,
@@ -269,8 +272,9 @@ impl Clients {
         let request = map.and_then(|map| whole_request(sleeper.spec, &sleeper.args, map));
         let Some(request) = request else { return };
         (sleeper.is_trying, sleeper.is_first, sleeper.probes) = (true, false, 0);
-        let client = sleeper.client.clone();
+        let client = &sleeper.client;
         if request.is_spread {
+            let client = client.clone();
             let requests = Requests::from_iter([request]);
             let members = vec![Member::Parts(1, None)];
             let positions = positions_of(&requests);
@@ -385,7 +389,7 @@ impl Clients {
 
     fn end_sleep(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, reply: &[u8]) {
         if let Some(client) = self.forget_sleeper(cx, shards, number) {
-            self.answer_waiting(cx, &client, &[], &[reply.to_vec()]);
+            self.answer_waiting(cx, &client, &[], &[reply]);
         }
     }
 

@@ -429,23 +429,23 @@ impl Clients {
         cx: &mut Context,
         client: &Waiting,
         watched: &[ShardId],
-        replies: &[Vec<u8>],
+        replies: &[impl AsRef<[u8]>],
     ) {
         let Waiting { conn, ref places, number, usual_bytes, is_write, .. } = *client;
         let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
         self.unwatch(cx, id, watched);
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        if self.sleepers.take_reply(caller.sleeps, &replies[0]) {
+        if self.sleepers.take_reply(caller.sleeps, replies[0].as_ref()) {
             return;
         }
-        for (place, reply) in places.iter().zip(replies.iter().cycle()) {
+        for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
             self.answer_whole(conn, *place, reply);
             if let Some(caller) = self.callers.get_mut(conn) {
                 caller.has_written |= is_write && !is_refusal(reply);
             }
         }
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        let longest = replies.iter().map(Vec::len).max().unwrap_or_default();
+        let longest = replies.iter().map(|reply| reply.as_ref().len()).max().unwrap_or_default();
         caller.client.go_on(usual_bytes.max(longest));
         self.answered.insert(conn);
         if caller.may_go_on() {
