@@ -96,7 +96,7 @@ pub(crate) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.workload.ballast = random.between(20, 120);
 }
 
-/// Leaves the run to its play.
+/// Turns random faults off, for a family whose events are scripted.
 pub(crate) fn without_faults(config: &mut Config, mix: &mut Mix) {
     mix.weights.clear();
     config.faults_until = SECOND;

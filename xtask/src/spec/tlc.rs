@@ -33,7 +33,7 @@ pub(super) struct Report {
 pub(super) enum Verdict {
     /// Everything holds in every state.
     Holds,
-    /// This invariant does not, or `liveness`.
+    /// The name of the violated invariant, or `liveness` for a temporal property.
     Broken(String),
     /// It did not come to an end.
     Failed,

@@ -28,7 +28,7 @@ pub(crate) struct CutChunk {
     pub(crate) first_seq: u64,
     /// How many writes.
     pub(crate) commands: usize,
-    /// Whether it has a command that releases locks on a full disk (P16).
+    /// Whether the batch releases locks, and so may use the reserve of a full disk (P16).
     pub(crate) is_urgent: bool,
     /// Its encoding.
     pub(crate) bytes: Vec<u8>,

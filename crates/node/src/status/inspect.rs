@@ -65,7 +65,7 @@ impl Node {
         self.shards.replicas.get(shard).into_iter().flat_map(Replica::voters).collect()
     }
 
-    /// How many cross-shard transactions hold locks in the replica of a shard.
+    /// Counts the cross-shard transactions that hold locks in this node's replica of a shard.
     pub fn lock_holders(&self, shard: ShardId) -> usize {
         let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
         let open = machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions);

@@ -7,7 +7,8 @@
 //! whether the write was applied. If such a write times out, the client gets `UNCERTAIN`.
 //!
 //! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch; a
-//! batch never ends between a write and the successor that the write is joined to.
+//! batch never ends between a write and the successor that the write is joined to. Settled writes
+//! remain in `writes` only within `gap`, which lies among the sent writes and behind the first.
 
 mod requests;
 
