@@ -29,8 +29,8 @@ impl Clients {
         is_wanted
     }
 
-    /// Fails requests of a shard, each with the error from `text`. Settles all of them before it
-    /// delivers the first error, because a client's next step depends on its other open requests.
+    /// Fails requests of a shard, each with the error from `text`. Completes all of them before
+    /// delivering the first error, because a client's next step depends on its other open requests.
     pub(crate) fn end_all(
         &mut self,
         cx: &mut Context,
@@ -57,7 +57,7 @@ impl Clients {
         }
     }
 
-    /// Delivers a reply to the request's client, and settles the request in `shard` if given.
+    /// Delivers a reply to the request's client, and completes the request in `shard` if given.
     /// Returns whether the slow log needs the request's arguments.
     #[inline(always)]
     fn answer_client(

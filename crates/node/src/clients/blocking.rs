@@ -1,7 +1,7 @@
 //! Blocking commands, such as `BLPOP`, on the client's node.
 //!
-//! The client blocks here, and the node registers a wake-up (a *bell*) with the leader of each
-//! shard that owns one of the keys (`shards/leader/bells`). On a wake-up the node executes the
+//! The client blocks here, and the node registers a wakeup with the leader of each
+//! shard that owns one of the keys (`shards/leader/bells`). On a wakeup the node executes the
 //! command like any other: an *attempt*. If another client was faster and the attempt finds
 //! nothing, the node registers again and the client keeps its place in the queue. So only a command
 //! with a waiting client removes an element.
@@ -9,7 +9,7 @@
 //! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
 //! leader, so no element is lost between a shard and a connected client.
 //!
-//! A missing wake-up does not prove that the keys are empty: the wake-up may be in flight, or the
+//! A missing wakeup does not prove that the keys are empty: the wakeup may be in flight, or the
 //! shard may have no leader. So a client that times out gets a null reply only after an attempt has
 //! found nothing, or after a *probe*: a read of the keys' types, which costs no log entry. If the
 //! probe finds a value of the command's type, a last attempt follows.
@@ -417,7 +417,7 @@ impl Clients {
         Some(sleeper.client)
     }
 
-    /// Closes a blocked client whose input has ended, and returns whether it did. The client is
+    /// Closes a blocked client whose input has ended. Returns true if so. The client is
     /// probably gone, so an element popped for it would be lost.
     pub(crate) fn close_asleep(
         &mut self,
@@ -487,7 +487,7 @@ mod tests {
             let event = if gone { Event::Closed { conn } } else { Event::Ended { conn } };
             host.tell(event);
         }
-        assert!(host.closed.contains(&OTHERS[1]), "nobody hears an answer there");
+        assert!(host.closed.contains(&OTHERS[1]), "the half-closed client is closed");
         host.ask("RPUSH queue a");
         host.ask("LLEN queue");
         assert_eq!(host.take_answer(), ":1\r\n:1\r\n");
@@ -659,7 +659,7 @@ mod tests {
             host.ask(removal);
             host.wait(200_000);
             let [reader, consumers @ ..] = OTHERS.map(|conn| host.take_answer_of(conn));
-            assert_eq!(reader, "", "{removal}: XREAD waits on");
+            assert_eq!(reader, "", "{removal}: XREAD stays blocked");
             assert!(consumers.iter().all(|it| it.starts_with(code)), "{removal}: {consumers:?}");
         }
     }

@@ -1,7 +1,7 @@
-//! From a client's commands to requests in the queues of their shards.
+//! Turns a client's commands into requests in the queues of their shards.
 //!
-//! Nearly all commands have one key. Such a command goes the short way: its arguments move from the
-//! client's front end into its shard's queue. Whatever is not as simple (several keys or none, a
+//! Nearly all commands have one key. Such a command takes the fast path: its arguments move from
+//! the client's front end into its shard's queue. Any other command (several keys or none, a
 //! redirection, a client that has to wait) is planned first ([`super::plan`]).
 //!
 //! Order (P8): a write waits at its client's head of line while a read of the same client in the
@@ -28,21 +28,21 @@ use crate::context::Context;
 use crate::event::{ConnId, Face, Now};
 use crate::shards::Shards;
 
-/// Replies of commands that need no shard are made in one turn up to so many bytes.
+/// The most bytes of replies to node-local commands in one turn.
 const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
 
-/// The refusal of a node that leaves.
+/// The error of a node that is leaving the cluster.
 const LEAVING: &[u8] =
     b"-UNAVAILABLE this node leaves the cluster: the command was not applied; use another node\r\n";
 
-/// Whether a command needs more than the node that is asked.
+/// Whether a command needs other nodes than the client's own.
 #[cold]
 fn needs_cluster(spec: &Spec) -> bool {
     spec.reach != Reach::Node || !matches!(spec.group, "connection" | "server" | "cluster")
 }
 
 impl Clients {
-    /// Executes the commands a client has sent, until it has none or must wait.
+    /// Executes the commands a client has sent, until none is left or the client must wait.
     pub(crate) fn drain(
         &mut self,
         cx: &mut Context,
@@ -64,16 +64,15 @@ impl Clients {
                 && self.local_bytes >= LOCAL_BYTES_PER_TURN
                 && let Some(caller) = self.callers.get_mut(conn)
             {
-                // It goes on once it is told the replies that it has by now.
+                // The client resumes once its replies so far have been sent.
                 caller.stalled = true;
                 return;
             }
         }
     }
 
-    /// Starts one command. Gives the one that its client has to wait with, if any: this one, or a
-    /// later one that was looked at. Not inlined: most commands go the straight way and never come
-    /// here.
+    /// Starts one command. Returns the command that the client must wait with, if any: this one or
+    /// a later one that is already decoded. Not inlined, because most commands take the fast path.
     #[inline(never)]
     fn start_command(
         &mut self,
@@ -93,14 +92,14 @@ impl Clients {
             let may_execute = |caller: &Caller| caller.client.may_execute();
             match spec.name {
                 _ if is_script(spec) => return self.start_script(cx, shards, conn, spec, now),
-                // A message must not come before the answer that says from when on it is heard, nor
-                // before what its sender has written first.
+                // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of
+                // its publisher.
                 name if (name.ends_with("subscribe") || name.ends_with("publish"))
                     && self.callers.get(conn).is_some_and(|it| it.client.pending() > 0) =>
                 {
                     return Some(spec);
                 }
-                // Their answer comes when the whole cluster knows.
+                // These commands reply only when the whole cluster knows the change.
                 "acl|setuser" | "acl|deluser" | "config|set"
                     if self.callers.get(conn).is_some_and(|it| it.client.pending() > 0) =>
                 {
@@ -142,7 +141,7 @@ impl Clients {
                 if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
                     return (!self.start_blocking(cx, shards, conn, spec, now)).then_some(spec);
                 }
-                // Who lists or counts all keys sees each shard at a moment of its own.
+                // A command that lists or counts all keys reads each shard at a different moment.
                 if (spec.is_write() || spec.has_keys()) && are_of_several_shards(cx, &requests) {
                     return self.start_over_shards(cx, shards, conn, spec, requests, combine);
                 }
@@ -160,7 +159,7 @@ impl Clients {
         }
     }
 
-    /// Whether requests can't go yet: a shard has too much open, or they are writes behind reads.
+    /// Whether requests must wait: a queue is full, or the requests are writes behind reads.
     pub(crate) fn must_wait(
         &mut self,
         cx: &mut Context,
@@ -191,7 +190,7 @@ impl Clients {
         full || behind_reads
     }
 
-    /// A client waits for room in a stream.
+    /// Throttles a client until a request queue has capacity.
     pub(crate) fn hold(&mut self, conn: ConnId) {
         if self.held.is_empty() {
             self.first_held = conn;
@@ -223,8 +222,8 @@ impl Clients {
         self.ask_shards(cx, conn, (spec.is_write(), may_be_logged), requests, (place, gather), now);
     }
 
-    /// Requests of one client go into the streams of their shards: those of one shard together. The
-    /// reply has a place, and is gathered if there are several.
+    /// Queues one client's requests, and joins the requests for the same shard. The reply goes to
+    /// `place`; `gather` combines the replies of several requests.
     pub(crate) fn ask_shards(
         &mut self,
         cx: &mut Context,
@@ -258,8 +257,8 @@ impl Clients {
 }
 
 impl Clients {
-    /// Starts what a client has sent, one command after the other, until there is one that can't
-    /// go the straight way: that is given back. `None` if the client has no more for now.
+    /// Starts a client's commands in order, and returns the first command that cannot take the fast
+    /// path. Returns `None` if the client has no more commands or must wait.
     pub(crate) fn start_straight(
         &mut self,
         cx: &mut Context,
@@ -342,7 +341,7 @@ impl Clients {
     }
 }
 
-/// The command that a client waits to go on with, or the next one it has sent.
+/// Returns the client's parked command, or else decodes the next command.
 fn next_command(
     caller: &mut Caller,
     options: &crate::Options,
@@ -350,8 +349,8 @@ fn next_command(
     (commands, monitors): (&mut CommandCounts, &mut Monitors),
     now: Now,
 ) -> Option<&'static Spec> {
-    // Many libraries read no answer before they have sent all that they ask: whoever does so must
-    // come to the end.
+    // Many libraries read no reply before they have sent their whole pipeline. Such a client must
+    // be able to finish sending.
     caller.stalled = caller.congested && caller.client.unread() < options.max_unread_bytes;
     if caller.stalled {
         return None;
@@ -366,7 +365,7 @@ fn next_command(
     match caller.client.next(options, level) {
         Next::Command(spec) => {
             commands.count(spec);
-            // A transaction is shown when all of it is there.
+            // Monitors see `EXEC` later, together with the transaction's commands.
             if monitors.has_any() && spec.name != "exec" {
                 monitors.tell(&caller.client, spec, caller.client.args(), now);
             }
@@ -380,7 +379,7 @@ fn next_command(
     }
 }
 
-/// The key of a command that has one and goes to its shard, whoever leads that.
+/// Returns the key of a single-key command that is forwarded to its shard, not redirected.
 fn lone_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
     let is_straight = matches!(spec.reach, Reach::Read | Reach::Write)
         && spec.has_one_key()

@@ -95,7 +95,7 @@ impl Gather {
     pub(crate) fn cut_only_request(&mut self, count: usize, combine: Combine) {
         if let Whole::Transaction { members, .. } | Whole::Row(members) = &mut self.whole {
             let asked = members.iter_mut().find(|it| matches!(it, Member::Parts(1.., _)));
-            *asked.expect("a member has the request") = Member::Parts(count, Some(combine));
+            *asked.expect("one command owns the request") = Member::Parts(count, Some(combine));
         }
         self.parts.resize_with(count, || Part { reply: None, positions: Vec::new() });
         self.begin_anew();
@@ -243,8 +243,8 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
 }
 
 /// The reply of a write over several shards of which only some have applied their part.
-const TORN: &[u8] = b"-UNCERTAIN a part of the command was applied, another was not, as its \
-    shard was out of reach\r\n";
+const TORN: &[u8] = b"-UNCERTAIN only a part of the command was applied, because a \
+    shard was unreachable\r\n";
 
 #[cfg(test)]
 mod tests {

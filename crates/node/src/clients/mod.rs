@@ -1,4 +1,4 @@
-//! What a node does for its clients: their connections, and their requests until they are answered.
+//! The client side of a node: connections, and their requests until the replies arrive.
 
 pub mod connection;
 
@@ -56,20 +56,20 @@ use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
 use crate::status::turn_times::TurnTimes;
 
-/// The clients of a node, and all that they have asked for.
+/// The clients of a node, and their pending requests.
 #[derive(Debug)]
 pub(crate) struct Clients {
     pub(crate) callers: Callers,
-    /// Those with something to decode or to go on with.
+    /// The clients with input to decode or a command to resume.
     pub(crate) ready: ReadyQueue,
-    /// Those with something to send.
+    /// The clients with output to send.
     pub(crate) answered: ReadyQueue,
     pub(crate) long_requests: LongRequests,
-    /// Those that wait for room in a stream.
+    /// The throttled clients, which wait for capacity in a request queue.
     pub(crate) held: BTreeSet<ConnId>,
-    /// The first of them to be held; its turn comes first.
+    /// The client that was throttled first, and so resumes first.
     pub(crate) first_held: ConnId,
-    /// The client that was looked at last for memory it does not need, and when.
+    /// The client that was last checked for unused memory, and the time of that check.
     pub(crate) rested: ConnId,
     pub(crate) rested_at: Time,
 
@@ -87,22 +87,22 @@ pub(crate) struct Clients {
     pub(crate) pause: Pause,
 
     pub(crate) access: Access,
-    /// What clients have set that only they need.
+    /// The settings that clients have changed and that only the client side uses.
     pub(crate) settings: Settings,
     /// Connections accepted since this boot.
     pub(crate) accepted: u64,
     pub(crate) commands: CommandCounts,
     pub(crate) activity: Activity,
-    /// What this turn's commands have cost that need no shard, as bytes of replies.
+    /// The cost of this turn's node-local commands, as bytes of replies.
     pub(crate) local_bytes: usize,
     pub(crate) timing: Timing,
     pub(crate) turn_times: TurnTimes,
-    /// What the driver has said last of its process.
+    /// The driver's latest report about its process.
     pub(crate) process: Process,
 }
 
 impl Clients {
-    /// Nobody is connected yet.
+    /// Creates the state of a node without clients.
     pub(crate) fn new(access: Access, now: Time) -> Self {
         Self {
             callers: Callers::default(),
@@ -136,20 +136,20 @@ impl Clients {
         }
     }
 
-    /// The shards are known: each gets a stream.
+    /// Creates a request queue for each shard, once the shards are known.
     pub(crate) fn open_streams(&mut self, cx: &Context) {
         let stream = |shard: &ShardId| (*shard, Stream::new(cx.options.max_chunk_bytes));
         self.streams = [META].iter().chain(&cx.data_shards).map(stream).collect();
     }
 
-    /// A client has connected.
+    /// Registers a new client connection.
     pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
         self.accepted += 1;
         let caller = Caller::new(Client::new(connected, &cx.options, &self.access.users, now));
         self.callers.insert(conn, Box::new(caller));
     }
 
-    /// Takes bytes that arrived, if they are of a client; says whether they are.
+    /// Buffers received bytes. Returns false if `conn` is not a client's connection.
     #[inline(always)]
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) -> bool {
         let Some(caller) = self.callers.get_mut(conn) else { return false };
@@ -160,7 +160,7 @@ impl Clients {
         true
     }
 
-    /// A client's connection is gone.
+    /// Releases the state of a client whose connection has closed.
     pub(crate) fn on_closed(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if let Some(mut caller) = self.callers.remove(conn) {
             if let Some(number) = caller.sleeps {
@@ -174,7 +174,7 @@ impl Clients {
         }
     }
 
-    /// The link to a node is gone: what was sent there has no known outcome.
+    /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
         for stream in self.streams.values_mut() {
             if stream.target().is_some_and(|(_, target)| target == node) {
@@ -184,19 +184,19 @@ impl Clients {
         self.sleepers.forget_bells_at(node);
     }
 
-    /// Whether a client waits for an answer, or a transaction of this node has yet to end.
+    /// Whether a client waits for a reply, or a transaction of this node has yet to end.
     pub(crate) fn owes_answers(&self) -> bool {
         self.callers.iter().any(|caller| self.waits(caller)) || self.transactions.lowest().is_some()
     }
 
-    /// Whether a client waits for an answer. One that is blocked on a key does not count.
+    /// Whether a client waits for a reply. A client that is blocked on a key does not count.
     fn waits(&self, caller: &Caller) -> bool {
         let is_blocked = caller.sleeps.is_some_and(|number| self.sleepers.is_asleep(number));
         (caller.client.pending() > 0 && !is_blocked) || caller.stalled || caller.parked.is_some()
     }
 
     /// On a node that leaves, closes the connections that were refused a command, are blocked on a
-    /// key, or listen to channels, once they have their answers. Their clients try another node.
+    /// key, or are subscribers, once they have their replies. Their clients try another node.
     #[cold]
     pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
         let is_over = |caller: &&Caller| match caller.sleeps {
@@ -210,14 +210,14 @@ impl Clients {
         self.carry_out(cx, shards, Order::Close(conns));
     }
 
-    /// Clients that wait for room in a stream may try again.
+    /// Lets the throttled clients try again.
     pub(crate) fn release_held(&mut self) {
         for conn in std::mem::take(&mut self.held) {
             self.ready.insert(conn);
         }
     }
 
-    /// Hands out what clients are answered, and closes those that are over.
+    /// Emits the clients' replies and closes finished connections.
     pub(crate) fn flush(&mut self, cx: &mut Context) {
         let most = cx.options.max_unread_bytes;
         self.tell_monitors();
@@ -242,7 +242,7 @@ impl Clients {
             }
             if speaks {
                 if caller.stalled {
-                    // Its replies had filled their room, which is free now.
+                    // The client's reply buffer was full and has capacity again.
                     self.ready.insert(conn);
                 }
                 self.activity.output_bytes += bytes.len() as u64;

@@ -56,11 +56,11 @@ pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\
 
 /// The error for a cross-shard command that cannot be split.
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
-    them in one: give them names with the same {tag}\r\n";
+    them in one: use the same {tag} in all keys\r\n";
 
 /// The error for a `SORT` that has `BY` or `GET` patterns and keys in several shards.
-const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so that this \
-    command needs all its keys in one: give them names with the same {tag}\r\n";
+const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so this \
+    command needs all its keys in one shard: use the same {tag} in all keys\r\n";
 
 /// The result of planning a command.
 pub(crate) enum Plan {

@@ -28,7 +28,7 @@ use crate::transport::codec::{
 
 /// The most subscriptions per client.
 const NAMES_MAX: usize = 1 << 20;
-const TOO_MANY: &[u8] = b"ERR a client listens to 1048576 channels and patterns at most";
+const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
 
 /// A channel or a pattern.
 type Name = (Topic, Vec<u8>);
@@ -245,7 +245,7 @@ impl Clients {
     }
 
     fn publish(&mut self, cx: &mut Context, topic: Topic, words: &[Vec<u8>], out: &mut Vec<u8>) {
-        let [name, message] = words else { unreachable!("the table says how many there are") };
+        let [name, message] = words else { unreachable!("the command table fixes the arity") };
         encode::integer(out, self.channels.listeners(topic, name) as i64);
         self.say(cx, topic, name, message);
     }

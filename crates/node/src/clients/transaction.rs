@@ -37,9 +37,9 @@ const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
 /// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
-const WHOLE_TWICE: &[u8] = b"-EXECABORT Transaction discarded because of: over several shards it \
-    can either list and count keys, or empty and exchange databases, or have a command such as \
-    RENAME or SINTERSTORE with keys in two shards\r\n";
+const WHOLE_TWICE: &[u8] = b"-EXECABORT Transaction discarded because of: a cross-shard \
+    transaction can do only one of these: list or count keys, flush or swap databases, or run a \
+    command such as RENAME or SINTERSTORE with keys in two shards\r\n";
 const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const NOT_DONE: &[u8] = b"_\r\n";
@@ -49,7 +49,7 @@ const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 /// The plan of a transaction.
 struct Planned {
     requests: Requests,
-    /// One for each command.
+    /// One member for each command.
     members: Vec<Member>,
     /// Whether the transaction spans several shards.
     is_over_shards: bool,
@@ -298,7 +298,7 @@ impl Clients {
         true
     }
 
-    /// One request for each shard with a watched key.
+    /// Plans one request for each shard with a watched key.
     fn plan_watch(&self, cx: &Context, shards: &Shards, conn: ConnId) -> Result<Requests, Vec<u8>> {
         let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
         let (client, args) = (&caller.client, caller.client.args());
@@ -568,7 +568,7 @@ mod tests {
             ];
             let answer = answers(&mut host, &lines.join("\n"));
             let (first, rest) =
-                answer.split_once("-ERR unknown command 'NOSUCH'").expect("it is none");
+                answer.split_once("-ERR unknown command 'NOSUCH'").expect("NOSUCH is rejected");
             assert_eq!(first, "+OK :2 *3 $1 2 $1 2 $1 3 ");
             let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
             let expected = format!(":2 {wrong} +PONG :1 :0 $1 2 *2 $1 2 $-1 $1 2 :1 ");

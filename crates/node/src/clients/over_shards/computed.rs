@@ -1,6 +1,6 @@
 //! Cross-shard commands that cannot be split, such as `RENAME` or `SUNIONSTORE` (P16).
 //!
-//! Each shard locks its keys and *lends* their values to this node. The node executes the commands
+//! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
 //! on a small temporary keyspace, then writes the changed keys back in a transaction that already
 //! holds the locks. The cost is proportional to the total size of the values.
 
@@ -32,12 +32,12 @@ use crate::shards::Shards;
 /// The most bytes that one transaction may borrow.
 const LENT_BYTES_MAX: usize = 64 << 20;
 const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
-    of several shards\r\n";
+    from several shards\r\n";
 
 /// The most restarts of a script for undeclared keys or whole-keyspace queries.
 const RUNS_MAX: u32 = 16;
 const ALL_KEYS: &[u8] = b"-ERR the script was not executed: it lists, counts \
-    or deletes all keys, which a script can do only where one shard has them all\r\n";
+    or deletes all keys, which a script can do only if one shard has all keys\r\n";
 const TOO_MANY_KEYS: &[u8] =
     b"-ERR the script was not executed: it uses too many keys that KEYS does \
     not name\r\n";
@@ -62,7 +62,7 @@ pub(super) struct Computation {
     shards: Vec<ShardId>,
     /// The shard that decides the transaction.
     home: ShardId,
-    /// How many shards were asked, and how many of those have locked their keys.
+    /// The number of shards that were sent a lock request, and the number that hold their locks.
     asked: usize,
     held: usize,
     /// Shards that certainly did not get the request.
@@ -332,7 +332,7 @@ impl Clients {
             self.publish_all(cx, it.said);
             return self.answer_waiting(cx, &it.client, &[], &replies);
         }
-        // Commit even without writes: home confirms that all locks were held throughout.
+        // Commit even without writes: the primary confirms that all locks were held throughout.
         let part = |shard: ShardId| {
             let own = deeds.iter().enumerate().filter(|(_, (of, ..))| *of == shard);
             let part_of = |at| if is_cut { at } else { 0 };
@@ -403,7 +403,7 @@ impl Computation {
         Some(vec![(lent.shard, slot_of(&lent.key).0, only_on(request.args(), &lent.key)?)])
     }
 
-    /// Cuts an `XREADGROUP` into one command per stream.
+    /// Splits an `XREADGROUP` into one command per stream.
     fn delivered(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
         let read = self.group_read.take()?;
         let keys: BTreeMap<&[u8], &Lent> = self.keys.iter().map(|it| (&it.key[..], it)).collect();

@@ -133,7 +133,7 @@ mod tests {
         let only = |line: &str, key: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let left = only_on(ArgsBuf::from_slices(&words).as_args(), key.as_bytes());
-            let left = left.expect("it has keys");
+            let left = left.expect("the command has keys");
             let words: Vec<_> = left.as_args().iter().map(String::from_utf8_lossy).collect();
             words.join(" ")
         };

@@ -23,12 +23,12 @@ const UNTOLD_MAX: usize = 1_000;
 pub(super) struct Ending {
     pub(super) id: TransactionId,
     home: ShardId,
-    /// Whether the transaction committed. If unknown, the node asks home first.
+    /// Whether the transaction committed. If unknown, the node queries the primary first.
     outcome: Option<bool>,
     /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
-    /// Whether `shards` began as all participants, so that home may drop its commit record at the
-    /// end.
+    /// Whether `shards` began as all participants, so that the primary may drop its commit record
+    /// at the end.
     are_all: bool,
     /// The shards with a request in flight.
     asked: Vec<ShardId>,
@@ -151,8 +151,8 @@ impl Clients {
 mod tests {
     use super::*;
 
-    /// If home dropped the commit record after the first of two shards had asked, the second shard
-    /// would abort its part.
+    /// If the primary dropped the commit record after the first of two shards had asked, the second
+    /// shard would abort its part.
     #[test]
     fn home_may_forget_a_transaction_only_when_all_know() {
         let id = TransactionId { node: 1, incarnation: 1, number: 1 };

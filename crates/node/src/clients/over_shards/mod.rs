@@ -1,8 +1,9 @@
 //! The coordinator of cross-shard transactions: two-phase commit (P16).
 //!
-//! The participants are ordered by shard number, and the last one is the *home* shard. First all
-//! others prepare by locking their keys (`HOLD`). Then home executes its part (`RUN`), which
-//! commits the transaction, and [`Ending`] sends the decision to the others.
+//! The participants are ordered by shard number, and the last one is the *primary* shard, whose log
+//! decides. First the others (the *secondaries*) prepare by locking their keys (`HOLD`). Then the
+//! primary executes its part (`RUN`), which commits the transaction, and [`Ending`] sends the
+//! decision to the secondaries.
 //!
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it
 //! holds locks. If several shards must lock keys, the first attempt asks them in parallel and none
@@ -81,9 +82,9 @@ struct Attempt {
     id: TransactionId,
     client: Waiting,
     gather: Gather,
-    /// The participants by ascending number; the last one is home.
+    /// The participants by ascending number; the last one is the primary.
     shards: Vec<Part>,
-    /// How many participants were asked, and how many of those have answered.
+    /// The number of participants that were sent their part, and the number that have replied.
     asked: usize,
     answered: usize,
     /// Shards that certainly did not get the request, and so need no decision.
@@ -158,7 +159,7 @@ impl Attempt {
         self.shards.iter().filter(|part| part.is_watched).map(|part| part.shard).collect()
     }
 
-    /// The number of shards that must lock keys: all but home.
+    /// The number of shards that must lock keys: all but the primary.
     fn holders(&self) -> usize {
         self.shards.len() - 1
     }
@@ -230,13 +231,13 @@ impl Clients {
         self.ask_holders(cx, number);
     }
 
-    /// Asks the next shards to lock their keys or, once all have, asks home to commit.
+    /// Asks the next shards to lock their keys or, once all have, asks the primary to commit.
     fn ask_holders(&mut self, cx: &mut Context, number: u64) {
         let (now, hold_micros) = (cx.last_now.time, cx.options.hold_ms * 1_000);
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         let (from, holders) = (attempt.asked, attempt.holders());
         if from == holders && attempt.deadline.since(now) < hold_micros / 8 {
-            // Too little time is left to learn whether home commits.
+            // Too little time is left to learn whether the primary commits.
             let home = attempt.home();
             return self.give_up(cx, number, home);
         }
@@ -276,7 +277,7 @@ impl Clients {
         }
         let own = part.commands.iter();
         commands.extend(own.map(|(part, slot, args)| (*part as u32, *slot, args.clone())));
-        // A blocked client must learn home's outcome, or a popped element could be lost.
+        // A blocked client must learn the primary's outcome, or a popped element could be lost.
         let sleeps = self.callers.get(attempt.client.conn).is_some_and(|it| it.sleeps.is_some());
         let deadline = if is_home && sleeps { Time::NEVER } else { attempt.deadline };
         self.ask_joined(part.shard, number, commands, deadline);
@@ -342,7 +343,7 @@ impl Clients {
             return self.conclude(cx, number);
         }
         if reply.starts_with(b"-UNCERTAIN ") && is_home {
-            // The outcome is unknown; the second phase asks home for it.
+            // The outcome is unknown; the second phase queries the primary.
             return self.end_attempt(cx, number, None, &[reply.to_vec()]);
         }
         if reply.starts_with(b"-BUSY ") || reply.starts_with(b"-ABORTED ") {
@@ -387,7 +388,7 @@ impl Clients {
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock. Another transaction
-    /// held a key, or another node took this one for dead and aborted the attempt.
+    /// held a key, or another node presumed this node dead and aborted the attempt.
     fn begin_again(&mut self, cx: &mut Context, number: u64) {
         let Some(mut attempt) = self.transactions.open.remove(&number) else { return };
         self.end_parts(cx, number, &attempt, Some(false));

@@ -24,7 +24,7 @@ use crate::context::Context;
 pub(super) struct Question {
     pub(super) args: ArgsBuf,
     pub(super) combine: Combine,
-    /// One for each shard.
+    /// One reply for each shard.
     replies: Vec<Option<Vec<u8>>>,
     commands: Option<Waits>,
 }

@@ -1,11 +1,12 @@
 //! Recovers transactions whose coordinator has failed (P16).
 //!
 //! Several times a second, each leader checks its shard for transactions whose coordinator is gone
-//! or too slow. The home shard decides their outcome. Mistaking a live coordinator for dead only
-//! costs it one attempt.
+//! or too slow. The primary shard decides their outcome. A live coordinator that is mistaken for
+//! dead loses only one attempt.
 //!
-//! A leader with a full disk rejects the coordinators' decisions like other writes. So it ends all
-//! transactions that hold locks in its shard itself, in the log's reserve, and reads go on.
+//! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
+//! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
+//! reads continue.
 
 use flotilla_kv::{OpenTransaction, Share, TransactionId};
 use flotilla_raft::Time;

@@ -26,11 +26,11 @@ const BYTES_MAX: usize = 64 << 10;
 /// A batch of pipelined commands.
 struct Row {
     requests: Requests,
-    /// One for each command.
+    /// One member for each command.
     members: Vec<Member>,
     places: Vec<u64>,
     is_write: bool,
-    /// The length of all requests.
+    /// The total length of the requests, bytes.
     bytes: usize,
 }
 

@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP` over several shards: one command per stream, with the replies joined.
 //!
 //! `XREAD` then is a cross-shard read like `MGET`. `XREADGROUP` must deliver nothing if any of its
-//! streams gives an error. So the shards first lock the keys and report whether the group exists;
+//! streams returns an error. So the shards first lock the keys and report whether the group exists;
 //! then the node commits either all commands or only the first one that fails.
 
 use flotilla_kv::ArgsBuf;
@@ -10,7 +10,7 @@ use flotilla_shard::{SlotMap, slot_of};
 
 use crate::clients::plan::{Request, Requests};
 
-/// Cuts requests that consist of a single cross-shard `XREAD` into one request per stream.
+/// Splits requests that consist of a single cross-shard `XREAD` into one request per stream.
 pub(super) fn cut_xread(requests: &Requests, map: &SlotMap) -> Option<Requests> {
     let reads = cut(requests).filter(|reads| reads.group.is_none())?;
     let request = |read: StreamRead| {
@@ -69,7 +69,7 @@ mod tests {
     /// A node with this many data shards. With two, the keys `a`, `b` and `c` span both.
     fn host(shards: usize) -> Host {
         let host = Host::with_shards(shards, None, BTreeMap::new());
-        let map = host.node.cx.map.as_ref().expect("it is founded");
+        let map = host.node.cx.map.as_ref().expect("the cluster is founded");
         let owners = [b"a", b"b", b"c"].map(|key| map.owner(slot_of(key)));
         assert!(shards == 1 || owners.iter().any(|it| *it != owners[0]), "{owners:?}");
         host

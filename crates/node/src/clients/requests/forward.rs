@@ -1,4 +1,4 @@
-//! Sends the streams' requests to local or remote leaders, and handles replies and timeouts.
+//! Sends queued requests to local or remote leaders, and handles replies and timeouts.
 
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
@@ -18,14 +18,14 @@ use crate::transport::codec::{
     WriteOutcome,
 };
 
-/// After a rejection a stream backs off for one to two times this long, microseconds.
+/// After a rejection a queue backs off for one to two times this long, microseconds.
 const REFUSED_PAUSE_MICROS: u64 = 4_000;
 /// The back-off while the leader loads its data. Also the least time that a request waits.
 const LOADING_PAUSE_MICROS: u64 = 50_000;
 
 impl Clients {
     /// Sends queued requests to the leaders that are known and connected, starting at index `place`
-    /// of the awake streams. Stops early if a leader's node has long been silent, and returns that
+    /// of the active queues. Stops early if a leader's node has long been silent, and returns that
     /// link so that the caller reconnects instead of sending more.
     pub(crate) fn flush_streams(
         &mut self,
@@ -66,7 +66,7 @@ impl Clients {
         None
     }
 
-    /// The low-water mark: this origin's lowest unsettled seq over all shards and transactions.
+    /// Returns the low-water mark: this origin's lowest pending seq in any shard or transaction.
     fn floor(&self) -> u64 {
         let lowest = self
             .streams
@@ -248,7 +248,7 @@ impl Clients {
     }
 
     /// Fails the writes for a leader whose disk is full. Uncertain writes stay queued: only their
-    /// session records can tell whether an earlier attempt was applied.
+    /// session records show whether an earlier attempt was applied.
     fn give_up_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
         let Some(stream) = self.streams.get_mut(shard) else { return };
         let (reads, ended) = (stream.read_without_log(), stream.give_up_certain(Time::NEVER));
@@ -294,7 +294,7 @@ impl Clients {
     }
 }
 
-/// Converts a peer's reply into the `Answer` of a local replica, with the bytes it refers to.
+/// Converts a peer's reply into a local replica's `Answer` and the bytes of the reply.
 fn answer_in(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
     match reply {
         Reply::Written { shard, seq, epoch, outcome } => match outcome {

@@ -1,13 +1,13 @@
-//! The request queue (*stream*) from this node, as an origin, to one shard (P7, P8).
+//! The request queue from this node, as an origin, to one shard (P7, P8).
 //!
-//! A request stays in the queue until it is *settled*: answered or given up. The stream's *epoch*
-//! rises with every new connection, leader or retry. The first batch (*chunk*) of an epoch lists
-//! all unsettled writes; then the stream resends every request, oldest first. A write is
-//! *uncertain* once an attempt has ended without a reply: only the shard's session record can tell
-//! whether the write was applied. If such a write times out, the client gets `UNCERTAIN`.
+//! A request is pending until it completes with a reply or fails. The queue's *epoch* rises with
+//! every new connection, leader or retry. The first batch of an epoch lists all pending writes;
+//! then the queue resends every request, oldest first. A write is *uncertain* once an attempt has
+//! ended without a reply: only the shard's session record shows whether the write was applied. If
+//! such a write times out, the client gets `UNCERTAIN`.
 //!
 //! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch; a
-//! batch never ends between a write and the successor that the write is joined to. Settled writes
+//! batch never ends between a write and the successor that the write is joined to. Completed writes
 //! remain in `writes` only within `gap`, which lies among the sent writes and behind the first.
 
 mod requests;
@@ -27,7 +27,7 @@ use crate::shards::forwarded::CutChunk;
 
 pub(crate) use requests::{Ask, Ended, RESCUE, Read, ReadToSend, ReplyTo, Way, Write};
 
-/// The stream resends its requests after this long without a reply, microseconds.
+/// The queue resends its requests after this long without a reply, microseconds.
 const SILENCE_MICROS: u64 = 1_000_000;
 /// The resend timeout doubles after each failure, up to this limit: earlier copies may still be in
 /// flight, and more copies would only delay them.
@@ -55,18 +55,18 @@ pub(crate) struct Stream {
     epoch: u64,
     /// Whether anything was sent in this epoch.
     started: bool,
-    /// Whether the epoch's list of unsettled writes was sent.
+    /// Whether the epoch's list of pending writes was sent.
     announced: bool,
     target: Option<(u64, NodeId)>,
     not_before: Time,
-    /// The target's disk was full: the stream sends no writes before this time.
+    /// The target's disk was full: the queue sends no writes before this time.
     no_room_until: Time,
     progress_at: Time,
     /// The current resend timeout, microseconds.
     patience: u64,
     writes: VecDeque<Write>,
     sent: usize,
-    /// Sent writes of a transaction that are settled, but still in `writes`. They are removed
+    /// Sent writes of a transaction that are completed, but still in `writes`. They are removed
     /// together, since each removal moves all writes ahead that wait for locks.
     gap: Range<usize>,
     /// Bytes of the commands of the unsent writes.
@@ -86,7 +86,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Creates an empty stream with batches of about `chunk_bytes`.
+    /// Creates an empty queue with batches of about `chunk_bytes`.
     pub(crate) fn new(chunk_bytes: usize) -> Self {
         Self {
             chunk_bytes,
@@ -194,7 +194,7 @@ impl Stream {
         self.unsent_reads.push_back(id);
     }
 
-    /// Sets the leader (term and node) to send to. A change of leader restarts the stream.
+    /// Sets the leader (term and node) to send to. A change of leader restarts the queue.
     pub(crate) fn set_target(&mut self, target: Option<(u64, NodeId)>, now: Time) {
         if target != self.target {
             self.target = target;
@@ -205,13 +205,13 @@ impl Stream {
         }
     }
 
-    /// Restarts the stream after a resend timeout and doubles the timeout.
+    /// Restarts the queue after a resend timeout and doubles the timeout.
     pub(crate) fn restart_silent(&mut self, now: Time) {
         self.restart(now);
         self.patience = (2 * self.patience).min(SILENCE_MAX_MICROS);
     }
 
-    /// Restarts the stream and marks the sent writes uncertain: the connection broke or timed out,
+    /// Restarts the queue and marks the sent writes uncertain: the connection broke or timed out,
     /// or the target lost leadership.
     pub(crate) fn restart(&mut self, now: Time) {
         for write in self.writes.iter_mut().take(self.sent) {
@@ -264,7 +264,7 @@ impl Stream {
     }
 
     /// Converts logged reads into ordinary reads, because the log accepts no more entries, and
-    /// returns the client of each. The caller gives up later writes at the same time. No read
+    /// returns the client of each. The caller fails later writes at the same time. No read
     /// overtakes a write that an earlier attempt may have put into the log.
     pub(crate) fn read_without_log(&mut self) -> Vec<ConnId> {
         let reads = self.take_certain(|write| write.is_read).into_iter();
@@ -341,7 +341,7 @@ impl Stream {
         self.take_write(at)
     }
 
-    /// Removes the settled writes that are still queued.
+    /// Removes the completed writes that are still queued.
     fn close_gap(&mut self) {
         let gap = std::mem::take(&mut self.gap);
         if !gap.is_empty() {
@@ -410,7 +410,7 @@ impl Stream {
         Some(write)
     }
 
-    /// Subtracts a settled write from the stream's size.
+    /// Subtracts a completed write from the queue's size.
     #[inline(always)]
     fn uncount(&mut self, write: &Write) {
         let bytes = write.bytes();
@@ -456,8 +456,8 @@ impl Stream {
         ended
     }
 
-    /// The next batch of writes, if one may be sent now. `names_senders` is false at the first
-    /// feature level, whose format has no sender field.
+    /// Returns the next batch of writes, if one may be sent now. `names_senders` is false at the
+    /// first feature level, whose format has no sender field.
     pub(crate) fn next_chunk(
         &mut self,
         origin: Origin,
@@ -561,7 +561,7 @@ impl Stream {
         std::mem::swap(&mut self.held_reads, &mut self.unsent_reads);
     }
 
-    /// Whether an earlier write of the read's connection is unsettled.
+    /// Whether an earlier write of the read's connection is pending.
     fn is_behind_own_write(&self, read: &Read) -> bool {
         let mut before = self.writes.iter().take_while(|write| write.seq <= read.after_seq);
         before.any(|write| write.reply_to.conn() == read.reply_to.conn())
@@ -595,7 +595,7 @@ impl Stream {
         write.min(read).min(resend).min(silence)
     }
 
-    /// The lowest unsettled seq, if any.
+    /// Returns the lowest pending seq, if any.
     pub(crate) fn lowest_unsettled(&self) -> Option<u64> {
         self.writes.front().map(|write| write.seq)
     }
@@ -605,22 +605,22 @@ impl Stream {
         self.target
     }
 
-    /// Whether the unsettled requests have reached a limit, so that clients must wait.
+    /// Whether the pending requests have reached a limit, so that clients must wait.
     pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
         self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes
     }
 
-    /// Bytes of the unsettled long writes.
+    /// Bytes of the pending long writes.
     pub(crate) fn long_bytes(&self) -> usize {
         self.long_bytes
     }
 
-    /// Whether the stream has no unsettled requests.
+    /// Whether the queue has no pending requests.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.writes.is_empty() && self.reads.is_empty()
     }
 
-    /// Whether there is anything to send.
+    /// Whether the queue has unsent requests.
     pub(crate) fn has_unsent(&self) -> bool {
         let reads = self.unsent_reads.len() + self.held_reads.len();
         self.sent < self.writes.len() || reads > 0
@@ -630,7 +630,7 @@ impl Stream {
         self.sent == 0 && self.unsent_reads.len() + self.held_reads.len() == self.reads.len()
     }
 
-    /// The seq up to which all writes of this stream are settled.
+    /// The seq up to which all writes of this queue are completed.
     fn acked(&self) -> u64 {
         self.lowest_unsettled().map_or(self.last_seq, |seq| seq - 1)
     }

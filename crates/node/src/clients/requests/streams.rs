@@ -1,8 +1,8 @@
-//! This node's request streams, one per shard, and the list of active (*awake*) streams.
+//! This node's request queues, one per shard, and the list of active queues.
 //!
-//! Of a thousand shards, only a few have requests in any turn. A turn visits only their streams.
+//! Of a thousand shards, only a few have requests in any turn. A turn visits only their queues.
 //!
-//! Invariant: a stream with an open request is awake.
+//! Invariant: a queue with a pending request is active.
 
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
@@ -10,11 +10,11 @@ use smallvec::SmallVec;
 use crate::clients::requests::stream::Stream;
 use crate::small_map::SmallMap;
 
-/// A stream for each shard with data.
+/// A request queue for each shard with data.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     all: SmallMap<ShardId, Held>,
-    /// The shards of the awake streams, without duplicates.
+    /// The shards of the active queues, without duplicates.
     awake: SmallVec<[ShardId; 4]>,
 }
 
@@ -25,12 +25,12 @@ struct Held {
 }
 
 impl Streams {
-    /// The stream of a shard.
+    /// Returns the queue of a shard.
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Stream> {
         self.all.get(&shard).map(|held| &held.stream)
     }
 
-    /// Returns the stream of a shard for a change, and marks the stream awake.
+    /// Returns the queue of a shard for a change, and marks the queue active.
     #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Stream> {
         let held = self.all.get_mut(&shard)?;
@@ -41,8 +41,8 @@ impl Streams {
         Some(&mut held.stream)
     }
 
-    /// The shard at index `place` of the awake list. Idle streams found at that index leave the
-    /// list.
+    /// Returns the shard at index `place` of the active list. Idle queues found at that index leave
+    /// the list.
     #[inline]
     pub(crate) fn awake_at(&mut self, place: usize) -> Option<ShardId> {
         loop {
@@ -56,12 +56,12 @@ impl Streams {
         }
     }
 
-    /// All streams with open requests, and possibly some idle ones.
+    /// Returns all queues with pending requests, and possibly some idle ones.
     pub(crate) fn awake(&self) -> impl Iterator<Item = &Stream> {
         self.awake.iter().filter_map(|shard| self.get(*shard))
     }
 
-    /// All streams. The caller must not add requests, since this wakes no stream.
+    /// Returns all queues without marking them active, so the caller must not add requests.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
         self.all.values_mut().map(|held| &mut held.stream)
     }
@@ -69,8 +69,8 @@ impl Streams {
     /// Panics unless the invariant of this module holds.
     pub(crate) fn check(&self) {
         for (shard, held) in self.all.iter() {
-            assert_eq!(held.is_awake, self.awake.contains(shard), "who is awake is known");
-            assert!(held.is_awake || held.stream.is_at_rest(), "an open request is looked after");
+            assert_eq!(held.is_awake, self.awake.contains(shard), "flag and active list agree");
+            assert!(held.is_awake || held.stream.is_at_rest(), "a queue with requests is active");
         }
     }
 }

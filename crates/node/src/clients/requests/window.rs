@@ -1,8 +1,8 @@
 //! Flow control for long commands: limits their bytes in flight so that none times out.
 //!
-//! A request times out a few seconds after it enters its stream. The shards' throughput depends on
+//! A request times out a few seconds after it enters its queue. The shards' throughput depends on
 //! disks, network and other load, so the window adapts: it halves when replies to long commands are
-//! slow, and grows with each quick reply. Short commands bypass the window; the streams limit their
+//! slow, and grows with each quick reply. Short commands bypass the window; the queues limit their
 //! number.
 
 use flotilla_raft::Time;
@@ -37,7 +37,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Whether a long command of `bytes` may enter a stream.
+    /// Whether a long command of `bytes` may enter a request queue.
     pub(crate) fn admits(&self, bytes: usize, streams: &Streams) -> bool {
         self.has_room(bytes, streams.awake().map(Stream::long_bytes).sum())
     }
@@ -78,7 +78,7 @@ mod tests {
                 open.push_back(now);
             }
             now += each;
-            let asked_at = open.pop_front().expect("one always has room");
+            let asked_at = open.pop_front().expect("one command is always admitted");
             window.on_answer(VALUE, Time(asked_at), Time(now));
             if number > count / 2 {
                 longest = longest.max(now - asked_at);

@@ -1,4 +1,4 @@
-//! The types of a stream's requests: submitted, queued, sent and failed.
+//! The types of a queue's requests: submitted, queued, sent and failed.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_raft::Time;
@@ -60,7 +60,7 @@ impl ReplyTo {
     }
 }
 
-/// How a request is executed.
+/// The execution path of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     /// Through the shard's log, exactly once on every replica.
@@ -72,7 +72,7 @@ pub(crate) enum Way {
     Read,
 }
 
-/// An unsettled request for the log: a write or a logged read.
+/// A pending request for the log: a write or a logged read.
 #[derive(Debug)]
 pub(crate) struct Write {
     /// The sequence number among all writes of this origin.
@@ -113,12 +113,12 @@ impl Write {
         matches!(self.reply_to, ReplyTo::Transaction { part: RESCUE, .. })
     }
 
-    /// How the request is executed.
+    /// Returns the request's execution path.
     pub(crate) fn way(&self) -> Way {
         if self.is_read { Way::LoggedRead } else { Way::Write }
     }
 
-    /// Ends the request without a reply from the shard.
+    /// Fails the request without a reply from the shard.
     pub(super) fn ended(self, may_be_applied: bool) -> Ended {
         let (way, uncertain) = (self.way(), may_be_applied && !self.is_read);
         Ended { reply_to: self.reply_to, uncertain, way, args: self.args }
@@ -145,14 +145,14 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// Ends the read without a reply from the shard.
+    /// Fails the read without a reply from the shard.
     pub(super) fn ended(self) -> Ended {
         let (uncertain, way) = (false, Way::Read);
         Ended { reply_to: self.reply_to, uncertain, way, args: self.args }
     }
 }
 
-/// A client's request, as submitted to a stream.
+/// A client's request, as submitted to a queue.
 #[derive(Debug)]
 pub(crate) struct Ask {
     /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
@@ -170,7 +170,7 @@ pub(crate) struct Ask {
 /// A read as it is sent.
 #[derive(Debug)]
 pub(crate) struct ReadToSend<'a> {
-    /// The read's number in this stream.
+    /// The read's number in this queue.
     pub(crate) id: u64,
     /// The command's slot.
     pub(crate) slot: u16,
@@ -186,14 +186,14 @@ pub(crate) struct ReadToSend<'a> {
     pub(crate) args: Args<'a>,
 }
 
-/// A request that ended without a reply from the shard.
+/// A request that failed without a reply from the shard.
 #[derive(Debug)]
 pub(crate) struct Ended {
     /// The destination of the reply.
     pub(crate) reply_to: ReplyTo,
     /// Whether the request is a write that may have been applied.
     pub(crate) uncertain: bool,
-    /// How the request was to be executed.
+    /// The request's execution path.
     pub(crate) way: Way,
     /// The command.
     pub(crate) args: ArgsBuf,

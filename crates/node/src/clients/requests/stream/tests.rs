@@ -1,4 +1,4 @@
-//! Unit tests of a stream.
+//! Unit tests of a request queue.
 
 use super::*;
 use flotilla_kv::ArgsBuf;
@@ -35,10 +35,10 @@ fn read(stream: &mut Stream, after_seq: u64) {
     stream.push_read(Read { slot, generation, joined, after_seq, args, reply_to, deadline });
 }
 
-/// Epoch, list of unsettled writes, and the writes of the next chunk.
+/// Epoch, list of pending writes, and the writes of the next batch.
 fn sent(stream: &mut Stream, now: u64) -> Option<(u64, Option<Vec<u64>>, Vec<u64>)> {
     let cut = stream.next_chunk(ORIGIN, 0, true, Time(now))?;
-    let chunk = Chunk::parse(&cut.bytes).expect("a chunk made here is well formed");
+    let chunk = Chunk::parse(&cut.bytes).expect("the queue encodes valid batches");
     let seqs = chunk.commands().map(|command| command.seq).collect();
     assert_eq!(cut.begins, chunk.head().unsettled.is_some());
     Some((cut.epoch, chunk.head().unsettled, seqs))
@@ -67,7 +67,7 @@ fn parts_of_a_transaction_are_settled_once_behind_writes_that_wait() {
         write(&mut stream, 7, false);
         assert_eq!(sent(&mut stream, 0), Some((1, None, vec![3, 4, 5, 6, 7])));
         for seq in 3..=answered {
-            let write = stream.settle_write(seq, Time(1)).expect("it is open");
+            let write = stream.settle_write(seq, Time(1)).expect("the write is pending");
             assert_eq!((write.seq, write.args.as_args().len()), (seq, 2));
         }
         stream.restart(Time(2));
@@ -94,7 +94,7 @@ fn a_chunk_has_no_more_memory_than_it_needs() {
     (0..1_000).for_each(|_| read(&mut stream, 0));
     (3..1_000).for_each(|seq| write(&mut stream, seq, false));
     for seq in 1_000..1_002 {
-        let cut = stream.next_chunk(ORIGIN, 0, true, Time(0)).expect("writes wait");
+        let cut = stream.next_chunk(ORIGIN, 0, true, Time(0)).expect("writes are queued");
         assert!(cut.bytes.capacity() < cut.bytes.len() + 64, "{}", cut.bytes.len());
         write(&mut stream, seq, false);
     }
@@ -184,18 +184,18 @@ fn a_read_is_behind_the_open_writes_of_its_connection_only() {
     stream.restart(Time(2));
     let mut behind = Vec::new();
     stream.send_reads(Time(2), |_, read| behind.push(read.after_writes));
-    assert_eq!(behind, [false, false], "what is settled is seen by every later read");
+    assert_eq!(behind, [false, false], "every later read sees completed writes");
 }
 
 #[test]
 fn what_was_provably_refused_is_not_uncertain() {
     let mut stream = started();
     stream.on_refused(1, 2, Time(1), 10);
-    assert_eq!(sent(&mut stream, 5), None, "it pauses after a refusal");
+    assert_eq!(sent(&mut stream, 5), None, "the queue backs off after a rejection");
     stream.set_target(None, Time(20));
     let expired = stream.expire(Time(HOLD));
     let uncertain: Vec<bool> = expired.iter().map(|ended| ended.uncertain).collect();
-    assert_eq!(uncertain, [true, false], "the first was taken, the second refused");
+    assert_eq!(uncertain, [true, false], "only the second write was rejected");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn what_is_refused_for_loading_ends_unless_it_may_have_been_applied() {
     assert!(sent(&mut stream, 1).is_some());
     assert!(!stream.on_refused(1, 0, Time(2), 10), "that epoch is over");
     assert!(stream.on_refused(2, 1, Time(2), 10));
-    assert_eq!(waiting(stream.give_up_certain(Time::NEVER)), [to(3)], "of the others nobody knows");
+    assert_eq!(waiting(stream.give_up_certain(Time::NEVER)), [to(3)], "1 and 2 are uncertain");
     assert_eq!(waiting(stream.give_up_reads(Time::NEVER)), [to(99)]);
     assert_eq!(sent(&mut stream, 12), Some((3, Some(vec![1, 2]), vec![1, 2])));
 }
@@ -228,7 +228,7 @@ fn a_refusal_of_an_older_epoch_means_nothing() {
     stream.restart(Time(1));
     sent(&mut stream, 1);
     stream.on_refused(1, 0, Time(2), 10);
-    assert_eq!(sent(&mut stream, 2), None, "the present epoch goes on");
+    assert_eq!(sent(&mut stream, 2), None, "the current epoch continues");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn what_finds_no_room_is_given_up_unless_it_may_have_been_taken_before() {
     assert_eq!(
         waiting(stream.give_up_certain(Time::NEVER)),
         [to(2)],
-        "the first may have been taken"
+        "the first write may have been accepted"
     );
     assert_eq!(sent(&mut stream, 20), None, "no write is sent for a while");
     let mut reads = 0;
@@ -249,14 +249,14 @@ fn what_finds_no_room_is_given_up_unless_it_may_have_been_taken_before() {
         assert_eq!(epoch, 2);
         reads += 1;
     });
-    assert_eq!(reads, 1, "reads go on");
+    assert_eq!(reads, 1, "reads continue");
     let later = 1 + NO_ROOM_MICROS;
     assert_eq!(stream.deadline(), Time(later));
     assert!(!stream.lacks_room(Time(later)));
     assert_eq!(sent(&mut stream, later), Some((2, Some(vec![1]), vec![1])));
 }
 
-/// A full disk takes no entries, and reads need none.
+/// A full disk accepts no entries, and reads need none.
 #[test]
 fn reads_meant_for_a_log_without_room_are_served_from_the_table() {
     let mut stream = started();
@@ -267,7 +267,7 @@ fn reads_meant_for_a_log_without_room_are_served_from_the_table() {
     assert_eq!(waiting(stream.give_up_certain(Time::NEVER)), [to(2), to(4)]);
     let mut gone = Vec::new();
     stream.send_reads(Time(20), |_, read| gone.push(read.args.get(0).map(<[u8]>::to_vec)));
-    assert!(gone.is_empty(), "the first write may have been taken, and goes before");
+    assert!(gone.is_empty(), "the read waits for the uncertain first write");
     assert!(stream.settle_write(1, Time(21)).is_some());
     stream.send_reads(Time(21), |_, read| gone.push(read.args.get(0).map(<[u8]>::to_vec)));
     assert_eq!(gone, [Some(b"GET".to_vec())]);
@@ -325,7 +325,7 @@ fn silence_starts_over() {
     assert_eq!(sent(&mut stream, SILENCE_MICROS - 1), None);
     assert!(stream.is_silent(Time(SILENCE_MICROS)));
     stream.wait_on(Time(SILENCE_MICROS));
-    assert!(!stream.is_silent(Time(SILENCE_MICROS)), "an answer is on its way");
+    assert!(!stream.is_silent(Time(SILENCE_MICROS)), "a reply is in transit");
     stream.restart(Time(SILENCE_MICROS));
     assert_eq!(sent(&mut stream, SILENCE_MICROS).map(|(epoch, ..)| epoch), Some(2));
 }
@@ -344,7 +344,7 @@ fn who_is_silent_again_is_given_more_time() {
         assert!(sent(&mut stream, now).is_some());
     }
     assert!(stream.settle_write(1, Time(now)).is_some());
-    assert!(stream.is_silent(Time(now + SILENCE_MICROS)), "an answer is a new beginning");
+    assert!(stream.is_silent(Time(now + SILENCE_MICROS)), "a reply resets the back-off");
 }
 
 /// If the link breaks between two reply packets, an MGET must not combine parts from before and
@@ -361,7 +361,7 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
         asked
     };
     let answer = |stream: &mut Stream, id, epoch, reply: &[u8]| {
-        let read = stream.settle_read(id, epoch, Time(1)).expect("it is asked");
+        let read = stream.settle_read(id, epoch, Time(1)).expect("the read is pending");
         stream.keep(id, read, reply);
     };
     assert_eq!(ask(&mut stream), [1, 2, 3]);
