@@ -79,7 +79,7 @@ impl Clients {
         all.filter(|(_, caller)| caller.client.is_user(name)).map(|(id, _)| id).collect()
     }
 
-    /// Starts no more commands of a client, and closes it after the outstanding replies.
+    /// Starts no more commands of a client, and closes the client after its outstanding replies.
     fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if self.close_asleep(cx, shards, conn) {
             return;
@@ -162,7 +162,7 @@ mod tests {
         let mut story = Story::new();
         assert_eq!(story.ann("GET a"), "$-1\r\n");
         assert_eq!(story.admin("CONFIG SET requirepass secret"), "+OK\r\n");
-        assert_eq!(story.ann("GET a"), "$-1\r\n", "she had no need to log in");
+        assert_eq!(story.ann("GET a"), "$-1\r\n", "an existing client stays logged in");
         assert_eq!(story.ann("RESET"), "+RESET\r\n");
         for line in ["GET a", "ACL WHOAMI", "PING", "MULTI", "SUBSCRIBE news"] {
             assert_eq!(story.ann(line), NO_AUTH, "{line}");
@@ -239,7 +239,7 @@ mod tests {
         let answer = story.ann(&format!("AUTH {long}"));
         assert!(answer.starts_with("-ERR Protocol error: invalid bulk length"), "{answer}");
         assert!(story.is_closed());
-        assert_eq!(story.admin(&format!("SET a {long}")), "+OK\r\n", "who has logged in may");
+        assert_eq!(story.admin(&format!("SET a {long}")), "+OK\r\n", "no limit after a login");
     }
 
     #[test]
@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(story.admin("ACL SETUSER ann on >pw ~a* +@read"), "+OK\r\n");
         assert_eq!(story.admin("CONFIG SET requirepass secret"), "+OK\r\n");
         let mut story = Story(story.0.restart());
-        assert_eq!(story.ann("GET a"), NO_AUTH, "it was held until the users were known");
+        assert_eq!(story.ann("GET a"), NO_AUTH, "GET waited until the users were known");
         assert_eq!(story.ann("AUTH ann pw"), "+OK\r\n");
         assert_eq!(story.ann("SET a x"), NO_COMMAND);
         assert_eq!(story.ann("GET a"), "$-1\r\n");

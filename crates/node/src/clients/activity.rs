@@ -86,6 +86,6 @@ mod tests {
         let rate = activity.per_second(Time(5_000_000), 150);
         assert_eq!(rate, Traffic { commands: 30, input_bytes: 70, output_bytes: 0 });
         let later = activity.per_second(Time(8_000_000), 150);
-        assert_eq!(later, Traffic::default(), "nothing has come since");
+        assert_eq!(later, Traffic::default(), "no traffic in the last second");
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Caller {
     pub(crate) stalled: bool,
     /// Whether a command was refused because the node leaves the cluster.
     pub(crate) is_refused: bool,
-    /// Whether the driver was asked to stop reading from the socket.
+    /// Whether the node has made the driver stop reading from the socket.
     pub(crate) paused: bool,
     /// Whether the client has closed its sending side.
     pub(crate) ended: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Caller {
     pub(crate) has_written: bool,
     /// The state of the client's long request, if any.
     pub(crate) long_request: LongRequest,
-    /// The client's number among the blocked clients, while it blocks on a key.
+    /// The client's number among the blocked clients, while blocked on a key.
     pub(crate) sleeps: Option<u64>,
     pub(crate) listened: Listened,
     /// Messages to publish when the client's transaction commits.
@@ -71,13 +71,13 @@ impl Caller {
         self.client.feed(bytes, now);
     }
 
-    /// Bytes of the client's requests that are not in a stream yet.
+    /// Bytes of the client's requests that are not in a request queue yet.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let parked = if self.parked.is_some() { self.client.args().bytes().len() } else { 0 };
         self.client.unread() + parked
     }
 
-    /// Records that a request to `shard` has ended.
+    /// Records that a request to `shard` has completed.
     #[inline]
     pub(crate) fn settle(&mut self, shard: ShardId, way: Way) {
         if let Some(open) = self.open.get_mut(&shard) {
@@ -105,7 +105,7 @@ impl Caller {
             || self.ended
     }
 
-    /// Whether a reply may unblock the client: it has a waiting command or undecoded bytes.
+    /// Whether a reply may unblock the client: a command or undecoded bytes are waiting.
     pub(crate) fn may_go_on(&self) -> bool {
         self.stalled || self.parked.is_some() || self.client.unread() > 0
     }
@@ -125,18 +125,18 @@ pub(crate) type OpenByShard = SmallMap<ShardId, OpenRequests>;
 pub(crate) struct OpenRequests {
     /// Unanswered reads that bypass the log.
     pub(crate) reads: u32,
-    /// Unsettled requests for the log: writes and logged reads.
+    /// Uncompleted requests for the log: writes and logged reads.
     pub(crate) logged: u32,
-    /// How many of `logged` are reads.
+    /// The number of reads among `logged`.
     pub(crate) logged_reads: u32,
-    /// The seq of the last request for the log.
+    /// The sequence number of the last request for the log.
     pub(crate) last_logged: u64,
 }
 
 impl OpenRequests {
     /// Chooses how to execute the next request. If `may_be_logged`, a read behind an open write
     /// goes through the log, so the next write need not wait for the read. An open unlogged read
-    /// rules this out, because it might be served after the logged one.
+    /// rules this out, because that read might be served after the logged one.
     #[inline]
     pub(crate) fn way_of(&self, is_write: bool, may_be_logged: bool) -> Way {
         if is_write {
@@ -148,7 +148,7 @@ impl OpenRequests {
         }
     }
 
-    /// Whether a request must wait for the client's earlier reads, which it could overtake.
+    /// Whether a request must wait for the client's earlier reads, so as not to overtake them.
     #[inline]
     pub(crate) fn holds(&self, way: Way) -> bool {
         way == Way::Write && self.reads > 0
@@ -167,7 +167,7 @@ impl OpenRequests {
         }
     }
 
-    /// Stops counting a request that was answered or given up.
+    /// Stops counting a request that was answered or abandoned.
     #[inline]
     pub(crate) fn settle(&mut self, way: Way) {
         match way {

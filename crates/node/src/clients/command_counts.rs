@@ -20,7 +20,7 @@ pub(crate) struct CommandCounts {
     row: u64,
     /// The number of commands before that run.
     before: u64,
-    /// How many of `before` arrived in the current turn.
+    /// The number of commands among `before` that arrived in the current turn.
     present: u64,
     /// The number of error replies by code.
     codes: BTreeMap<Vec<u8>, u64>,
@@ -40,9 +40,9 @@ pub struct CommandCount {
     pub calls: u64,
     /// The event loop's time spent on the command, microseconds.
     pub micros: u64,
-    /// Rejections for a wrong number of arguments; these do not count as calls.
+    /// Rejections for wrong arity, permissions or feature level; these do not count as calls.
     pub rejected: u64,
-    /// How many calls were answered with an error.
+    /// The number of calls answered with an error.
     pub failed: u64,
     /// The number of calls in the current turn.
     present: u64,
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn the_time_of_a_turn_is_shared_by_what_came_in_it() {
         let mut counts = CommandCounts::default();
-        let spec = |name: &str| find(name.as_bytes()).expect("it is a command");
+        let spec = |name: &str| find(name.as_bytes()).expect("a known command");
         let seen = |counts: &CommandCounts| -> Vec<(&str, u64, u64)> {
             counts.by_name().iter().map(|it| (it.spec.name, it.calls, it.micros)).collect()
         };

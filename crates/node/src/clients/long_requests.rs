@@ -15,7 +15,7 @@ use crate::event::ConnId;
 
 /// A request of at least this many bytes is long.
 const LONG_BYTES: usize = 256 << 10;
-/// The memory budget for long requests that are not in a stream yet, bytes.
+/// The memory budget for long requests that are not in a request queue yet, bytes.
 const ROOM_BYTES: usize = 64 << 20;
 /// The most paused clients that may be resumed at the same time.
 const READ_ON_MAX: usize = 4;
@@ -23,11 +23,11 @@ const READ_ON_MAX: usize = 4;
 /// The clients with long requests.
 #[derive(Debug, Default)]
 pub(crate) struct LongRequests {
-    /// The total bytes of their long requests.
+    /// The total bytes of all long requests.
     bytes: usize,
-    /// How many of these clients are not paused.
+    /// The number of clients with a long request that are not paused.
     reading: usize,
-    /// How many of `reading` were resumed; these read to the end of their requests.
+    /// The number of resumed clients among `reading`; the node reads their requests to the end.
     reading_on: usize,
     /// The paused clients, oldest first. May include closed connections.
     stopped: VecDeque<ConnId>,
@@ -100,7 +100,7 @@ impl LongRequests {
         self.reading_on -= usize::from(turn == Turn::ReadsOn);
     }
 
-    /// Pauses a client if the budget is exceeded. Returns whether it did.
+    /// Pauses a client if the budget is exceeded. Returns true if the client was paused.
     fn stop(&mut self, conn: ConnId, request: &mut LongRequest) -> bool {
         let stops = request.bytes > 0
             && request.turn == Turn::Reads
@@ -128,7 +128,7 @@ impl LongRequests {
 }
 
 impl Clients {
-    /// Accounts for a change in a client's buffered requests; may pause it or resume others.
+    /// Accounts for a change in a client's buffered requests; may pause or resume clients.
     pub(crate) fn weigh_requests(&mut self, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let waiting = caller.waiting_bytes();
@@ -214,7 +214,7 @@ mod tests {
                     _ => continue,
                 };
                 let sender = senders.iter_mut().find(|sender| sender.conn == *conn);
-                sender.expect("it is one of them").paused = paused;
+                sender.expect("a known sender").paused = paused;
             }
             most = most.max(host.node.clients.long_requests.bytes);
             host.carry_out_all(outputs, write);
@@ -222,10 +222,10 @@ mod tests {
                 break;
             }
         }
-        assert!(senders.iter().all(|sender| sender.left == 0), "all of them get to the end");
+        assert!(senders.iter().all(|sender| sender.left == 0), "every client finishes sending");
         assert!(most <= 2 * ROOM_BYTES, "{most}");
         host.wait(1_000_000);
-        assert_eq!(host.sent.len(), CLIENTS as usize, "all of them are answered");
+        assert_eq!(host.sent.len(), CLIENTS as usize, "every client is answered");
         let requests = &host.node.clients.long_requests;
         assert_eq!((requests.bytes, requests.reading, requests.reading_on), (0, 0, 0));
     }

@@ -1,4 +1,4 @@
-//! `MONITOR`: streams each command of this node's clients to the monitoring clients as it starts.
+//! `MONITOR`: reports the start of each command of this node's clients to the monitoring clients.
 //!
 //! The node formats a turn's lines once and sends them at the end of the turn. A monitor that does
 //! not read is closed like any other client with too many unread replies.
@@ -56,7 +56,7 @@ impl Monitors {
     }
 }
 
-const NEVER_FULL: &str = "a String takes everything";
+const NEVER_FULL: &str = "writing to a String cannot fail";
 
 /// Quotes an argument as Redis does.
 fn quote(word: &[u8], out: &mut String) {

@@ -14,7 +14,7 @@ use crate::event::{ConnId, Output};
 use crate::shards::Shards;
 use crate::status::turn_times::TurnTimes;
 
-/// An action that a command asks the node to take.
+/// An action that a command requests from the node.
 #[derive(Debug)]
 pub(crate) enum Order {
     /// `SLOWLOG RESET`.
@@ -25,7 +25,7 @@ pub(crate) enum Order {
     Close(Vec<ConnId>),
     /// `CLIENT PAUSE`.
     Pause {
-        /// When the pause ends.
+        /// The end of the pause.
         until: Time,
         /// Whether only writes wait.
         writes_only: bool,
@@ -43,7 +43,7 @@ pub(crate) enum Order {
 }
 
 impl Clients {
-    /// Carries out an order.
+    /// Performs an action.
     pub(crate) fn carry_out(&mut self, cx: &mut Context, shards: &mut Shards, order: Order) {
         match order {
             Order::ForgetSlowLog => self.timing.slow_log.reset(),

@@ -11,7 +11,7 @@ use crate::event::ConnId;
 /// The state of `CLIENT PAUSE`.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
-    /// When the pause ends; `None` without a pause.
+    /// The end of the pause; `None` without a pause.
     until: Option<Time>,
     paused: Paused,
     /// The clients with a paused command.
@@ -23,7 +23,7 @@ pub(crate) struct Pause {
 pub(crate) enum Paused {
     #[default]
     Writes,
-    /// All that may lock keys.
+    /// All commands that may lock keys.
     Data,
     All,
 }
@@ -46,7 +46,7 @@ impl Pause {
         self.until.is_some()
     }
 
-    /// When the pause ends.
+    /// The end of the pause.
     pub(crate) fn deadline(&self) -> Time {
         self.until.unwrap_or(Time::NEVER)
     }
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(asked(&mut host, "EXEC"), "");
         host.ask("CLIENT PAUSE 10000 ALL");
         host.wait(5_000_000);
-        assert_eq!(host.take_answer_of(OTHER), "", "nothing was asked of a shard yet");
+        assert_eq!(host.take_answer_of(OTHER), "", "no request has reached a shard");
         host.ask("CLIENT UNPAUSE");
         assert_eq!(host.take_answer_of(OTHER), "*1\r\n:1\r\n");
         assert!(!host.node.clients.pause.is_on());

@@ -15,7 +15,7 @@ pub(crate) struct ReadyQueue {
     mixed: bool,
     /// The current pass.
     pass: Vec<ConnId>,
-    /// How many connections of the current pass have had their turn.
+    /// The number of connections of the current pass that have had their turn.
     had: usize,
 }
 
@@ -79,7 +79,7 @@ mod tests {
             }
             order.push(conn.0);
         }
-        assert_eq!(order, [7, 9, 2, 5, 2], "who comes meanwhile is in the next pass");
+        assert_eq!(order, [7, 9, 2, 5, 2], "a later insertion goes to the next pass");
         assert!(turns.is_empty());
     }
 }

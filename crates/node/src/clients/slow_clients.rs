@@ -13,8 +13,8 @@ const LOOK_EVERY_MICROS: u64 = 50_000;
 const LOOKED_AT: usize = 256;
 
 /// The error for a client that is closed for too many unread replies.
-const OVERRUN: &str = "ERR this connection is closed, and what follows was not done: too many \
-     replies are unread; read them while you send, or send fewer commands at once";
+const OVERRUN: &str = "ERR this connection is closed, and later commands were not executed: too \
+     many replies are unread; read replies while you send, or send fewer commands at once";
 
 impl Clients {
     /// Handles the end of a client's input: drops a partial request and answers the complete ones.
@@ -87,7 +87,7 @@ mod tests {
         }
         let answered = host.take_answer().matches("OK").count();
         assert!(answered >= count / 2 - 1, "{answered} of {count}");
-        assert!(answered < count, "the rest waits until somebody reads");
+        assert!(answered < count, "the rest waits until the client reads");
         host.tell(Event::Congested { conn: CLIENT, congested: false });
         assert_eq!(answered + host.take_answer().matches("OK").count(), count);
     }

@@ -6,7 +6,7 @@
 //!
 //! A starting node may have stale state that still grants revoked permissions. So the node records
 //! the users' version on disk and serves clients only after it has caught up to that version. With
-//! a new disk, the node first asks shard 0 for the version.
+//! a new disk, the node first requests the version from shard 0.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,8 +33,8 @@ use crate::shards::Shards;
 const KIND: DocumentKind = DocumentKind::Users;
 
 pub(crate) const LOADING: &[u8] =
-    b"-LOADING this node does not know the cluster's users yet: it can't reach \
-    shard 0, or has not got its state\r\n";
+    b"-LOADING this node has not loaded the cluster's users yet: shard 0 is \
+    unreachable, or this node has not received its state\r\n";
 
 /// A requested change of users. May contain passwords.
 pub(crate) enum UserChange {
@@ -120,7 +120,7 @@ enum Outcome {
     Stale,
 }
 
-/// How to treat a command that arrives before the users are known.
+/// The decision on a command that arrives before the users are known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Early {
     /// The command touches no data and may run.
@@ -146,7 +146,7 @@ impl Following {
         args: Args<'_>,
         (now, latest): (Time, Time),
     ) -> Early {
-        // An operator must be able to ask why the node does not serve.
+        // An operator must be able to find out why the node does not serve.
         let goes = matches!(spec.name, "flotilla|status" | "ping" | "quit" | "client|setinfo")
             || (spec.name == "hello" && args.len() <= 2);
         if goes {

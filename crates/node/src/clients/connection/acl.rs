@@ -13,7 +13,7 @@ use crate::clients::access::following::UserChange;
 use super::local::{Change, error_about, integer, ok};
 use super::{Client, Order, View};
 
-/// Bits of the longest password that `ACL GENPASS` makes.
+/// The most bits in a password from `ACL GENPASS`.
 const PASSWORD_BITS_MAX: i64 = 4_096;
 const BAD_BITS: &[u8] = b"ERR ACL GENPASS argument must be the number of bits for the output \
     password, a positive number up to 4096";
@@ -79,7 +79,7 @@ fn list_category(name: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The map of `ACL GETUSER`.
+/// Writes the map of `ACL GETUSER`.
 fn describe(user: &User, out: &mut Vec<u8>) {
     let description = user.description();
     encode::map_header(out, 6);

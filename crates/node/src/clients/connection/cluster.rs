@@ -46,7 +46,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
         "myshardid" => encode::bulk(out, topology.my_shard_name()),
         "links" => topology.links(out),
         "replicas" | "slaves" => topology.replicas(client.args().get(2).unwrap_or_default(), out),
-        _ => unreachable!("a test asks every subcommand of CLUSTER: {verb} has an answer"),
+        _ => unreachable!("CLUSTER {verb} has no handler"),
     }
 }
 
@@ -204,12 +204,12 @@ impl<'a> Topology<'a> {
             } else {
                 write!(line, " {first}-{last}")
             };
-            written.expect("a String takes everything");
+            written.expect("writing to a String cannot fail");
         }
         line
     }
 
-    /// The master shown for a node: the master of its first shard, or `None` if it is a master.
+    /// The master shown for a node: the master of its first shard; `None` for a master.
     pub(super) fn master_of(&self, node: u32) -> Option<&'a NodeStatus> {
         if self.leading.contains(&node) {
             return None;

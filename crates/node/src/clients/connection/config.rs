@@ -17,7 +17,7 @@ const PATTERNS_MAX: usize = 1_024;
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
 pub(super) fn get(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     if client.args().len() > 2 + PATTERNS_MAX {
-        return encode::error(out, format!("ERR more than {PATTERNS_MAX} patterns: ask twice"));
+        return encode::error(out, format!("ERR more than {PATTERNS_MAX} patterns: split the call"));
     }
     let table = parameters(client.face(), view);
     let longest = table.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
@@ -85,7 +85,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
         } else if value.eq_ignore_ascii_case(present.as_bytes()) {
             Ok(())
         } else {
-            Err(format!("can't set immutable config: it is '{present}'"))
+            Err(format!("can't set immutable config: its value is '{present}'"))
         };
         if let Err(reason) = outcome {
             let about = format!("possibly related to argument '{known}'");

@@ -8,7 +8,7 @@ use super::session_commands::{Kind, kind_named};
 use super::{Client, Order, View};
 use crate::event::ConnId;
 
-/// Writes the reply and returns the order for the node.
+/// Writes the reply and returns the action for the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match verb {
         "kill" => return kill(client, view, out),

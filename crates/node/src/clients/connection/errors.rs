@@ -8,7 +8,7 @@ const CODE_MAX: usize = 32;
 /// The counter that an error increments.
 #[derive(Clone, Debug)]
 pub(crate) enum Counted {
-    /// The command was rejected before it started: wrong arity, or sent too early.
+    /// The command was rejected before it started: wrong arity, permissions or feature level.
     Rejected(&'static Spec),
     /// The command started and failed.
     Failed(&'static Spec),

@@ -50,7 +50,7 @@ struct Lines(String);
 
 impl Lines {
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        write!(self.0, "{name}:{value}\r\n").expect("a String takes everything");
+        write!(self.0, "{name}:{value}\r\n").expect("writing to a String cannot fail");
     }
 
     /// Writes a size in bytes, and again as a `_human` field.
@@ -89,7 +89,7 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             if !lines.0.is_empty() {
                 lines.0.push_str("\r\n");
             }
-            write!(lines.0, "# {heading}\r\n").expect("a String takes everything");
+            write!(lines.0, "# {heading}\r\n").expect("writing to a String cannot fail");
             section(&facts, &mut lines);
         }
     }
@@ -309,7 +309,7 @@ fn replica_fields(replica: &ReplicaStatus) -> String {
         replica.bytes,
     );
     for (node, entries) in &replica.lag {
-        write!(fields, ",lag{node}={entries}").expect("a String takes everything");
+        write!(fields, ",lag{node}={entries}").expect("writing to a String cannot fail");
     }
     fields
 }

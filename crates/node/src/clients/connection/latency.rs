@@ -16,7 +16,7 @@ const COLUMNS: usize = 80;
 const ROWS: usize = 4;
 const HEIGHTS: [char; 3] = ['_', 'o', '#'];
 
-/// Answers a `LATENCY` subcommand. `RESET` returns an order to the node.
+/// Answers a `LATENCY` subcommand. `RESET` returns an action for the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let timing = view.timing();
     let event = client.args().get(2).unwrap_or_default();
@@ -124,16 +124,16 @@ fn ago(seconds: u64) -> String {
 fn diagnosis(view: &dyn View) -> String {
     let spikes = &view.timing().spikes;
     if spikes.least_millis() == 0 {
-        return "Long waits are not recorded on this node: use 'CONFIG SET \
-                latency-monitor-threshold <milliseconds>' to have them recorded from that length \
-                on.\n"
+        return "Latency monitoring is disabled on this node. Use 'CONFIG SET \
+                latency-monitor-threshold <milliseconds>' to record latency spikes of at least \
+                that length.\n"
             .to_owned();
     }
     if spikes.all().len() == 0 {
         let least = spikes.least_millis();
-        return format!("No wait of {least} ms or more was recorded on this node.\n");
+        return format!("No latency spike of {least} ms or more was recorded on this node.\n");
     }
-    let mut lines = String::from("Long waits on this node, by cause:\n\n");
+    let mut lines = String::from("Latency spikes on this node, by event:\n\n");
     for (event, series) in spikes.all() {
         let count = series.samples.len() as u64;
         let average = series.samples.iter().map(|sample| sample.millis).sum::<u64>() / count.max(1);
@@ -142,14 +142,14 @@ fn diagnosis(view: &dyn View) -> String {
             "- {event}: in {count} different seconds, {average} ms on average, {} ms at most",
             series.max_millis
         )
-        .expect("a String takes everything");
+        .expect("writing to a String cannot fail");
     }
     lines.push_str(
-        "\n`command` and `fast-command` are waits of clients for an answer: SLOWLOG GET says for \
-         which. If ordinary writes are among them, look at the disks of all nodes and at the links \
-         between them: a majority has to have a write on disk. `turn` is the node's own loop, \
-         during which all its clients wait: a command with much to do, or a processor that is \
-         busy with something else.\n",
+        "\n`command` and `fast-command` measure how long clients waited for a reply; SLOWLOG GET \
+         lists the slow commands. If ordinary writes are slow, check the disks of all nodes and \
+         the links between them: a write must reach the disks of a majority. `turn` is one \
+         iteration of the node's event loop, which delays all clients of the node: look for an \
+         expensive command, or for other load on the CPU.\n",
     );
     lines
 }

@@ -62,7 +62,7 @@ impl Change {
         users: None,
     };
 
-    /// An order for the node, with no change to the connection.
+    /// An action for the node, with no change to the connection.
     pub(super) fn of_node(order: Order) -> Self {
         Self { order: Some(order), ..Self::default() }
     }
@@ -108,7 +108,7 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
         "exec" => encode::error(out, b"ERR EXEC without MULTI"),
         "discard" => encode::error(out, b"ERR DISCARD without MULTI"),
         // The node handles `WATCH` itself, with the keys' shards.
-        "watch" => encode::error(out, b"ERR no node has the keys of all shards"),
+        "watch" => encode::error(out, b"ERR WATCH is not available on this connection"),
         "unwatch" => {
             ok(out);
             return Change { ends_watch: true, ..Change::default() };
@@ -132,10 +132,10 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
             return Change { wishes_next_level: true, ..Change::default() };
         }
         // The node handles changes of the cluster itself, since it runs the planner.
-        "flotilla|change" => encode::error(out, b"ERR this connection has no planner"),
+        "flotilla|change" => encode::error(out, b"ERR this connection cannot change the cluster"),
         // The node handles pub/sub itself, since it holds all subscriptions.
         _ if spec.group == "pubsub" && !spec.name.ends_with("help") => {
-            encode::error(out, b"ERR this connection has no channels");
+            encode::error(out, b"ERR pub/sub is not available on this connection");
         }
         // The node handles scripts itself: it caches their texts and reaches all shards.
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro" => {
@@ -178,7 +178,7 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
                 encode::error(out, b"NOTBUSY No scripts in execution right now.");
             }
             _ if name.starts_with("command") => command::command_reply(client.args(), out),
-            _ => unreachable!("a test asks every command of the node: {name} has an answer"),
+            _ => unreachable!("node-local command {name} has no handler"),
         },
     }
     Change::default()
@@ -194,7 +194,7 @@ pub(super) fn ok(out: &mut Vec<u8>) {
     encode::ok(out);
 }
 
-/// The error that Redis gives for an option it does not know.
+/// Writes Redis's error for an unknown option.
 pub(super) fn syntax_error(out: &mut Vec<u8>) {
     encode::error(out, b"ERR syntax error");
 }
@@ -215,7 +215,7 @@ pub(super) fn error_about(before: &str, word: &[u8], after: &str) -> Vec<u8> {
     [before.as_bytes(), shown(word), after.as_bytes()].concat()
 }
 
-/// Text as RESP3's verbatim string, RESP2's bulk string.
+/// Writes text as RESP3's verbatim string, RESP2's bulk string.
 pub(super) fn text(out: &mut Vec<u8>, text: &str) {
     encode::verbatim(out, b"txt", text.as_bytes());
 }
@@ -232,6 +232,6 @@ fn status_json(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     for node in &mut status.nodes {
         node.ip = client.reachable_ip(&node.ip).to_owned();
     }
-    let json = serde_json::to_vec(&status).expect("a status is numbers, text and lists");
+    let json = serde_json::to_vec(&status).expect("a status always serializes to JSON");
     encode::bulk(out, &json);
 }

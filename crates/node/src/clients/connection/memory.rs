@@ -8,7 +8,7 @@ use flotilla_shard::META;
 use super::local::{Change, ok, text};
 use super::{Client, Order, View};
 
-/// Answers a `MEMORY` subcommand. `PURGE` returns an order to the node.
+/// Answers a `MEMORY` subcommand. `PURGE` returns an action for the node.
 pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match verb {
         "stats" => stats(view, out),
@@ -60,16 +60,16 @@ fn diagnosis(view: &dyn View) -> String {
         None => lines.push_str("bytes of memory, without a limit.\n"),
         Some(percent) => {
             writeln!(lines, "of {most} bytes of memory: {percent} %.")
-                .expect("a String takes everything");
+                .expect("writing to a String cannot fail");
         }
     }
     if status.memory_full {
         lines.push_str(
-            "That is too much: writes that need memory are refused (OOM). Delete keys, or give the \
-             node more with CONFIG SET maxmemory.\n",
+            "Memory is full: writes that need memory are refused (OOM). Delete keys, or raise the \
+             limit with CONFIG SET maxmemory.\n",
         );
     } else if status.shortages.is_empty() {
-        lines.push_str("Nothing is wrong with it.\n");
+        lines.push_str("No memory problem was found.\n");
     }
     status.shortages.iter().for_each(|shortage| lines.extend([shortage.as_str(), "\n"]));
     lines

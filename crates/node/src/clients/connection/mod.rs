@@ -1,8 +1,8 @@
 //! The protocol state of one client connection: decodes commands and encodes replies.
 //!
-//! A [`Client`] is one connection of either [`Face`]. The node feeds it received bytes and asks for
-//! the next command. The connection itself rejects protocol errors, unknown commands, wrong arity
-//! and exceeded limits. [`answer_local`] answers every command whose
+//! A [`Client`] is one connection of either [`Face`]. The node feeds in received bytes and polls
+//! for the next command. The connection itself rejects protocol errors, unknown commands, wrong
+//! arity and exceeded limits. [`answer_local`] answers every command whose
 //! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::conclude`] applies the result.
 //! All other commands are deferred: the node reserves a place in the reply queue and fills it when
 //! the shards have answered.
@@ -107,7 +107,7 @@ const EXPECTED_AT_FIRST_BYTES: usize = 64 << 10;
 const EXPECTED_MIN_BYTES: usize = 1 << 10;
 
 /// Replies up to this many bytes are short: a shard's session can store one for every request that
-/// a node may have unsettled.
+/// a node may have unacknowledged.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
 /// Shards drop a watch after an hour. The node assumes less, because clocks differ.
 const WATCH_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
@@ -127,7 +127,7 @@ const SPARE_ARGS_BYTES_MAX: usize = 1 << 10;
 /// A buffer that grew beyond this many bytes for one big request is released afterwards.
 const IDLE_BUFFER_BYTES_MAX: usize = 256 << 10;
 
-/// Which version of the Redis protocol a connection speaks.
+/// The version of the Redis protocol that a connection uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
     /// Version 2, with which every connection begins.
@@ -147,13 +147,13 @@ impl Protocol {
     }
 }
 
-/// The result of asking a connection for its next command.
+/// The result of polling a connection for its next command.
 #[derive(Clone, Copy, Debug)]
 pub enum Next {
     /// No complete request has arrived.
     Idle,
     /// A command, with its arguments in [`Client::args`]. The node must reply or defer exactly once
-    /// before it asks for the next command.
+    /// before polling for the next command.
     Command(&'static Spec),
     /// Back pressure: too many replies are outstanding ([`Options::max_client_pipeline`],
     /// [`REPLY_BYTES_MAX`]), or they are expected to be long. Try again after the next
@@ -192,7 +192,7 @@ pub struct Client {
     /// The shards in which the client watches keys, and the number of those keys.
     watched_shards: Vec<ShardId>,
     watched_keys: usize,
-    /// When the client watched the first key.
+    /// The time at which the client watched the first key.
     watched_since: Time,
     /// The error replies since the node last collected them.
     errors: Errors,
@@ -244,7 +244,7 @@ impl Session {
 #[derive(Debug)]
 pub(crate) struct Spoken(Session);
 
-/// A transaction that changes the session and may abort.
+/// The pending session change of a transaction that may abort.
 #[derive(Debug)]
 enum Held {
     /// The reply's place, and the session to adopt if the transaction commits.
@@ -308,8 +308,8 @@ impl Client {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Decodes the next command for a cluster at feature level `level`. Answers the requests before
-    /// it that do not need the node.
+    /// Decodes the next command for a cluster at feature level `level`. Answers any earlier
+    /// requests that do not need the node.
     #[inline(always)]
     pub fn next(&mut self, options: &Options, level: u8) -> Next {
         loop {
@@ -461,7 +461,7 @@ impl Client {
         self.held = Some(Box::new(Held::Waits(place, after)));
     }
 
-    /// Ends the hold if it waits for the reply at `place`; adopts the session on a commit.
+    /// Resolves the session change that waits for the reply at `place`: a commit applies it.
     pub(crate) fn end_hold(&mut self, place: u64, resp3: &[u8]) {
         if let Some(held) = &mut self.held
             && matches!(**held, Held::Waits(waited, _) if waited == place)
@@ -473,13 +473,14 @@ impl Client {
         }
     }
 
-    /// Whether the held transaction committed; `None` if none is held or its reply is pending.
+    /// Whether the transaction with a pending session change committed; `None` if there is no such
+    /// transaction or its reply is outstanding.
     pub(crate) fn has_executed(&self) -> Option<bool> {
         if let Held::Over(is_done) = **self.held.as_ref()? { Some(is_done) } else { None }
     }
 
-    /// Whether a held transaction still awaits its reply; `None` without one. Clears a finished
-    /// hold.
+    /// Whether a pending session change still awaits its transaction's reply; `None` without such a
+    /// change. Clears a resolved change.
     pub(crate) fn is_held(&mut self) -> Option<bool> {
         let waits = matches!(**self.held.as_ref()?, Held::Waits(..));
         if !waits {
@@ -738,7 +739,7 @@ impl Client {
         self.replies.rest();
     }
 
-    /// When the client last sent bytes.
+    /// The time at which the client last sent bytes.
     pub fn heard(&self) -> Time {
         self.heard
     }
@@ -775,7 +776,7 @@ impl Client {
         Ok(is_whole)
     }
 
-    /// Looks up and checks the request just decoded. Returns `None` if it has replied instead.
+    /// Looks up and checks the request just decoded. Returns `None` after replying to it here.
     fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.

@@ -14,7 +14,7 @@ const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// A subscription has several replies, but a transaction allows only one per command.
 const LISTENS_IN_TRANSACTION: &[u8] =
-    b"ERR a transaction can't begin or end listening: send this outside of MULTI and EXEC";
+    b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
 
 impl Client {
     /// Answers a request that is unknown, malformed, too long, not permitted or above the feature
@@ -61,7 +61,7 @@ impl Client {
                 }
                 Ok(spec) if spec.level_of(args) > level => {
                     self.errors.add_rejected(spec);
-                    let with = if spec.level > level { "" } else { " with such an option" };
+                    let with = if spec.level > level { "" } else { " with this option" };
                     let what = spec.name.replace('|', " ").to_ascii_uppercase() + with;
                     encode::error(&mut out, needs_level(&what, spec.level_of(args), level));
                     self.transaction.on_refused(None);
@@ -127,7 +127,7 @@ fn is_named(args: Args<'_>, name: &[u8]) -> bool {
     args.get(0).is_some_and(|word| word.eq_ignore_ascii_case(name))
 }
 
-/// Whether these are the words of an HTTP request or header (`POST`, `Host:`), which no Redis
+/// Whether the arguments begin an HTTP request or header (`POST`, `Host:`), which no Redis
 /// client sends.
 fn is_http(args: Args<'_>) -> bool {
     is_named(args, b"post") || is_named(args, b"host:")

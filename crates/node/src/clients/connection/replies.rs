@@ -291,7 +291,7 @@ mod tests {
         for _ in 0..5_000 {
             replies.push(Protocol::Resp3, &reply);
             waiting.push_back(replies.defer(Protocol::Resp3, Asked::default()));
-            let front = waiting.pop_front().expect("one was just pushed");
+            let front = waiting.pop_front().expect("a place was just pushed");
             replies.fill(front, &reply);
             out.clear();
             replies.take(&mut out);
@@ -300,7 +300,7 @@ mod tests {
         }
     }
 
-    /// Any order of filling gives the replies in the order of the requests.
+    /// Any order of filling yields the replies in the order of the requests.
     #[test]
     fn every_order_of_answers_gives_the_order_of_requests() {
         for seed in 0_u64..200 {

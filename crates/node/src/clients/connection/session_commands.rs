@@ -144,7 +144,7 @@ pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
     }
 }
 
-/// Why a `HELLO` fails.
+/// The reason why a `HELLO` fails.
 enum Unanswered {
     /// The password for this user is wrong.
     WrongPassword(Vec<u8>),
@@ -173,13 +173,13 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, Unanswered
     };
     while let Some(option) = args.next() {
         if option.eq_ignore_ascii_case(b"auth") && args.len() >= 2 {
-            let name = args.next().expect("its length was just checked");
-            let password = args.next().expect("its length was just checked");
+            let name = args.next().expect("the argument count was checked");
+            let password = args.next().expect("the argument count was checked");
             let user = view.users().authenticate(name, password);
             let user = user.ok_or_else(|| Unanswered::WrongPassword(name.to_vec()))?;
             session.identity = Identity::logged_in(user);
         } else if option.eq_ignore_ascii_case(b"setname") && args.len() >= 1 {
-            let value = args.next().expect("its length was just checked");
+            let value = args.next().expect("the argument count was checked");
             check_name(value)?;
             session.name = value.to_vec();
         } else {
@@ -234,12 +234,13 @@ pub(super) fn client_command(
             let no_touch = switch(client, out)?;
             return Some(Session { no_touch, ..client.session.clone() });
         }
-        _ => unreachable!("a test asks every subcommand of CLIENT: {verb} has an answer"),
+        _ => unreachable!("CLIENT {verb} has no handler"),
     }
     None
 }
 
-/// `CLIENT UNBLOCK`: returns the id of the client to unblock, and whether it gets an error.
+/// `CLIENT UNBLOCK`: returns the id of the client to unblock, and whether that client gets an
+/// error.
 pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<(u64, bool)> {
     let args = client.args();
     let is = |word: &[u8]| args.get(3).is_some_and(|it| it.eq_ignore_ascii_case(word));
@@ -459,7 +460,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         shown(&session.library_name),
         shown(&session.library_version),
     )
-    .expect("a String takes everything");
+    .expect("writing to a String cannot fail");
     line
 }
 

@@ -103,7 +103,7 @@ impl Settings {
     pub(crate) fn number(&self, name: &str) -> i64 {
         let first = || KNOWN.iter().find(|(known, ..)| *known == name).map(|(_, first, _)| *first);
         let value = self.changed.get(name).map(String::as_str).or_else(first);
-        value.and_then(|value| value.parse().ok()).expect("the table has a number of this name")
+        value.and_then(|value| value.parse().ok()).expect("a known integer setting")
     }
 
     /// Parses and validates a new value. Returns `None` if there is no such setting.

@@ -8,7 +8,7 @@ use super::{Client, Order, View};
 /// The default number of entries for `SLOWLOG GET`.
 const COUNT: usize = 10;
 
-/// Answers a `SLOWLOG` subcommand. `RESET` returns an order to the node.
+/// Answers a `SLOWLOG` subcommand. `RESET` returns an action for the node.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let log = &view.timing().slow_log;
     match verb {
@@ -39,7 +39,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
     Change::default()
 }
 
-/// How many entries `SLOWLOG GET [count]` asks for.
+/// Parses the number of entries that `SLOWLOG GET [count]` requests.
 fn count(client: &Client) -> Result<usize, &'static str> {
     let args = client.args();
     match (args.get(2).map(integer), args.len()) {

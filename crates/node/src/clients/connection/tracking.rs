@@ -6,8 +6,8 @@ use flotilla_resp::encode;
 use super::Client;
 use super::local::{ok, syntax_error};
 
-const NOT_TRACKED: &str = "ERR client-side caching is not possible: a key may be changed by way \
-     of any node, and this node would not hear of it";
+const NOT_TRACKED: &str = "ERR client-side caching is not possible: a key can change through \
+     any node, and this node is not notified of every change";
 const NO_MODE: &str = "ERR CLIENT CACHING can be called only when the client is in tracking mode \
      with OPTIN or OPTOUT mode enabled";
 

@@ -91,7 +91,7 @@ impl Transaction {
     }
 
     /// Records that a request was rejected before execution; `spec` is its command, if known. A
-    /// rejected `EXEC` ends the transaction, and any other request makes it abort.
+    /// rejected `EXEC` ends the transaction, and any other request aborts the transaction.
     pub(super) fn on_refused(&mut self, spec: Option<&Spec>) {
         match (spec, self) {
             (Some(spec), it) if spec.name == "exec" => *it = Self::Over,
@@ -100,7 +100,7 @@ impl Transaction {
         }
     }
 
-    /// Rejects commands that are not allowed inside `MULTI`, and returns whether it has replied.
+    /// Rejects commands that are not allowed inside `MULTI`, and returns true after a rejection.
     /// `RESET` and `QUIT` end the transaction.
     pub(super) fn answers(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
         if !self.is_open() {
@@ -135,8 +135,8 @@ impl Transaction {
         self.is_open() && !matches!(spec.name, "exec" | "discard")
     }
 
-    /// Queues a command, or aborts the transaction if it would exceed `bytes_max`. `databases` is
-    /// the number of databases that the client may select.
+    /// Queues a command, or aborts the transaction if the queue would exceed `bytes_max`.
+    /// `databases` is the number of databases that the client may select.
     pub(super) fn queue(
         &mut self,
         spec: &'static Spec,
@@ -148,7 +148,7 @@ impl Transaction {
         queue.bytes += args.bytes().len() + COMMAND_BYTES;
         if queue.bytes > bytes_max {
             (queue.refused, queue.commands) = (true, Vec::new());
-            let text = format!("ERR the commands of a transaction have at most {bytes_max} bytes");
+            let text = format!("ERR the transaction exceeds the limit of {bytes_max} bytes");
             return encode::error(out, text);
         }
         if spec.name == "select" {

@@ -15,7 +15,7 @@ pub trait View {
     /// The feature level of the cluster.
     fn level(&self) -> u8;
 
-    /// Describes what blocks a raise of the feature level; empty if nothing does.
+    /// Describes the obstacles to raising the feature level; empty if there are none.
     fn level_waits_for(&self) -> String;
 
     /// The limits and times in force.

@@ -34,7 +34,7 @@ const GROUPS_MAX: usize = 4_096;
 pub(crate) struct Asked {
     /// The command's entry in the command table, if any.
     pub(crate) spec: Option<&'static Spec>,
-    /// When the command arrived.
+    /// The command's arrival time.
     pub(crate) since: Time,
 }
 
@@ -104,7 +104,7 @@ impl Timing {
     /// Counts an answered command. Returns true for the first of a group; the caller then passes
     /// the command's arguments to [`Timing::keep`].
     #[inline]
-    #[must_use = "the first one of a group stands for it"]
+    #[must_use = "the first command of a group must be stored as its example"]
     pub(crate) fn note(&mut self, asked: Asked) -> bool {
         if asked.is_like(self.present) {
             self.count += 1;

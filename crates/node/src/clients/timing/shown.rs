@@ -27,12 +27,12 @@ struct Scan<'a> {
     verb: &'a [u8],
     /// The index of the next word in that command.
     at: usize,
-    /// How many of the next words are secret.
+    /// The number of upcoming words that are secret.
     secrets: usize,
 }
 
 impl<'a> Scan<'a> {
-    /// Takes the next word, and returns whether the word may be a password.
+    /// Consumes the next word, and returns whether the word may be a password.
     fn is_secret(&mut self, word: &'a [u8]) -> bool {
         let is_secret = self.secrets > 0;
         self.secrets = self.secrets.saturating_sub(1);
@@ -46,7 +46,7 @@ impl<'a> Scan<'a> {
         is_secret
     }
 
-    /// How many secret words follow the current word.
+    /// Returns the number of secret words after the current word.
     fn secrets_after(&self, word: &[u8]) -> usize {
         let Self { name, verb, at, .. } = *self;
         // As in Redis, `ACL SETUSER` hides even the user's name.
@@ -84,7 +84,7 @@ fn is_secret_setting(name: &[u8]) -> bool {
 pub(crate) fn shortened(args: Args<'_>) -> ArgsBuf {
     let mut shown = ArgsBuf::new();
     let more = args.len().saturating_sub(ARGUMENTS_MAX);
-    // The last argument shown gives the number of omitted ones.
+    // The last argument shown states the number of omitted ones.
     let count = if more > 0 { ARGUMENTS_MAX - 1 } else { args.len() };
     for word in secrets_left_out(args).take(count) {
         shown.push(&shortened_word(word));
@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    /// As Redis 7.0 shows them.
+    /// The expected texts are those of Redis 7.0.
     #[test]
     fn long_commands_are_shortened() {
         let words = |count| vec!["k"; count].join(" ");

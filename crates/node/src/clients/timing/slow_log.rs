@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 16 << 20;
 pub(crate) struct Entry {
     /// The entry's number, from 0.
     pub(crate) id: u64,
-    /// When the command was answered, seconds since 1970.
+    /// The time of the reply, seconds since 1970.
     pub(crate) unix_seconds: u64,
     /// The command's latency, microseconds.
     pub(crate) micros: u64,

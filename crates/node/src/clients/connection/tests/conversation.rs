@@ -39,9 +39,9 @@ fn commands_of_a_later_level_are_refused_before_anything_is_done() {
         let expected = [refused("HSET"), refused("FLOTILLA DIGEST")].concat();
         assert_eq!(output(&mut client), format!("+OK\r\n{expected}+b\r\n"));
         let set = ask(&mut client, &world, "SET a b IFEQ c");
-        assert!(set.starts_with("-ERR SET with such an option needs feature level 1"), "{set}");
+        assert!(set.starts_with("-ERR SET with this option needs feature level 1"), "{set}");
         let deferred = run(&mut client, &world, b"SET a IFEQ NX\r\n");
-        let [("set", set)] = deferred[..] else { panic!("IFEQ is its value: {deferred:?}") };
+        let [("set", set)] = deferred[..] else { panic!("IFEQ is a value: {deferred:?}") };
         client.fill(set, b"+OK\r\n");
         let transaction = ask(&mut client, &world, "MULTI\r\nHGET h f\r\nEXEC");
         assert!(transaction.contains("-ERR HGET needs") && transaction.contains("-EXECABORT"));
@@ -219,12 +219,12 @@ fn random_bytes_never_panic() {
 fn who_gets_long_replies_has_few_commands_open() {
     let (world, mut client) = (world(), client(1, Face::Plain));
     let first = run(&mut client, &world, &b"GET k\r\n".repeat(100));
-    assert_eq!(first.len(), 16, "nothing is known of the replies yet");
+    assert_eq!(first.len(), 16, "the reply size is not known yet");
     for (_, place) in first {
         client.fill(place, b"_\r\n");
     }
     let others = run(&mut client, &world, b"");
-    assert_eq!(others.len(), 84, "they are short");
+    assert_eq!(others.len(), 84, "the replies are short");
     let long = [b"$1048576\r\n".as_slice(), &vec![b'x'; 1 << 20], b"\r\n"].concat();
     for (_, place) in others {
         client.fill(place, &long);
@@ -232,7 +232,7 @@ fn who_gets_long_replies_has_few_commands_open() {
     output(&mut client);
     for _ in 0..3 {
         let one = run(&mut client, &world, &b"GET k\r\n".repeat(2));
-        assert_eq!(one.len(), 1, "they are long");
+        assert_eq!(one.len(), 1, "the replies are long");
         client.fill(one[0].1, &long);
         output(&mut client);
     }
@@ -247,7 +247,7 @@ fn an_idle_client_holds_no_buffers() {
     let deferred = run(&mut client, &world, &input);
     let held = |client: &Client| client.buffer.capacity() + client.args.as_args().bytes().len();
     client.rest();
-    assert!(held(&client) > 100_000, "it waits for replies, so it is not idle");
+    assert!(held(&client) > 100_000, "a client that awaits replies is not idle");
     for (_, place) in deferred {
         client.fill(place, b"_\r\n");
     }

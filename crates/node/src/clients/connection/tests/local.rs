@@ -5,7 +5,7 @@ use flotilla_resp::{Value, encode_command, parse_value};
 
 use super::*;
 
-/// Asks in both protocols, each on a fresh connection.
+/// Sends the request in both protocols, each on a fresh connection.
 fn both(face: Face, request: &str, resp2: &str, resp3: &str) {
     let world = world();
     for (protocol, expected) in [(2, resp2), (3, resp3)] {
@@ -185,7 +185,7 @@ fn reset_forgets_all_but_the_library() {
     assert_eq!(ask(&mut client, &world, "CLIENT GETNAME"), "$-1\r\n");
     let info = ask(&mut client, &world, "CLIENT INFO");
     assert!(info.contains(" flags=N ") && info.contains(" resp=2 lib-name=lib "), "{info}");
-    assert!(info.contains(" tot-mem="), "redis-py asks for it: {info}");
+    assert!(info.contains(" tot-mem="), "redis-py needs tot-mem: {info}");
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn config_get_matches_patterns() {
     both(Face::Plain, request, &format!("*6\r\n{pair}{save}"), &format!("%3\r\n{pair}{save}"));
     both(Face::Plain, "CONFIG GET nosuch", "*0\r\n", "%0\r\n");
     let many = format!("CONFIG GET{}", " ?".repeat(1_025));
-    same(&many, "-ERR more than 1024 patterns: ask twice\r\n");
+    same(&many, "-ERR more than 1024 patterns: split the call\r\n");
     both(
         Face::Plain,
         "config get proto-max-bulk-len",
@@ -280,7 +280,7 @@ fn config_set_keeps_what_only_redis_needs() {
     let range = "argument must be between 1 and 10 inclusive";
     assert_eq!(say("CONFIG SET active-expire-effort 11"), failed("active-expire-effort", range));
     assert_eq!(say("CONFIG SET appendfsync always"), "+OK\r\n");
-    let always = failed("appendfsync", "can't set immutable config: it is 'always'");
+    let always = failed("appendfsync", "can't set immutable config: its value is 'always'");
     assert_eq!(say("CONFIG SET appendfsync everysec"), always);
     assert_eq!(say("CONFIG SET maxmemory 0"), "+OK\r\n");
 }
@@ -298,7 +298,7 @@ fn command_describes_the_table() {
         assert_eq!(commands.len(), count);
         for command in &commands {
             let Value::Array(fields) = command else { panic!("{command:?}") };
-            assert_eq!(fields.len(), 10, "go-redis takes 6, 7 or 10: {command:?}");
+            assert_eq!(fields.len(), 10, "go-redis needs 6, 7 or 10 fields: {command:?}");
         }
     }
     assert!(find(b"command").is_some());
@@ -401,7 +401,7 @@ fn info_has_redis_sections() {
     );
 }
 
-/// Clients send nothing while a node reports that it is loading.
+/// Clients send nothing while a node reports `loading:1`.
 #[test]
 fn a_follower_that_catches_up_is_not_loading() {
     let mut world = world();

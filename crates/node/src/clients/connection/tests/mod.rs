@@ -90,7 +90,7 @@ impl View for World {
     fn commands(&self) -> Vec<CommandCount> {
         let mut counts = CommandCounts::default();
         for name in ["set", "get", "set", "set"] {
-            counts.count(find(name.as_bytes()).expect("it is a command"));
+            counts.count(find(name.as_bytes()).expect("a known command"));
         }
         counts.end_turn(10);
         counts.by_name()

@@ -98,7 +98,7 @@ fn clients_are_closed_by_what_is_known_of_them() {
     ];
     let mut asking = client(5, Face::Plain);
     dialogue(&mut asking, &world, &lines);
-    assert!(asking.is_closing(), "it has closed itself too");
+    assert!(asking.is_closing(), "the calling client is closed too");
     let list = ask(&mut client(5, Face::Plain), &world, "CLIENT LIST TYPE pubsub");
     assert!(list.contains("id=9 ") && list.contains(" flags=P db=0 sub=1 psub=0 "), "{list}");
     assert!(!list.contains("id=5 "), "{list}");
@@ -197,7 +197,7 @@ fn memory_in_numbers_and_words() {
         assert!(stats.contains(figure), "{figure}: {stats}");
     }
     let doctor = ask(&mut client, &world, "MEMORY DOCTOR");
-    assert!(doctor.contains("1100 of 11000 bytes of memory: 10 %.\nNothing is wrong"), "{doctor}");
+    assert!(doctor.contains("1100 of 11000 bytes of memory: 10 %.\nNo memory problem"), "{doctor}");
     world.status.memory_full = true;
     assert!(ask(&mut client, &world, "MEMORY DOCTOR").contains("are refused (OOM)"));
     dialogue(&mut client, &world, &[("MEMORY PURGE", "+OK ")]);
