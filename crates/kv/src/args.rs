@@ -1,9 +1,9 @@
-//! One encoding of a command: on the wire, in the log, and when it is applied.
+//! The single encoding of a command, used on the wire, in the log and during execution.
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 3 | number of arguments, the name included |
-//! | 1 | number of the database (4 bits); 16 if the client speaks RESP2, where that matters |
+//! | 1 | number of the database (4 bits); plus 16 for a RESP2 client, if the reply differs |
 //! | per argument: 4 | its length |
 //! | … | its bytes |
 //!
@@ -85,7 +85,7 @@ impl<'a> Args<'a> {
         u32_at(self.bytes, 0) & RESP2 != 0
     }
 
-    /// Whether there is not even a name; only an unfilled [`ArgsBuf`] gives such a view.
+    /// Whether the command lacks even a name, which only the view of an empty [`ArgsBuf`] does.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -139,7 +139,7 @@ impl<'a> Args<'a> {
         Some([key, &rest[4..]])
     }
 
-    /// The encoding, as [`Args::parse`] takes it.
+    /// Returns the encoded bytes, in the form that [`Args::parse`] accepts.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -260,7 +260,7 @@ impl ArgsBuf {
         self.bytes.shrink_to_fit();
     }
 
-    /// Adds an argument. Panics if it is 4 GiB or longer.
+    /// Adds an argument. Panics if the argument is 4 GiB or longer.
     #[inline(always)]
     pub fn push(&mut self, arg: &[u8]) {
         self.bytes.reserve(4 + arg.len());

@@ -40,7 +40,7 @@ impl Machine {
     /// Installs the map of an entry, if its version is the next one.
     #[cold]
     pub(crate) fn take_map(&mut self, encoded: &[u8]) {
-        let map = ClusterMap::decode(encoded).expect("a cluster uses maps that all its nodes know");
+        let map = ClusterMap::decode(encoded).expect("all nodes can decode the cluster's maps");
         let version = self.cluster_map().map_or(1, |map| map.version);
         if map.version == version + 1 {
             self.cluster_map = Some(Box::new(map));
@@ -66,9 +66,9 @@ mod tests {
         loop {
             let mut chunk = Vec::new();
             let complete = machine.walk_snapshot(BUDGET_MIN, &mut chunk).complete;
-            restorer.chunk(&chunk).expect("it was just written");
+            restorer.chunk(&chunk).expect("the chunk was just written");
             if complete {
-                return restorer.finish().expect("it is whole");
+                return restorer.finish().expect("the snapshot is complete");
             }
         }
     }

@@ -81,9 +81,9 @@ pub struct Spec {
     pub last_key: i32,
     /// Distance from one key to the next.
     pub key_step: i32,
-    /// Where further keys are.
+    /// The location of the keys that are not at fixed positions.
     pub further_keys: FurtherKeys,
-    /// How the command accesses its keys, as flags of Redis's key specifications.
+    /// The command's access to its keys, as flags of Redis's key specifications.
     pub key_flags: &'static [&'static str],
     /// The flags of the keys after the first, if the command accesses them differently.
     pub other_key_flags: &'static [&'static str],
@@ -91,10 +91,10 @@ pub struct Spec {
     pub acl_categories: &'static [&'static str],
     /// Hints for cluster clients, such as `request_policy:multi_shard`.
     pub tips: &'static [&'static str],
-    /// Where the command is executed.
+    /// The command's routing: the node or the shards that execute the command.
     pub reach: Reach,
-    /// How the replies of the parts are merged. Without this, a multi-key command needs all its
-    /// keys in one slot.
+    /// The rule for merging the replies of the parts. Without a rule, a multi-key command needs
+    /// all its keys in one slot.
     pub combine: Option<Combine>,
     /// One sentence that describes the command.
     pub summary: &'static str,
@@ -102,7 +102,7 @@ pub struct Spec {
     pub syntax: &'static str,
     /// The Redis version that introduced the command; empty for our own commands.
     pub since: &'static str,
-    /// Redis's group: `string`, `generic`, `transactions`, `connection`, `server`, `cluster`.
+    /// Redis's command group, such as `string`, `sorted-set` or `server`.
     pub group: &'static str,
     /// The cluster feature level that introduced the command.
     pub level: u8,
@@ -116,7 +116,7 @@ pub struct Spec {
     /// null array. The arguments must then carry the client's protocol
     /// ([`ArgsBuf::set_resp2`](crate::ArgsBuf::set_resp2)).
     pub replies_by_protocol: bool,
-    /// Where a blocking command has its timeout.
+    /// The position of a blocking command's timeout argument.
     pub(crate) timeout: Timeout,
     /// The entries of a container command such as `CLIENT`.
     pub subcommands: &'static [Spec],
@@ -127,10 +127,10 @@ pub struct Spec {
     pub(crate) run: Run,
 }
 
-/// Where a command has keys besides those at fixed positions.
+/// The location of a command's keys, other than those at fixed positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FurtherKeys {
-    /// Nowhere.
+    /// The command has no further keys.
     None,
     /// After the argument at this index, which gives the number of keys.
     Counted(usize),
@@ -142,10 +142,10 @@ pub enum FurtherKeys {
     Streams(usize),
 }
 
-/// Where a blocking command has its timeout.
+/// The position of a blocking command's timeout argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// Nowhere: the command never blocks.
+    /// The command never blocks.
     None,
     /// The first argument is a number of seconds.
     First,
@@ -161,7 +161,7 @@ pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 /// Returns the error text for arguments that are invalid whatever the data.
 pub(crate) type FlawFn = fn(Args<'_>) -> Option<Vec<u8>>;
 
-/// Where a command is executed, and on how many shards.
+/// The routing of a command: the node or the shards that execute the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// On the node alone, without a shard's log or read index.
@@ -182,7 +182,7 @@ pub enum Reach {
     MetaWrite,
 }
 
-/// The function of a command, if a replica executes it.
+/// The function with which a replica executes a command, if any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Run {
     /// The node answers.
@@ -209,13 +209,13 @@ impl Spec {
         self.reach == Reach::Node
     }
 
-    /// Whether some of its arguments are keys.
+    /// Whether the command has key arguments.
     #[inline]
     pub fn has_keys(&self) -> bool {
         self.first_key > 0 || self.further_keys != FurtherKeys::None
     }
 
-    /// Whether the first argument is its only key.
+    /// Whether the first argument is the command's only key.
     #[inline]
     pub fn has_one_key(&self) -> bool {
         (self.first_key, self.last_key) == (1, 1) && self.further_keys == FurtherKeys::None
@@ -255,7 +255,7 @@ impl Spec {
         self.arity_allows(argc) && groups_whole
     }
 
-    /// The error text for a request that can be rejected without asking a shard.
+    /// Returns the error text for a request that the node can reject without contacting a shard.
     #[inline]
     pub fn flaw(&self, args: Args<'_>) -> Option<Vec<u8>> {
         self.flaw.and_then(|flaw| flaw(args))

@@ -101,7 +101,7 @@ pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &m
     write_hashed(keyspace, scope, args, None, out);
 }
 
-/// Like `write`, with the hash of the first argument if it is known.
+/// Executes a command like `write`, with the hash of the first argument if that hash is known.
 #[inline]
 pub(crate) fn write_hashed(
     keyspace: &mut Keyspace,
@@ -298,7 +298,7 @@ pub(crate) trait Lookup {
     /// The time at which the command is executed.
     fn now_ms(&self) -> u64;
 
-    /// The table that holds the key, or would hold it.
+    /// Returns the table that holds, or would hold, the key.
     fn table_of(&self, key: &[u8]) -> TableId;
 
     /// The key's value and expiry, if the key exists and has not expired.
@@ -411,12 +411,12 @@ impl<'a> Writing<'a> {
         self.args
     }
 
-    /// Where and when the command is executed.
+    /// Returns the slot and the clock of the command's execution.
     pub(crate) fn scope(&self) -> &'a Scope<'a> {
         self.scope
     }
 
-    /// The whole shard.
+    /// Returns the keyspace of the whole shard.
     pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
         self.keyspace
     }
@@ -490,7 +490,7 @@ thread_local! {
     static WORK: Cell<u64> = const { Cell::new(0) };
 }
 
-/// This many bytes of a string count as the same work as one element of a collection.
+/// The number of string bytes that count as the same work as one element of a collection.
 const BYTES_PER_ELEMENT: usize = 1_024;
 
 /// Counts elements that a command examines, beyond those in its reply.

@@ -1,4 +1,4 @@
-//! Where and when a command is executed, and which slots a shard owns.
+//! The context of a command's execution (slot and clock), and the slots that a shard owns.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -130,7 +130,7 @@ impl fmt::Debug for SlotSet {
     }
 }
 
-/// Which slots a shard owns, and how often each has moved (P7): replicated state.
+/// The slots that a shard owns, and their generations (P7): replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ownership {
     /// The slots of the shard.
@@ -145,7 +145,7 @@ impl Ownership {
         self.owned.contains(slot) && self.generation(slot) == generation
     }
 
-    /// How often `slot` has moved, counting the moves that involved this shard.
+    /// Returns the generation of `slot`: the number of its moves that involved this shard.
     pub(crate) fn generation(&self, slot: Slot) -> u32 {
         self.generations.get(&slot.0).copied().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! How a request accesses keys and channels, for access control.
+//! A request's access to keys and channels, for access control.
 //!
 //! Most commands always access their keys in the same way, as the table states. For `SET` and
 //! `BITFIELD`, whose keys are marked `variable_flags`, the options decide.
@@ -6,7 +6,7 @@
 use super::Spec;
 use crate::args::Args;
 
-/// How a request accesses one of its keys. A request that checks only the key's existence or type
+/// A request's access to one of its keys. A request that checks only the key's existence or type
 /// neither reads nor writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyUse {

@@ -23,7 +23,7 @@ pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
     Some(timeout::seconds(text?).map_err(Failure::into_text))
 }
 
-/// Whether the reply of a blocking command says that it found nothing. The command has then changed
+/// Whether a reply shows that a blocking command found no data. The command has then changed
 /// nothing, except that `XREADGROUP` records when the consumer was last seen.
 pub fn found_nothing(spec: &Spec, reply: &[u8]) -> bool {
     spec.has_flag("blocking") && matches!(reply, b"_\r\n" | b"*-1\r\n")
@@ -38,7 +38,7 @@ pub struct StreamEnd<'a> {
     pub id_at: usize,
 }
 
-/// The streams for which an `XREAD` gives the id `$`.
+/// Returns the streams for which an `XREAD` has the id `$`.
 ///
 /// Repeated attempts must use explicit ids: with `$`, an attempt would skip the entries that
 /// arrived since the previous attempt.

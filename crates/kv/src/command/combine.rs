@@ -6,7 +6,7 @@
 use crate::words::of_words;
 use flotilla_resp::encode;
 
-/// How the replies of the parts of a command become one reply.
+/// The rule for merging the replies of a command's parts into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Combine {
     /// Integers, added up: `DEL`, `EXISTS`, `DBSIZE`.
@@ -27,7 +27,7 @@ pub enum Combine {
 /// The reply of one part.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReply<'a> {
-    /// Its reply in RESP3.
+    /// The part's reply in RESP3.
     pub reply: &'a [u8],
     /// [`super::Part::positions`] of the part; only [`Combine::Interleave`] uses them.
     pub positions: &'a [u32],

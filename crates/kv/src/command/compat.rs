@@ -68,7 +68,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-/// How the two ports treat commands.
+/// The differences between the plain port and the cluster port.
 const PORTS: &str = "\
 | | plain port | cluster port |
 |---|---|---|

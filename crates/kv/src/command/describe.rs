@@ -29,7 +29,7 @@ fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
         "command|count" => encode::integer(out, all().count() as i64),
         "command|docs" => docs(args, end, out),
         "command|getkeys" => get_keys(args, out),
-        "command|help" => help_reply(find(b"command").expect("it was just found"), out),
+        "command|help" => help_reply(find(b"command").expect("COMMAND is in the table"), out),
         "command|info" if args.len() == 2 => every_info(out),
         "command|info" => {
             encode::array_header(out, args.len() - 2);

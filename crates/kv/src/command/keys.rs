@@ -1,4 +1,4 @@
-//! Which arguments of a request are its keys.
+//! Finds the key arguments of a request.
 
 use super::{FurtherKeys, Spec};
 use crate::args::Args;
@@ -7,7 +7,7 @@ use crate::execute::stream::reading::Asked;
 use flotilla_shard::{Slot, slot_of};
 use thiserror::Error;
 
-/// Why the keys of a request can't be determined.
+/// An error in finding the keys of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeysError {
     /// The command takes no keys at all.
@@ -62,7 +62,7 @@ impl Spec {
         Ok(slots.all(|slot| slot == first).then_some(first))
     }
 
-    /// Whether a request reads keys that it does not name: those of `SORT`'s patterns.
+    /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns.
     pub fn reads_others(&self, args: Args<'_>) -> bool {
         matches!(self.name, "sort" | "sort_ro") && names_patterns(args)
     }

@@ -16,7 +16,7 @@ const REDACTED: &[u8] = b"(redacted)";
 /// The prefix of an error of `EXEC` itself.
 const EXEC_REFUSED: &str = "EXECABORT Transaction discarded because of:";
 
-/// Why a request names no command that can run.
+/// The reason why a request resolves to no executable command.
 #[derive(Clone, Copy, Debug)]
 pub enum Rejected<'a> {
     /// No command has this name; holds the whole request for the error text.

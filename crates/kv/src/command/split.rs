@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 /// The part of a command whose keys are all in one slot.
 #[derive(Debug)]
 pub struct Part {
-    /// The slot of all its keys.
+    /// The slot of all keys of the part.
     pub slot: Slot,
     /// The same command with only this slot's keys and their arguments.
     pub args: ArgsBuf,

@@ -1,4 +1,4 @@
-//! Cuts `XREAD` and `XREADGROUP` into one command per stream.
+//! Splits `XREAD` and `XREADGROUP` into one command per stream.
 //!
 //! [`Combine::Streams`](super::Combine::Streams) joins the replies.
 
@@ -9,7 +9,7 @@ use crate::execute::stream::reading::Asked;
 /// The most bytes of options that the parts of one command may repeat in total.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
 
-/// An `XREAD` or `XREADGROUP`, cut by stream.
+/// An `XREAD` or `XREADGROUP`, split by stream.
 #[derive(Clone, Debug)]
 pub struct StreamReads {
     /// The group's name, for `XREADGROUP`.
@@ -29,8 +29,8 @@ pub struct StreamRead {
     pub is_id_valid: bool,
 }
 
-/// Cuts a request by stream. `None` for other commands, for invalid options, and if the parts would
-/// repeat more than 16 MiB of options.
+/// Splits a request by stream. Returns `None` for other commands, for invalid options, and if the
+/// parts would repeat more than 16 MiB of options.
 pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
     entry_of(args).filter(|spec| matches!(spec.name, "xread" | "xreadgroup"))?;
     let asked = Asked::parse(args).ok()?;

@@ -135,8 +135,8 @@ struct Known {
     spec: &'static Spec,
 }
 
-/// Whether a name's ends cover the whole name and it has only letters, so that no other byte
-/// case-folds to one of its bytes.
+/// Whether a name's first and last bytes cover the whole name, and the name has only letters, so
+/// that no other byte case-folds to one of the name's bytes.
 const fn is_told_by_ends(name: &[u8]) -> bool {
     let (mut at, mut is_told) = (0, name.len() <= 16);
     while at < name.len() {
@@ -153,7 +153,7 @@ const BUCKETS: usize = 1024;
 /// The hash index of command names, built at compile time; open addressing with linear probing.
 static INDEX: [Option<Known>; BUCKETS] = index();
 
-#[expect(clippy::large_stack_arrays, reason = "the compiler builds it")]
+#[expect(clippy::large_stack_arrays, reason = "the array is built at compile time")]
 const fn index() -> [Option<Known>; BUCKETS] {
     let mut buckets = [None; BUCKETS];
     let mut at = 0;

@@ -152,7 +152,7 @@ impl Part {
     }
 }
 
-/// A byte with the bits outside of a range set to 0 or 1; `at` is the number of its first bit.
+/// Sets the bits of a byte outside a range to `others`; `at` is the offset of the byte's first bit.
 fn within(byte: u8, at: usize, bits: &Range<usize>, others: bool) -> u8 {
     let before = bits.start.saturating_sub(at).min(8);
     let behind = (at + 8).saturating_sub(bits.end).min(8);
@@ -175,7 +175,7 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
     edge(first) + words.sum::<usize>() + rest.sum::<usize>() + edge(last)
 }
 
-/// The first bit of this value in a range.
+/// Returns the position of the first 1 (if `is_one`) or the first 0 in a range.
 fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
     if bits.is_empty() {
         return None;
@@ -247,7 +247,7 @@ pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// How to handle a number that exceeds the range of its field.
+/// The policy for a number that exceeds the range of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
     /// Keep the lowest bits.
@@ -455,7 +455,7 @@ pub(crate) fn bitfield_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// How many numbers are read or written.
+/// Returns the number of `GET`, `SET` and `INCRBY` operations.
 fn count_actions(args: Args<'_>) -> Result<usize, Failure> {
     let (mut actions, mut count) = (Actions::of(args), 0);
     while actions.next()?.is_some() {

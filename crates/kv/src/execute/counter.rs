@@ -1,4 +1,4 @@
-//! Strings and fields that are numbers.
+//! Counters: increments of strings and hash fields that hold numbers.
 
 use super::failure::Failure;
 use super::long_double::LongDouble;

@@ -89,7 +89,7 @@ fn digits_len(text: &[u8], is_digit: fn(&u8) -> bool) -> (usize, usize, usize) {
     }
 }
 
-/// The length of an exponent at the start, which is 0 if it has no digits, and its value.
+/// Returns the length and the value of the exponent at the start; the length is 0 without digits.
 fn exponent(text: &[u8], letter: u8) -> (usize, i64) {
     let Some((first, rest)) = text.split_first() else { return (0, 0) };
     let signs = usize::from(matches!(rest.first(), Some(b'+' | b'-')));

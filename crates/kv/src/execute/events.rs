@@ -9,7 +9,7 @@ use crate::keyspace::{Entry, Keyspace, TableId};
 use crate::scope::Scope;
 use crate::values::stream::stream_of;
 
-/// Events that may empty and so remove a key; they are emitted even then.
+/// Events that may empty a collection; these events are emitted even if the key is then removed.
 const TAKING: [&str; 12] = [
     "hdel",
     "lpop",
@@ -38,7 +38,7 @@ struct Named<'a> {
     stream: StreamCounts,
 }
 
-/// How many entries a stream has, and how many consumers its groups have.
+/// The number of entries in a stream, and of consumers in its groups.
 #[derive(Clone, Copy, Debug, Default)]
 struct StreamCounts {
     entries: usize,
@@ -134,7 +134,7 @@ fn tell(keyspace: &mut Keyspace, now_ms: u64, (spec, args): (&Spec, Args<'_>), i
     }
 }
 
-/// Whether a command takes an element out of one list and puts it into another.
+/// Whether a command moves an element from one list to another.
 fn is_move(spec: &Spec) -> bool {
     matches!(spec.name, "lmove" | "rpoplpush" | "blmove" | "brpoplpush")
 }
@@ -233,9 +233,9 @@ mod tests {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let now_ms = 1_000 * (number as u64 + 1);
             let args = ArgsBuf::from_slices(&words);
-            let spec = entry_of(args.as_args()).expect("Redis knows it");
-            let first = spec.keys(args.as_args()).expect("it has keys").next();
-            let whole = || vec![(slot_of(first.expect("one").1), args.clone())];
+            let spec = entry_of(args.as_args()).expect("the command is in the table");
+            let first = spec.keys(args.as_args()).expect("the command has keys").next();
+            let whole = || vec![(slot_of(first.expect("a key").1), args.clone())];
             let parts = match split(spec, args.as_args()) {
                 Ok(mut parts) if spec.combine.is_some() => {
                     parts.sort_by_key(|part| part.positions.first().copied());

@@ -6,11 +6,11 @@ use flotilla_resp::encode;
 /// An error reply of an executed command.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
-    /// The text of a [`crate::command::Rejected`].
+    /// An error text built at run time, such as that of a [`crate::command::Rejected`].
     Rejected(Vec<u8>),
     /// An error specific to one command, with its text.
     Text(&'static [u8]),
-    /// The command can't be executed on this path.
+    /// The command is node-local, or is a write that was sent as a read.
     NotOfShards,
     /// The keys are not all in the slot the command was sent for.
     CrossSlot,
@@ -31,9 +31,9 @@ pub(crate) enum Failure {
         /// Redis has another text for commands that set an expiry.
         sets_expiry: bool,
     },
-    /// HEXPIRE: there are more or fewer fields than the number says.
+    /// HEXPIRE: the number of fields differs from `numfields`.
     FieldCountDiffers,
-    /// A number is out of the range that the command takes.
+    /// A number is out of the range that the command accepts.
     OutOfRange,
     /// The command does not allow this number of arguments.
     WrongArity(&'static Spec),

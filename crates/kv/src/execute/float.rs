@@ -21,7 +21,7 @@ pub(super) enum Size<'a> {
     NotANumber,
 }
 
-/// `mantissa * 2^exponent`, and perhaps a little more.
+/// `mantissa * 2^exponent`, with a sticky bit for dropped digits.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Binary {
     pub(super) mantissa: u128,

@@ -1,7 +1,7 @@
 //! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` to escape a byte.
 //!
 //! Everything except a star is an *element*, and matches one byte. For each byte value, a bit row
-//! says which elements match it. Each part between two stars is searched in one pass (Shift-And),
+//! marks the matching elements. Each part between two stars is searched in one pass (Shift-And),
 //! starting where the previous part ended, so no byte of a text is examined for two parts. The time
 //! is at most the text's length times an eighth of the pattern's length, however many stars there
 //! are.
@@ -18,7 +18,7 @@ const WORDS_MAX: usize = PATTERN_MAX / 64;
 /// ```
 /// use flotilla_kv::execute::Glob;
 ///
-/// let glob = Glob::new(b"user:*:[0-9]", usize::MAX).expect("it is short");
+/// let glob = Glob::new(b"user:*:[0-9]", usize::MAX).expect("a short pattern");
 /// assert!(glob.matches(b"user:ann:7") && !glob.matches(b"user:ann"));
 /// ```
 #[derive(Debug)]
@@ -152,7 +152,7 @@ mod tests {
     use super::{Glob, PATTERN_MAX};
 
     fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
-        let any = Glob::new(pattern, usize::MAX).expect("it is short").matches(text);
+        let any = Glob::new(pattern, usize::MAX).expect("a short pattern").matches(text);
         let short = Glob::new(pattern, text.len()).is_some_and(|glob| glob.matches(text));
         assert_eq!(any, short, "{pattern:?} {text:?}");
         any

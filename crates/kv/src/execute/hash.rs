@@ -23,7 +23,7 @@ pub(crate) fn hmset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// Sets all fields and returns how many of them are new.
+/// Sets all fields and returns the number of new fields.
 fn set_all(call: &mut Writing<'_>) -> Result<i64, Failure> {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));

@@ -17,7 +17,7 @@ fn corrupted(_: Corrupted) -> Failure {
     CORRUPTED
 }
 
-/// Up to this many changes of a dense string are written in place, one by one.
+/// Maximum number of changes to a dense string that are written in place, one by one.
 const SINGLE_CHANGES_MAX: usize = 64;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.

@@ -1,6 +1,6 @@
 //! `LCS`: the longest common subsequence of two strings.
 //!
-//! A row of the table of lengths rises by 0 or 1 from column to column, so that it takes a bit for
+//! A row of the table of lengths rises by 0 or 1 from column to column, so a row needs one bit for
 //! each column, and 64 columns are computed at once [Hyyrö 2004, "Bit-parallel LCS-length
 //! computation revisited"].
 
@@ -13,7 +13,7 @@ use flotilla_resp::encode;
 /// Maximum number of table cells, as in Redis, which uses 4 bytes per cell and allows 512 MiB.
 const CELLS_MAX: usize = 512 << 18;
 
-/// This many cells count as the work of one element.
+/// The number of cells that count as the work of one element.
 const CELLS_PER_ELEMENT: usize = 1_024;
 
 const NOT_STRINGS: Failure = Failure::Text(b"ERR The specified keys must contain string values");

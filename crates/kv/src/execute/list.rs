@@ -37,7 +37,7 @@ impl Side {
         }
     }
 
-    /// Removes the element at this end, if there is one, after passing it to `see`.
+    /// Passes the element at this end, if any, to `see`, and removes the element.
     fn pop<R>(self, list: &mut ListEdit, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let last = list.len().checked_sub(1)?;
         Some(list.remove(if self == Self::Left { 0 } else { last }, see))
@@ -357,8 +357,8 @@ pub(crate) fn lpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// Passes each position of an element to `see`, until `see` returns `false`. The search starts at
-/// one end of the list and examines up to `at_most` elements.
+/// Passes each position of an element to `see`, until `see` returns `false`. The search
+/// starts at one end of the list and examines up to `at_most` elements.
 fn search(
     list: Rows<'_, 1>,
     text: &[u8],
@@ -410,7 +410,7 @@ fn move_one(
     let is_same = source == destination;
     let moved = call.edit(source, |list: &mut ListEdit| {
         let moved = from.pop(list, |element| element.text(&mut [0; 20]).to_vec());
-        let moved = moved.expect("a list that is there is not empty");
+        let moved = moved.expect("an existing list is not empty");
         if is_same {
             to.push(list, &moved);
         }

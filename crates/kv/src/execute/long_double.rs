@@ -35,7 +35,7 @@ pub(super) struct Infinite;
 impl LongDouble {
     pub(super) const ZERO: Self = Self { is_negative: false, mantissa: 0, exponent: 0 };
 
-    /// Parses a text; `None` if it is not a number, or if it overflows or underflows.
+    /// Parses a text; `None` if the text is not a number, or the number overflows or underflows.
     pub(super) fn parse(text: &[u8]) -> Option<Result<Self, Infinite>> {
         let is_blank = matches!(text.first(), None | Some(b' ' | b'\t'..=b'\r'));
         if is_blank || text.len() > TEXT_MAX {
@@ -162,7 +162,7 @@ impl LongDouble {
 
 const ZERO: Binary = Binary { mantissa: 0, exponent: 0, is_more: false };
 
-/// Converts a nonzero decimal fraction to binary; `None` if it is far out of range.
+/// Converts a nonzero decimal fraction to binary; `None` if the number is far out of range.
 fn binary_of(text: &str) -> Option<Binary> {
     let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, ""));
     let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());

@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::number::integer;
 use crate::args::ArgsIter;
 
-/// How an expiry is given.
+/// The unit of an expiry argument, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     /// `EX`: seconds from now.
@@ -45,7 +45,7 @@ pub(super) enum Condition<'a> {
     Holds(Comparison, &'a [u8]),
 }
 
-/// How the string in a key is compared with an argument.
+/// A comparison of a key's string with an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Comparison {
     /// `IFEQ`: the string is equal.
@@ -93,7 +93,7 @@ pub(super) fn digest(value: &[u8]) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
 }
 
-/// How the command changes the key's expiry.
+/// The command's change to the key's expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Expiry<'a> {
     /// No expiry option was given.
@@ -126,7 +126,7 @@ impl Keyword {
         Self { bytes, length: word.len() }
     }
 
-    /// Its bytes.
+    /// Returns the keyword's bytes.
     pub(super) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
@@ -141,7 +141,7 @@ pub(super) struct Options<'a> {
     pub(super) expiry: Expiry<'a>,
 }
 
-/// Which command the options belong to.
+/// The command that the options belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Of {
     /// `SET`: everything but PERSIST.
@@ -186,14 +186,14 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Adds a condition; returns whether it is compatible with the earlier options.
+    /// Adds a condition; returns whether the condition is compatible with the earlier options.
     fn demand(&mut self, condition: Condition<'a>) -> bool {
         let fits = self.condition == Condition::None || self.condition == condition;
         self.condition = condition;
         fits
     }
 
-    /// Adds an expiry option; returns whether it is compatible with the earlier options.
+    /// Adds an expiry option; returns whether the option is compatible with the earlier options.
     fn expire(&mut self, expiry: Expiry<'a>) -> bool {
         let fits = self.expiry == Expiry::Unsaid || self.expiry == expiry;
         self.expiry = expiry;

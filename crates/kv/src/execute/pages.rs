@@ -26,7 +26,7 @@ pub(super) struct MemberPage {
     cursor: u64,
     pattern: Option<Glob>,
     count: usize,
-    /// `NOVALUES`: fields without their values.
+    /// Whether the reply includes the fields' values; `NOVALUES` turns this off.
     pub(super) has_values: bool,
     /// An error in the options; reported only if the key exists.
     flaw: Option<Failure>,

@@ -1,5 +1,5 @@
-//! Random choices. For logged commands they depend only on the entry and the command's position in
-//! it, so all replicas choose the same.
+//! Random choices. A logged command's choices depend only on the log entry and the command's
+//! position in the entry, so all replicas choose the same.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,7 @@ impl Random {
     }
 }
 
-/// If more than one in this many numbers is chosen, a flag per number is cheaper than a tree.
+/// The ratio of all numbers to chosen numbers below which a flag per number is cheaper than a tree.
 const NUMBERS_PER_CHOSEN: usize = 64;
 
 #[cfg(test)]

@@ -265,7 +265,8 @@ impl<'a> Sets<'a> {
         Ok(Self { operation, sets })
     }
 
-    /// Passes the members of an intersection or a difference to `see`, until `see` returns `false`.
+    /// Passes the members of an intersection or a difference to `see`, until `see` returns
+    /// `false`.
     fn sift(&self, see: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
         let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
         let is_in_others = self.operation == Operation::Intersection;

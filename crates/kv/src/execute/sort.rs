@@ -58,7 +58,7 @@ struct Order<'a> {
     offset: i64,
     count: Option<i64>,
     is_descending: bool,
-    /// By bytes, not by numbers.
+    /// Whether elements are compared as bytes, not as numbers.
     is_alpha: bool,
     store: Option<&'a [u8]>,
 }
@@ -86,7 +86,7 @@ impl<'a> Order<'a> {
         Ok(order)
     }
 
-    /// Whether `BY` names the same key for all elements, which means that they are not sorted.
+    /// Whether `BY` names the same key for all elements, which turns sorting off.
     fn is_as_found(&self) -> bool {
         self.by.is_some_and(|by| !shown(by).contains(&b'*'))
     }
@@ -301,18 +301,18 @@ mod tests {
                 list.push(text.as_bytes());
             }
         });
-        pushed.expect("there was none");
+        pushed.expect("the key is new");
         let added = keyspace.edit(slot_of(b"set").into(), b"set", 0, |set: &mut SetEdit| {
             for text in ["b", "a", "10"] {
                 set.put([text.as_bytes()]);
             }
         });
-        added.expect("there was none");
+        added.expect("the key is new");
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
         let scope = Scope { slot: Some(slot_of(words[1])), now_ms: 1, ttl_clock_ms: 1, owned };
         execute::write(&mut keyspace, &scope, args.as_args(), &mut out);
-        String::from_utf8(out).expect("all are texts").replace("\r\n", " ")
+        String::from_utf8(out).expect("the reply is UTF-8").replace("\r\n", " ")
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(super) fn put<'a>(
     Ok(())
 }
 
-/// Adds to the score of a member, and answers with the new one.
+/// Adds to the score of a member, and replies with the new score.
 fn increment(
     call: &mut Writing<'_>,
     options: u8,
@@ -232,11 +232,11 @@ fn rank(
 /// The format of members in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// Without their scores.
+    /// Members without their scores.
     Members,
-    /// Each one followed by its score.
+    /// Each member followed by its score.
     Flat,
-    /// Each one in an array with its score.
+    /// Each member in an array with its score.
     Pairs,
 }
 

@@ -5,7 +5,7 @@ use super::long_double::{Infinite, LongDouble};
 use super::number::parse_i64;
 use crate::args::Args;
 
-/// The longest wait, in milliseconds. Redis adds it to the time of day, which takes 41 bits.
+/// The maximum timeout in milliseconds. Redis adds a timeout to the Unix time, which has 41 bits.
 const LONGEST_MS: i64 = i64::MAX - (1 << 41);
 
 const OUT_OF_RANGE: Failure = Failure::Text(b"ERR timeout is out of range");
@@ -23,7 +23,7 @@ pub(crate) fn seconds(text: &[u8]) -> Result<u64, Failure> {
     in_range(seconds.and_then(LongDouble::thousandfold).map_err(|Infinite| OUT_OF_RANGE)?)
 }
 
-/// A number of milliseconds.
+/// Parses a timeout in milliseconds.
 pub(crate) fn milliseconds(text: &[u8]) -> Result<u64, Failure> {
     in_range(parse_i64(text).ok_or(NO_INTEGER)?)
 }

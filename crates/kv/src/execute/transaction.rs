@@ -1,5 +1,5 @@
-//! The two-phase commit commands with which nodes run a cross-shard transaction (P16). They
-//! identify a transaction by its node, that node's boot, and a number.
+//! The two-phase commit commands with which nodes run a cross-shard transaction (P16). The
+//! commands identify a transaction by its node, that node's incarnation, and a number.
 
 use super::failure::Failure;
 use super::{Lookup, Reading, Writing};
@@ -21,7 +21,7 @@ pub(crate) struct Hold {
     pub(crate) home: u32,
     /// Whether the transaction waits for locked keys.
     pub(crate) waits: bool,
-    /// The client, if it watches keys here.
+    /// The client, if the client watches keys in this shard.
     pub(crate) watcher: Option<Watcher>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn done(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 
 /// `FLOTILLA RUN node incarnation number client [shard ...]`: commits, on the coordinator, a
 /// transaction that holds locks in the listed shards. The joined commands are the coordinator's own
-/// part. They are skipped if the transaction is aborted, or if the client's watch here is broken.
+/// part. The shard skips them if the transaction is aborted, or if a watched key here has changed.
 pub(crate) fn run(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?;
     let watcher = watcher_in(call.args);
@@ -98,8 +98,8 @@ pub(crate) fn run(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     Ok(())
 }
 
-/// `FLOTILLA ATTEMPT node incarnation client`: lets all joined commands run, unless the client's
-/// watch here is broken. The watch stays in place.
+/// `FLOTILLA ATTEMPT node incarnation client`: lets all joined commands run, unless a key that the
+/// client watches in this shard has changed. The watch stays in place.
 pub(crate) fn attempt(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = Watcher::of(call.args).ok_or(WRONG_NAME)?;
     let watches = watcher.client > 0;
@@ -113,7 +113,7 @@ pub(crate) fn attempt(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `FLOTILLA RESOLVE node incarnation number`: replies whether a transaction is committed, and
-/// aborts it if not. Releases the transaction's locks in this shard.
+/// aborts an uncommitted one. Releases the transaction's locks in this shard.
 pub(crate) fn resolve(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(WRONG_NAME)?;
     call.keyspace.unlock(id);

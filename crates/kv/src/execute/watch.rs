@@ -1,5 +1,5 @@
-//! The commands with which a node registers a client's `WATCH` with a shard. They identify the
-//! client by its node, the incarnation of that node, and the client's number there.
+//! The commands with which a node registers a client's `WATCH` with a shard. The commands identify
+//! the client by its node, the incarnation of that node, and the client's number on that node.
 
 use super::failure::Failure;
 use super::{Lookup, Writing};

@@ -1,4 +1,4 @@
-//! The shard as a whole: counting, listing and removing everything.
+//! Commands on a shard's whole keyspace: counting, listing and removing all keys.
 
 use super::failure::Failure;
 use super::number::integer;
@@ -91,7 +91,7 @@ pub(crate) fn scan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 /// Maximum number of draws that `RANDOMKEY` makes while it hits expired keys.
 const DRAWS_MAX: usize = 100;
 
-/// `RANDOMKEY`: a key, the number of keys it was chosen from, and a random number.
+/// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
 /// [`Combine::Choose`](crate::command::Combine::Choose) uses these to choose among shards.
 pub(crate) fn randomkey(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (database, now_ms) = (call.args.database(), call.scope.now_ms);
@@ -162,7 +162,7 @@ pub fn cursor(text: &[u8]) -> Option<u64> {
     Some(if negative { number.wrapping_neg() } else { number })
 }
 
-/// Keys gathered before their number is known.
+/// Encoded keys of a reply, collected before their number is known.
 #[derive(Default)]
 struct Listed {
     count: usize,

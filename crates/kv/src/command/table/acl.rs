@@ -2,7 +2,7 @@
 
 use super::{NODE, Spec};
 
-/// An `ACL` subcommand with which a client asks about itself or about commands.
+/// An `ACL` subcommand that reports on the client itself or on commands.
 const ACL: Spec = Spec {
     arity: 2,
     flags: &["noscript", "loading", "stale"],

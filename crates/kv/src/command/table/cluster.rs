@@ -1,4 +1,4 @@
-//! The commands of Redis Cluster, answered by the node from the map it knows.
+//! The commands of Redis Cluster, answered by the node from its copy of the slot map.
 
 use super::{NODE, Spec};
 

@@ -416,7 +416,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-/// A command that asks about acknowledged writes.
+/// A command that reports on acknowledged writes.
 const WAIT: Spec = Spec {
     flags: &["noscript"],
     acl_categories: &["@slow", "@connection"],

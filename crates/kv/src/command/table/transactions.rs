@@ -1,4 +1,4 @@
-//! The commands around a transaction.
+//! The commands that control a transaction.
 
 use super::{NODE, Spec};
 

@@ -102,7 +102,7 @@ pub(super) struct ListpackWriter {
 }
 
 impl ListpackWriter {
-    /// Bytes of its elements.
+    /// Returns the total bytes of the elements.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -5,7 +5,7 @@ use super::stream::{self, Stream};
 use crate::execute::failure::Failure;
 use crate::execute::{MAX_REPLY_BYTES, MAX_VALUE_BYTES, WORK_MAX};
 
-/// The types that are written.
+/// The value types that `DUMP` writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Type {
@@ -17,7 +17,7 @@ pub(super) enum Type {
     ExpiringHash = 24,
 }
 
-/// A value that was read.
+/// A value decoded from a payload.
 #[derive(Debug, PartialEq)]
 pub(super) enum Content {
     String(Vec<u8>),
@@ -275,7 +275,7 @@ fn hash_of(texts: Vec<Vec<u8>>) -> Option<Content> {
     Some(Content::Hash(fields))
 }
 
-/// Fields, values and times in turn.
+/// Builds a hash from triples of field, value and expiry.
 fn expiring_hash_of(texts: Vec<Vec<u8>>) -> Option<Content> {
     let mut texts = texts.into_iter();
     let mut fields = Vec::with_capacity(texts.len() / 3);

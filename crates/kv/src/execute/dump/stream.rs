@@ -26,7 +26,7 @@ const TYPES: [(u8, u16); 3] = [(15, 9), (19, 10), (21, 11)];
 
 type Field = (Vec<u8>, Vec<u8>);
 
-/// A stream that was read. Times are Unix milliseconds.
+/// A stream decoded from a payload. Times are Unix milliseconds.
 #[derive(Debug, PartialEq)]
 pub(super) struct Stream {
     entries: Vec<(StreamId, Vec<Field>)>,
@@ -237,7 +237,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Reads a stream after its type byte; `None` if it is malformed.
+/// Reads a stream after its type byte; `None` if the stream is malformed.
 pub(super) fn read(kind: u8, payload: &mut Payload<'_>) -> Option<Stream> {
     let number = TYPES.iter().position(|(known, _)| *known == kind)?;
     let mut entries = Vec::new();

@@ -14,7 +14,7 @@ const STEPS: u32 = 26;
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
 pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 
-/// Metres.
+/// The earth's radius in metres.
 const RADIUS_OF_EARTH: f64 = 6_372_797.560_856;
 
 /// Half of the equator in metres, in the projection used to estimate the initial cell size.
@@ -67,7 +67,7 @@ fn spread(number: u32) -> u64 {
     bits
 }
 
-/// Every second bit of a number, from the lowest on.
+/// Packs the even bits of a number together: the inverse of `spread`.
 fn gathered(bits: u64) -> u32 {
     let mut number = bits & 0x5555_5555_5555_5555;
     for (shift, mask) in [

@@ -13,9 +13,9 @@ use flotilla_resp::encode;
 /// The command being executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
-    /// `GEORADIUS`, and whether it may store.
+    /// `GEORADIUS`, and whether `STORE` is allowed.
     Radius(bool),
-    /// `GEORADIUSBYMEMBER`, and whether it may store.
+    /// `GEORADIUSBYMEMBER`, and whether `STORE` is allowed.
     RadiusByMember(bool),
     Search,
     SearchStore,
@@ -52,7 +52,7 @@ struct Hit<'a> {
     member: &'a [u8],
     score: f64,
     point: Point,
-    /// In the requested unit.
+    /// The distance from the centre, in the requested unit.
     distance: f64,
 }
 
@@ -181,7 +181,7 @@ impl<'a> Asked<'a> {
         Ok(())
     }
 
-    /// Refuses options that don't go together, and a search without a centre or a shape.
+    /// Rejects incompatible options, and a search without a centre or a shape.
     fn check(&self, command: Command, args: Args<'_>) -> Result<(), Failure> {
         if self.store.is_some() && (self.shown.distance || self.shown.score || self.shown.point) {
             return Err(Failure::Text(if command == Command::SearchStore {

@@ -1,4 +1,4 @@
-//! The string of a HyperLogLog, as Redis keeps it.
+//! The string encoding of a HyperLogLog, as in Redis.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -77,7 +77,7 @@ impl Run {
         })
     }
 
-    /// Appends a run, if it has any registers.
+    /// Appends a run, unless the run is empty.
     fn write(value: u8, len: usize, out: &mut Vec<u8>) {
         match (value, len) {
             (_, 0) => {}
@@ -97,7 +97,7 @@ impl<'a> Sketch<'a> {
         Self { bytes: bytes.into() }
     }
 
-    /// Wraps a string, if it has a valid header.
+    /// Wraps a string that has a valid header.
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
         let (header, _) = bytes.split_at_checked(HEADER)?;
         let is_known = match header[4] {

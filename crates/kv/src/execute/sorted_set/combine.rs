@@ -25,7 +25,7 @@ enum Made {
     Difference,
 }
 
-/// How the scores of a member in several sources become one.
+/// The function that combines a member's scores from several sources.
 #[derive(Clone, Copy, Debug, Default)]
 enum Aggregate {
     #[default]
@@ -144,8 +144,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Passes all members with their scores and hashes to `see`, until `see` returns `false`. Large
-    /// sorted sets yield their members in hash order.
+    /// Passes all members with their scores and hashes to `see`, until `see` returns
+    /// `false`. Large sorted sets yield their members in hash order.
     fn visit(self, hasher: &KeyHasher, mut see: impl FnMut(Scored<'a>) -> bool) {
         let hashed =
             |member: Member<'a>, score| Scored { hash: hasher.hash(member.text()), score, member };
@@ -237,7 +237,7 @@ pub(crate) fn sources_flaw(args: Args<'_>) -> Option<Vec<u8>> {
 
 /// The result of combining the sources, whose number is the argument `at`.
 struct Combined<'a> {
-    /// Not sorted by score.
+    /// The result's members, not sorted by score.
     members: Vec<Scored<'a>>,
     has_scores: bool,
 }

@@ -23,7 +23,7 @@ const TRIES_MAX: usize = 100_000;
 /// The largest count of `XAUTOCLAIM`.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// How entries are claimed.
+/// The parameters of an `XCLAIM` or `XAUTOCLAIM`.
 struct Claim<'a> {
     consumer: &'a [u8],
     min_idle_ms: i64,
@@ -33,7 +33,7 @@ struct Claim<'a> {
     count: Option<u64>,
     /// Whether entries that are not pending may be claimed too.
     is_forced: bool,
-    /// The reply has ids only.
+    /// Whether the reply has ids only.
     has_ids_only: bool,
     now_ms: u64,
 }
@@ -93,7 +93,7 @@ impl Claim<'_> {
         Claimed::Yes
     }
 
-    /// Records the consumer's active time, if it has received entries.
+    /// Records the consumer's active time, if the consumer has received entries.
     fn end(&self, group: &mut Group, has_got_some: bool) {
         if has_got_some {
             group.note_consumer(self.consumer, self.now_ms, Some(self.now_ms));

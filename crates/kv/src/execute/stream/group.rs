@@ -195,7 +195,7 @@ fn summary(call: &Reading<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), F
     if are_all_given { Ok(()) } else { Err(Failure::ReplyTooLong) }
 }
 
-/// Which pending entries are listed.
+/// The range and the filters of the pending entries that `XPENDING` lists.
 struct PendingRange<'a> {
     first: StreamId,
     last: StreamId,

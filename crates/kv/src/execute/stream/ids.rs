@@ -8,7 +8,7 @@ use crate::values::stream::StreamId;
 const INVALID: Failure =
     Failure::Text(b"ERR Invalid stream ID specified as stream command argument");
 
-/// No id is longer.
+/// The maximum length of an id in bytes.
 const BYTES_MAX: usize = 127;
 
 /// The id of an entry that is to be added.

@@ -69,7 +69,7 @@ pub(super) fn write_entries<'a>(
     })
 }
 
-/// Appends an entry: its id, and names and values of its fields in turn.
+/// Appends an entry: its id, then the name and the value of each field.
 pub(super) fn write_entry(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
     encode::array_header(out, 2);
     encode::bulk(out, id.to_string());
@@ -144,7 +144,7 @@ impl<'a> Asked<'a> {
         Err(Failure::Syntax)
     }
 
-    /// The argument number of the first key, and how many there are.
+    /// Returns the argument number of the first key, and the number of keys.
     pub(crate) fn keys(self) -> (usize, usize) {
         self.keys
     }
@@ -383,7 +383,7 @@ impl Reader<'_> {
 }
 
 /// A reply with entries by stream key: a map, or pairs in RESP2. If the reply is full, the client
-/// must ask again for the rest.
+/// must request the rest with another command.
 struct Reply<'a> {
     args: Args<'a>,
     streams: usize,
@@ -427,7 +427,7 @@ impl<'a> Reply<'a> {
 pub(super) struct List {
     pub(super) len: usize,
     bytes: Vec<u8>,
-    /// The byte limit; once it is reached, no more elements are added.
+    /// The byte limit, at which the list accepts no more elements.
     room: usize,
 }
 
@@ -436,7 +436,7 @@ impl List {
         Self { room, ..Self::default() }
     }
 
-    /// Adds the element that `write` writes; returns whether it was added. The first always fits.
+    /// Adds the element that `write` writes, or returns `false` if full. The first always fits.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let has_room = self.len == 0 || self.bytes.len() < self.room;
         if has_room {

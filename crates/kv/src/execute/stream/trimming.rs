@@ -24,9 +24,9 @@ const TWO_BORDERS: Failure = Failure::Text(
 /// The entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Border {
-    /// This many entries.
+    /// `MAXLEN`: this number of entries.
     Len(usize),
-    /// The entries from this id on.
+    /// `MINID`: the entries from this id on.
     Id(StreamId),
 }
 
