@@ -1,6 +1,5 @@
-//! The HTTP port: is the node alive, is it ready, what does it say of itself, its figures for
-//! monitors, and copies of its shards for backups. On a thread of its own, so that nobody who asks
-//! takes time from the lane.
+//! The HTTP port: liveness, readiness, status, metrics, and shard snapshots for backups. The port
+//! has its own thread, so that HTTP requests take no time from the lane.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -33,16 +32,16 @@ use crate::tls::{Session, Tls};
 use crate::watch::Watched;
 use crate::worker::spawn;
 
-/// The header that says about how long a copy is at most, bytes.
+/// The header with an approximate upper bound on the size of a copy, bytes.
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
 
-/// So many are served at a time, and others wait: each has a descriptor, and the log needs some.
+/// The most connections served at once; others wait. Each takes a descriptor, which the log needs.
 const CONNECTIONS_MAX: usize = 32;
-/// Who has not sent a whole request after this time is let go.
+/// A client that has not sent a whole request after this time is disconnected.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// And who reads nothing of the answer for so long.
+/// A client that reads nothing of the response for this long is disconnected.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// After the system refused to accept, the next attempt comes so much later.
+/// The delay before retrying a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves the port until the process ends.
@@ -96,10 +95,10 @@ async fn serve(
         let (routes, health, tls) = (routes.clone(), health.clone(), tls.clone());
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).half_close(true);
-        // Where the kernel can't, who never reads keeps the place.
+        // Without kernel support, a client that never reads keeps its connection.
         let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(READ_TIMEOUT));
         tokio::spawn(async move {
-            // Who breaks off has told nobody why.
+            // Errors are ignored: a client may disconnect at any time.
             match covered(socket, tls.as_deref()).await {
                 Some(Covered::Plain(socket)) => {
                     let service = TowerToHyperService::new(routes);
@@ -116,17 +115,17 @@ async fn serve(
     }
 }
 
-/// A connection, whose first byte says what it is.
+/// An accepted connection, plain or TLS according to its first byte.
 enum Covered {
     Plain(TcpStream),
     Tls {
         socket: Box<TlsStream<TcpStream>>,
-        /// Whether the other side has shown the certificate that it may need.
+        /// Whether the client has presented a certificate, or needs none.
         is_known: bool,
     },
 }
 
-/// Does the handshake where there is one to do; `None` for who may not go on.
+/// Runs the TLS handshake if the client begins one. Returns `None` for a rejected client.
 async fn covered(socket: TcpStream, tls: Option<&Tls>) -> Option<Covered> {
     let Some(tls) = tls else { return Some(Covered::Plain(socket)) };
     let mut first = [0];
@@ -140,23 +139,23 @@ async fn covered(socket: TcpStream, tls: Option<&Tls>) -> Option<Covered> {
     Some(Covered::Tls { socket: Box::new(socket), is_known })
 }
 
-/// Everything but the health checks is for clients with a certificate, if those need one.
+/// Rejects a client that lacks a required certificate. Only health checks are open to such clients.
 async fn needs_certificate() -> impl IntoResponse {
-    (StatusCode::FORBIDDEN, "show a client's certificate\n")
+    (StatusCode::FORBIDDEN, "a client certificate is required\n")
 }
 
-/// 200 while the lane turns.
+/// Responds with 200 while the lane runs turns.
 async fn healthz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     if watched.is_alive() {
         (StatusCode::OK, "alive\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the lane has not turned for 30 seconds\n")
+        (StatusCode::SERVICE_UNAVAILABLE, "the event loop has been stuck for 30 seconds\n")
     }
 }
 
-/// 200 when this node knows the map, has loaded its replicas, is not cut off and does not stop;
-/// else the reasons. Shards without a leader and a lack of room are alerts in the lines that
-/// follow: another node would serve no better, and this one takes the deletes that make room.
+/// Responds with 200 if this node knows the map, has loaded its replicas, is not cut off and is not
+/// stopping; otherwise with the reasons. Leaderless shards and a lack of space are only alerts in
+/// further lines: another node would serve no better, and this node accepts deletes to free space.
 async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     match watched.status() {
         _ if watched.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
@@ -166,7 +165,7 @@ async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
             (StatusCode::SERVICE_UNAVAILABLE, starting)
         }
         Some(_) if !watched.is_turning() => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the lane has not turned for seconds\n".to_owned())
+            (StatusCode::SERVICE_UNAVAILABLE, "the event loop is not responding\n".to_owned())
         }
         Some(status) if status.unready.is_empty() => {
             let lines = [vec!["ready".to_owned()], status.shortages, status.waiting_for].concat();
@@ -178,7 +177,7 @@ async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
     }
 }
 
-/// Everything the node says of itself.
+/// Responds with the node's status as JSON.
 async fn status_json(State(watched): State<Arc<Watched>>, headers: HeaderMap) -> Response {
     if let Err(refusal) = authorize(&watched, &headers, Wanted::Status) {
         return refusal;
@@ -188,7 +187,7 @@ async fn status_json(State(watched): State<Arc<Watched>>, headers: HeaderMap) ->
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// The node's figures for Prometheus, to whoever may have its status.
+/// Responds with the node's metrics for Prometheus. Needs the same permission as the status.
 async fn metrics_text(
     State((watched, tls)): State<(Arc<Watched>, Option<Arc<Tls>>)>,
     headers: HeaderMap,
@@ -204,8 +203,8 @@ async fn metrics_text(
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
 
-/// The snapshot file of a shard that has the entry at index `from` in it; else why not: 404 for no
-/// replica here, 409 for another copy under way, 503 for one that can't be made now.
+/// Streams a shard's snapshot that includes the entry at index `from`. Errors: 404 if the node has
+/// no replica, 409 if another copy is in progress, 503 if no snapshot can be taken now.
 async fn backup(
     State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
@@ -238,7 +237,7 @@ async fn pause(
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
 }
 
-/// Begins snapshots of the shards in a list such as `1,4,7` at one moment, and names their indexes.
+/// Begins snapshots of the listed shards (such as `1,4,7`) at one moment; returns their indexes.
 async fn cut(
     State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
     Path(shards): Path<String>,
@@ -253,7 +252,8 @@ async fn cut(
     backups.cut(shards).await.map(Body::new).map_err(|it| refused(&it)).into_response()
 }
 
-/// Whether a request may have data. Before the node has told who its users are, it has no data.
+/// Checks a request's credentials. Until the node has published its users, only the still empty
+/// status is served.
 #[expect(clippy::result_large_err, reason = "the error is the answer")]
 fn authorize(watched: &Watched, headers: &HeaderMap, wanted: Wanted) -> Result<(), Response> {
     let Some(users) = watched.users() else {
@@ -265,16 +265,16 @@ fn authorize(watched: &Watched, headers: &HeaderMap, wanted: Wanted) -> Result<(
     users.check_http(login, wanted).map_err(|withheld| match withheld {
         Withheld::NotLoggedIn => {
             let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"flotilla\"")];
-            let text = "name a user and its password\n";
+            let text = "a user name and password are required\n";
             (StatusCode::UNAUTHORIZED, challenge, text).into_response()
         }
         Withheld::NotAllowed => {
-            (StatusCode::FORBIDDEN, "this user may not have that\n").into_response()
+            (StatusCode::FORBIDDEN, "this user lacks permission for this path\n").into_response()
         }
     })
 }
 
-/// Name and password of a header `Authorization: Basic …` [RFC 7617].
+/// Parses the name and password of a header `Authorization: Basic …` [RFC 7617].
 fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) = header.split_at_checked(6)?;
     let both = scheme.eq_ignore_ascii_case(b"basic ").then(|| from_base64(text.trim_ascii()))??;
@@ -282,7 +282,7 @@ fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((both[..colon].to_vec(), both[colon + 1..].to_vec()))
 }
 
-/// [RFC 4648 §4]
+/// Decodes Base64 [RFC 4648 §4].
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     let digits = text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(text);
     let (mut bits, mut known, mut bytes) = (0_u32, 0, Vec::new());
@@ -307,7 +307,7 @@ fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
 fn refused(refusal: &Refusal) -> (StatusCode, String) {
     match refusal {
         Refusal::NotHere(shard) => {
-            (StatusCode::NOT_FOUND, format!("no replica of shard {shard} is here\n"))
+            (StatusCode::NOT_FOUND, format!("this node has no replica of shard {shard}\n"))
         }
         Refusal::Busy => {
             (StatusCode::CONFLICT, "another backup is being taken from this node\n".to_owned())

@@ -144,7 +144,7 @@ impl LaneEnd {
                 return;
             }
             SnapshotAnswer::Behind(at) => Err(Refusal::NotNow(format!(
-                "shard {}: its replica here is at index {at}, not {}",
+                "shard {}: this node's replica is at index {at}, not {}",
                 ask.shard, ask.from
             ))),
             SnapshotAnswer::Durable(index) => self.hold(log, ask.shard, index),
@@ -323,7 +323,7 @@ impl Making {
         Ok(Self { disk, reader, writer: Some(writer), next: 0 })
     }
 
-    /// The next bytes of the copy; `None` after the end.
+    /// Returns the next bytes of the copy; `None` after the end.
     fn piece(&mut self) -> Result<Option<Vec<u8>>, SnapshotError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         if let Some(content) = self.reader.read(&mut self.disk, self.next)? {
@@ -347,7 +347,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Logs the failure and breaks the connection, so the receiver knows that the copy is incomplete.
 async fn give_up(pieces: &mpsc::Sender<std::io::Result<Bytes>>, reason: String) {
-    say(Level::Warning, format_args!("a copy for a backup can't be made: {reason}"));
+    say(Level::Warning, format_args!("can't copy a snapshot for a backup: {reason}"));
     // The receiver may already have disconnected.
     let _ = pieces.send(Err(std::io::Error::other(reason))).await;
 }
@@ -392,7 +392,7 @@ mod tests {
         let mut bytes = writer.chunk(&[1; 1_000], None);
         let (end, stored) = writer.finish();
         bytes.extend(end);
-        disk.write(&stored.file.name, 0, &bytes).expect("there is room");
+        disk.write(&stored.file.name, 0, &bytes).expect("the disk has space");
         log.snapshot_durable(stored);
         log
     }
@@ -407,15 +407,15 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let mut disk = FileDisk::new(directory.path(), WriteMode::WriteThenSync);
         let mut log = log_with_snapshot(&mut disk);
-        let poll = mio::Poll::new().expect("readiness is known here");
+        let poll = mio::Poll::new().expect("a poller");
         let waker = mio::Waker::new(poll.registry(), mio::Token(0)).expect("a waker");
         let (lane, _admin) = ends(disk, Arc::new(waker));
         assert!(matches!(lane.hold(&mut log, SHARD, Index(4)), Err(Refusal::NotNow(_))));
-        let held = lane.hold(&mut log, SHARD, INDEX).expect("it is there");
+        let held = lane.hold(&mut log, SHARD, INDEX).expect("the snapshot exists");
         log.discard_snapshot(SHARD, INDEX);
         assert!(!removes_snapshot(&mut log));
         drop(held);
-        assert!(!removes_snapshot(&mut log), "the lane has not been told");
+        assert!(!removes_snapshot(&mut log), "the lane has not received the release");
         let Ok(Message::Release { name }) = lane.messages.try_recv() else { panic!("no release") };
         log.release_snapshot(&name);
         assert!(removes_snapshot(&mut log));

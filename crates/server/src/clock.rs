@@ -1,31 +1,31 @@
-//! The two clocks of a lane: one that only goes forward, and the wall's.
+//! The two clocks of a lane: monotonic and wall clock.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use flotilla_node::Now;
 use flotilla_raft::Time;
 
-/// What the monotonic clock shows at the start of the process, so that no time is 0, microseconds.
+/// The monotonic clock's value at process start, so that no time is 0, microseconds.
 const START_MICROS: u64 = 1_000_000;
 
-/// Gives [`Now`].
+/// The source of [`Now`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Instant,
 }
 
 impl Clock {
-    /// A clock that starts now.
+    /// Creates a clock that starts now.
     pub(crate) fn new() -> Self {
         Self { start: Instant::now() }
     }
 
-    /// Both clocks.
+    /// Reads both clocks.
     pub(crate) fn now(&self) -> Now {
         Now { time: self.time(Instant::now()), wall_ms: wall_ms() }
     }
 
-    /// The monotonic clock at `instant`, which is not before the start of the process.
+    /// Converts `instant`, which is not before the start of the process, to monotonic time.
     pub(crate) fn time(&self, instant: Instant) -> Time {
         let micros = instant.saturating_duration_since(self.start).as_micros();
         Time(START_MICROS + u64::try_from(micros).expect("no process runs 500,000 years"))

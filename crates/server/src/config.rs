@@ -1,4 +1,4 @@
-//! What a node of this driver is started with, and how it can fail.
+//! The configuration of a node, and the errors of this driver.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,45 +8,45 @@ use flotilla_shard::{Layout, NodeId};
 
 use crate::tls::TlsConfig;
 
-/// Whether an optional port is to be opened.
+/// The setting of an optional port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortWish {
-    /// The usual distance above the plain port; if that can't be had, a warning and no port.
+    /// The default offset from the plain port. If that port is unavailable, the node only warns.
     Default,
-    /// This one; if it can't be had, the start fails.
+    /// This port. If the port is unavailable, the start fails.
     Asked(u16),
-    /// None.
+    /// No port.
     Off,
 }
 
-/// What a node is started with.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The nodes and shards asked for.
+    /// The requested nodes and shards.
     pub layout: Layout,
-    /// Which of the layout's nodes this is; it listens on that node's address.
+    /// This node's id in the layout, which determines the address to listen on.
     pub me: NodeId,
     /// The IP address to listen on, if not that of the node's address.
     pub bind: Option<IpAddr>,
-    /// A node that is told to stop waits this long while a shard needs it for a majority.
+    /// The longest time that a stopping node waits while a shard needs the node for a majority.
     pub stop_wait: Duration,
     /// The port that `CLUSTER SLOTS` advertises.
     pub cluster_port: PortWish,
     /// The port of the health checks.
     pub http_port: PortWish,
-    /// Certificates, for connections by TLS.
+    /// The certificates for TLS connections.
     pub tls: Option<TlsConfig>,
     /// The directory of this node's data; created if missing.
     pub data: PathBuf,
-    /// Limits and times of the node.
+    /// The node's limits and timeouts.
     pub options: flotilla_node::Options,
     /// Sizes of the log.
     pub storage: flotilla_storage::Options,
-    /// What the process may use of memory, bytes, with all its nodes; `None` for a share of what
-    /// the machine or the container has.
+    /// The memory limit of the process with all its nodes, bytes; `None` for a share of the
+    /// machine's or the container's memory.
     pub max_memory: Option<u64>,
-    /// Says what the process uses, bytes: [`crate::resident_memory`], or what the program's
-    /// allocator knows better.
+    /// Returns the memory usage of the process, bytes: [`crate::resident_memory`], or a more exact
+    /// count from the program's allocator.
     pub used_memory: fn() -> u64,
     /// The process that this one must not outlive.
     pub parent: Option<u32>,
@@ -55,31 +55,31 @@ pub struct Config {
 /// Why a node did not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The layout has no such node, or its address is no `host:port`.
+    /// The layout has no such node, or the node's address is not `host:port`.
     #[error("{0}")]
     Address(String),
-    /// Somebody listens there already.
-    #[error("port {port} on {ip} is in use: stop the program that listens there, or take another")]
+    /// Another program listens on the port.
+    #[error("port {port} on {ip} is in use: stop the program that listens there, or use another")]
     PortInUse {
         /// The address.
         ip: IpAddr,
         /// The port.
         port: u16,
     },
-    /// The port can't be had for another reason.
+    /// The port can't be opened for another reason.
     #[error("can't listen on port {port} of {ip}: {reason}")]
     Port {
         /// The address.
         ip: IpAddr,
         /// The port.
         port: u32,
-        /// What the system says.
+        /// The system's error.
         reason: String,
     },
     /// Certificates or keys can't be used.
     #[error("TLS: {0}")]
     Tls(String),
-    /// Another process works in the data directory.
+    /// Another process has locked the data directory.
     #[error("the data directory {} is in use by another process: stop that one, or name \
              another directory with --data", .0.display())]
     Locked(PathBuf),
@@ -88,44 +88,44 @@ pub enum ServerError {
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// A write or a sync failed, which is final: what the disk holds now is not known.
+    /// A write or a sync failed. This is fatal, because the disk's contents are now unknown.
     #[error(
-        "{0}: the node stops, since nobody knows what the disk holds after a failed write; \
-             start it again once the cause is gone"
+        "{0}: the node stops, because the disk's contents are unknown after a failed write; \
+             fix the cause and restart the node"
     )]
     Disk(String),
-    /// The node has to begin anew with what is on its disk; [`crate::run`] sees to it.
-    #[error("the node has to be started again")]
+    /// The node must restart from its disk; [`crate::run`] handles this.
+    #[error("the node must restart")]
     Restart,
     /// The node has left its cluster.
     #[error("{0}")]
     Left(String),
-    /// What is on disk can't be started with.
-    #[error("the data in {} can't be started with: {reason}", .path.display())]
+    /// Recovery from the data on disk failed.
+    #[error("can't recover the data in {}: {reason}", .path.display())]
     Recovery {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// The node itself refuses to run.
     #[error("{0}")]
     Node(String),
-    /// The operating system refused something that a node can't do without.
+    /// A system call that the node depends on failed.
     #[error("{what}: {source}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system says.
+        /// The system's error.
         source: std::io::Error,
     },
 }
 
 impl ServerError {
-    /// Turns an error of the operating system into one that says what was tried.
+    /// Returns a function that adds the failed operation to a system error.
     pub(crate) fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::System { what, source }
     }

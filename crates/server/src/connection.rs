@@ -1,4 +1,4 @@
-//! One connection: its socket, what it is in the course of, and what has not left yet.
+//! One connection: its socket, its phase and its unsent bytes.
 
 use std::io::{self, Write as _};
 use std::net::Shutdown;
@@ -12,38 +12,37 @@ use crate::network::{HOST_SILENCE, Look, Silence};
 use crate::outbox::Outbox;
 use crate::tls::Session;
 
-/// How long a dial may take.
+/// The time limit of a dial.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the last bytes of a closed connection may wait until some of them leave.
+/// The longest time that flushing a closed connection may make no progress.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the other side of a closed connection may take to say goodbye. Without that wait,
-/// bytes of its own that nobody read would make the system throw away the last ones of ours.
+/// The time that the remote side gets to close its half of a closed connection. Without that wait,
+/// unread incoming bytes would make the kernel discard the last outgoing bytes.
 pub(crate) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client that sends no more, but may still listen, may wait for replies until some
-/// leave.
+/// The longest time that a half-closed client stays connected without being sent any reply.
 pub(crate) const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// What a connection is in the course of.
+/// The lifecycle phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Being connected; the node waits for the outcome.
     Dialing,
-    /// Connected; both nodes show their certificates.
+    /// Connected; the two nodes exchange certificates.
     Handshake,
     /// In use.
     Open,
     /// The other side sends no more, but may wait for replies.
     HalfClosed,
-    /// The node is done with it; the last bytes leave.
+    /// Closed by the node; the last bytes are being sent.
     Flushing,
-    /// Everything has left; the other side is to close.
+    /// All bytes are sent; the remote side has yet to close.
     Goodbye,
 }
 
-/// Who is at the other end.
+/// The kind of the remote side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nobody knows before the first bytes.
+    /// Unknown until the first bytes arrive.
     Unknown,
     /// A client.
     Client,
@@ -51,14 +50,14 @@ pub(crate) enum Kind {
     Peer,
 }
 
-/// What is between the socket and the bytes that the node is told.
+/// The encryption between the socket and the node.
 #[derive(Debug)]
 pub(crate) enum Cover {
-    /// Nothing.
+    /// No encryption.
     None,
-    /// The first byte says whether it is TLS.
+    /// Plain or TLS, as the first byte will show.
     Undecided,
-    /// It must be TLS.
+    /// TLS is required, and the handshake has not begun.
     Required,
     /// TLS.
     Tls(Box<Session>),
@@ -67,54 +66,54 @@ pub(crate) enum Cover {
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Its number.
+    /// The connection's id.
     pub(crate) id: ConnId,
     /// The `host:port` that was dialled, if the host is a name.
     pub(crate) name: Option<Box<str>>,
-    /// Its socket.
+    /// The socket.
     pub(crate) socket: TcpStream,
-    /// What is between the socket and the node.
+    /// The encryption between the socket and the node.
     pub(crate) cover: Cover,
-    /// Who is at the other end.
+    /// The kind of the remote side.
     pub(crate) kind: Kind,
-    /// How many of the first bytes were those that a node begins with.
+    /// The number of received bytes that were compared with the link preface.
     pub(crate) preface_bytes: usize,
-    /// What it is in the course of.
+    /// The lifecycle phase.
     pub(crate) phase: Phase,
-    /// What has not left.
+    /// The unsent bytes.
     pub(crate) outbox: Outbox,
-    /// The socket may have bytes, or its end, to read.
+    /// Whether the socket may have bytes or an end of stream to read.
     pub(crate) readable: bool,
-    /// The other side has shut down its sending half: a short read does not mean that nothing is
-    /// left, since no further event would tell of the end.
+    /// Whether the remote side has shut down its sending half. Reading must then continue after a
+    /// short read, since no further event would report the end of stream.
     pub(crate) read_closed: bool,
-    /// It stands in one of the lists of connections to read from.
+    /// Whether the connection is in one of the lists to read from.
     pub(crate) queued: bool,
-    /// It stands in the list of connections to write to.
+    /// Whether the connection is in one of the lists to write to.
     pub(crate) dirty: bool,
-    /// The node was told that replies pile up here.
+    /// Whether the node was notified that replies are piling up.
     pub(crate) congested: bool,
-    /// The node was told that it reads too little to go on.
+    /// Whether the node was notified that the client exceeds the limit of unread replies.
     pub(crate) overrun: bool,
-    /// The node asked not to read from it.
+    /// Whether the node has paused reading.
     pub(crate) paused: bool,
-    /// Bytes came after the last ones that were sent.
+    /// Whether bytes have arrived since the last send.
     pub(crate) unanswered: bool,
-    /// It was accepted although there is no place for another client.
+    /// Whether the connection was accepted beyond the client limit.
     pub(crate) surplus: bool,
-    /// When the phase ends by itself.
+    /// The time at which the current phase times out.
     pub(crate) deadline: Option<Instant>,
-    /// How long a node's host has said nothing.
+    /// The time for which the remote node's host has not acknowledged data.
     silence: Silence,
 }
 
 impl Connection {
-    /// A connection that was accepted.
+    /// Wraps an accepted socket.
     pub(crate) fn accepted(id: ConnId, socket: TcpStream, kind: Kind) -> Self {
         Self::new(id, socket, kind, Phase::Open)
     }
 
-    /// A connection to a node that is being made.
+    /// Wraps a socket that is connecting to a node.
     pub(crate) fn dialing(id: ConnId, socket: TcpStream, name: Option<&str>) -> Self {
         let mut connection = Self::new(id, socket, Kind::Peer, Phase::Dialing);
         connection.name = name.map(Box::from);
@@ -146,7 +145,7 @@ impl Connection {
         }
     }
 
-    /// Writes what has not left, as far as the socket takes it; says whether any of it has left.
+    /// Writes unsent bytes until the socket would block. Returns whether any were written.
     pub(crate) fn write(&mut self, spent: &mut Vec<Vec<u8>>) -> io::Result<bool> {
         let Cover::Tls(session) = &mut self.cover else {
             let before = self.outbox.len();
@@ -161,12 +160,12 @@ impl Connection {
         }
     }
 
-    /// Whether something is still to leave.
+    /// Whether any bytes are unsent.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.outbox.is_empty() || matches!(&self.cover, Cover::Tls(tls) if tls.has_unsent())
     }
 
-    /// Whether the other side is still to show that it can TLS.
+    /// Whether a TLS handshake is in progress or may still begin.
     pub(crate) fn is_in_handshake(&self) -> bool {
         match &self.cover {
             Cover::None => false,
@@ -175,27 +174,27 @@ impl Connection {
         }
     }
 
-    /// Whether the other side has shown the certificate of a node.
+    /// Whether the remote side has presented a node's certificate.
     pub(crate) fn is_certified_node(&self) -> bool {
         matches!(&self.cover, Cover::Tls(session) if session.is_of_node())
     }
 
-    /// Whether a client has asked something and heard nothing since.
+    /// Whether a client has sent a request and received nothing since.
     pub(crate) fn awaits_answer(&self) -> bool {
         self.kind == Kind::Client && self.unanswered
     }
 
-    /// Whether the node still does what this client asks.
+    /// Whether the node still executes this client's requests.
     pub(crate) fn is_listened_to(&self) -> bool {
         !self.overrun && matches!(self.phase, Phase::Open | Phase::HalfClosed)
     }
 
-    /// Has the kernel end an idle connection to a node whose host is gone. One on which something
-    /// was sent is looked at by [`Network::end_silent_links`](crate::network::Network).
+    /// Enables TCP keepalive, which ends an idle link to a dead host. Links with unacknowledged
+    /// data are checked by [`Network::end_silent_links`](crate::network::Network).
     pub(crate) fn watch_peer(&self) {
         let probes =
             TcpKeepalive::new().with_time(HOST_SILENCE).with_interval(HOST_SILENCE).with_retries(1);
-        // Where the kernel can't, the node's own deadlines still end the link.
+        // Without kernel support, the node's own deadlines still end the link.
         let _ = SockRef::from(&self.socket).set_tcp_keepalive(&probes);
     }
 
@@ -207,24 +206,24 @@ impl Connection {
                 .is_some_and(|look| self.silence.lasts(now, look) >= HOST_SILENCE)
     }
 
-    /// Whether the dial has an outcome: `None` while it has not.
+    /// Returns whether the dial has succeeded; `None` while the dial is in progress.
     pub(crate) fn dial_outcome(&self) -> Option<bool> {
         if !matches!(self.socket.take_error(), Ok(None)) {
             return Some(false);
         }
         match (self.socket.peer_addr(), self.socket.local_addr()) {
-            // A dial to a port of this host that nobody listens on can meet itself.
+            // A dial to an unused port of this host can connect to itself.
             (Ok(peer), Ok(local)) => Some(peer != local),
             (Err(error), _) if error.kind() == io::ErrorKind::NotConnected => None,
             _ => Some(false),
         }
     }
 
-    /// Says that nothing more will be sent, and gives the other side a moment to close.
+    /// Shuts down the sending half, and gives the remote side a moment to close.
     pub(crate) fn say_goodbye(&mut self) {
         if let Cover::Tls(session) = &mut self.cover {
             session.end();
-            // All else has left, so there is room; who misses it is told by the socket's end.
+            // All other bytes are sent, so the alert fits. If not, the shutdown still follows.
             let _ = session.over(&mut self.socket).flush();
         }
         let _ = self.socket.shutdown(Shutdown::Write);

@@ -1,4 +1,4 @@
-//! What a node says on standard error: one line per event, `time level words key=value`.
+//! The node's log on standard error: one line per event, `time level words key=value`.
 
 use std::cell::Cell;
 use std::fmt;
@@ -12,15 +12,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::clock::wall_ms;
 
-/// The same "waiting for" is not repeated earlier than this.
+/// The least interval between "waiting for" lines.
 const WAITING_REPEAT: Duration = Duration::from_secs(2);
 
-/// How much a line matters.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
-    /// In the ordinary course of things.
+    /// Normal operation.
     Info,
-    /// Somebody should look at it.
+    /// An operator should investigate.
     Warning,
     /// The node, or one of its shards, stops.
     Error,
@@ -31,12 +31,12 @@ thread_local! {
     static NODE: Cell<Option<NodeId>> = const { Cell::new(None) };
 }
 
-/// What this thread says from now on is said of this node.
+/// Labels this thread's future log lines with a node.
 pub(crate) fn speak_for(node: NodeId) {
     NODE.set(Some(node));
 }
 
-/// Has a thread that starts speak for whom its starter speaks for.
+/// Wraps the body of a new thread so that the thread inherits the caller's node label.
 pub(crate) fn in_the_same_name<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let node = NODE.get();
     move || {
@@ -45,7 +45,7 @@ pub(crate) fn in_the_same_name<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T
     }
 }
 
-/// Prints one line. A console that is gone is no reason to fail.
+/// Prints one log line. Write errors are ignored.
 pub(crate) fn say(level: Level, text: impl fmt::Display) {
     let level = match level {
         Level::Info => "info",
@@ -61,29 +61,29 @@ pub(crate) fn say(level: Level, text: impl fmt::Display) {
     }
     let unsaid = UNSAID.swap(0, Ordering::Relaxed);
     if unsaid > 0 {
-        let _ = writeln!(console, "{unsaid} lines are missing here: nobody read them");
+        let _ = writeln!(console, "dropped {unsaid} log lines: standard error was blocked");
     }
     let _ = console.write_all(line.as_bytes());
 }
 
-/// Lines that the console had no room for.
+/// The number of lines dropped because standard error would have blocked.
 static UNSAID: AtomicU64 = AtomicU64::new(0);
 
-/// Whether the console takes a line at once. A pipe that nobody empties would hold up who writes,
-/// and a lane that waits answers nobody.
+/// Whether standard error accepts a line without blocking. A pipe that nobody reads would block the
+/// lane, and with the lane all clients.
 fn takes_more(console: &StderrLock<'_>) -> bool {
     let mut console = [PollFd::new(console, PollFlags::OUT)];
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    // What can't be asked is written to, as a console that is gone is.
+    // If the poll fails, write anyway, as to a closed console.
     !matches!(poll(&mut console, Some(&at_once)), Ok(0))
 }
 
-/// Prints a line that somebody should look at, in the form of all others.
+/// Prints a warning in the format of the node's log.
 pub fn warn(text: impl fmt::Display) {
     say(Level::Warning, text);
 }
 
-/// Prints a node's notices, the repeated ones seldom.
+/// Prints a node's notices, and rate-limits repeated ones.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     waiting: Option<(Vec<String>, Instant)>,
@@ -104,12 +104,12 @@ impl Console {
                 say(Level::Info, format_args!("leads shard={shard} term={term}"));
             }
             Notice::Leading { shard, term, leads: false } => {
-                say(Level::Info, format_args!("leads no longer shard={shard} term={term}"));
+                say(Level::Info, format_args!("stopped leading shard={shard} term={term}"));
             }
             Notice::GoesHome { shard } => {
                 say(
                     Level::Info,
-                    format_args!("offers the lead to the preferred node shard={shard}"),
+                    format_args!("transferring leadership to the preferred node shard={shard}"),
                 );
             }
             Notice::Loading { percent } => {
@@ -120,7 +120,7 @@ impl Console {
             Notice::Halted { shard, index, reason } => say(
                 Level::Error,
                 format_args!(
-                    "halted shard={shard} index={index}: {reason}; the shard's other replicas go on"
+                    "halted shard={shard} index={index}: {reason}; the other replicas keep running"
                 ),
             ),
             Notice::Fatal(text) => say(Level::Error, text),
@@ -158,8 +158,8 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// The Gregorian date of a day counted from 1970-01-01: years are counted from March, so that the
-/// leap day is a year's last, in eras of 400 years, which all have 146,097 days.
+/// Returns the Gregorian date of a day counted from 1970-01-01. Years begin in March, so that the
+/// leap day is a year's last, and form eras of 400 years, which all have 146,097 days.
 fn civil_date(days_since_1970: u64) -> (u64, u64, u64) {
     let days = days_since_1970 + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);

@@ -89,12 +89,12 @@ enum Access {
 }
 
 impl FileDisk {
-    /// The files of `directory`.
+    /// Creates a handle for the files of `directory`.
     pub(crate) fn new(directory: &Path, mode: WriteMode) -> Self {
         Self { directory: directory.to_owned(), mode, open: None, supply: Supply::default() }
     }
 
-    /// Another handle for the same directory, for another thread.
+    /// Returns another handle for the same directory, for another thread.
     pub(crate) fn another(&self) -> Self {
         Self::new(&self.directory, self.mode)
     }
@@ -131,7 +131,7 @@ impl FileDisk {
             let file = file.map_err(|error| failed(&path, "open", &error))?;
             self.open = Some((name.to_owned(), access, file));
         }
-        let (_, _, file) = self.open.as_ref().expect("it was opened just now");
+        let (_, _, file) = self.open.as_ref().expect("the file was just opened");
         Ok(file)
     }
 
@@ -178,7 +178,7 @@ impl Disk for FileDisk {
     fn size(&mut self, name: &str) -> Result<u64, DiskError> {
         let path = self.path(name);
         let metadata =
-            std::fs::metadata(&path).map_err(|error| failed(&path, "look at", &error))?;
+            std::fs::metadata(&path).map_err(|error| failed(&path, "stat", &error))?;
         Ok(metadata.len())
     }
 
@@ -271,7 +271,7 @@ fn open_past_cache(path: &Path) -> io::Result<File> {
 fn read_blocks(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let block = BLOCK as u64;
     let first = offset / block * block;
-    let skip = usize::try_from(offset - first).expect("it is below a block");
+    let skip = usize::try_from(offset - first).expect("the remainder is less than a block");
     let mut buffer = AlignedBuffer::zeroed((skip + len).next_multiple_of(BLOCK));
     let mut filled = 0;
     while filled < skip + len {
@@ -331,28 +331,28 @@ mod tests {
             if mode == WriteMode::Direct && disk.create("x", 8192).is_err() {
                 continue;
             }
-            disk.create("log", 3 * BLOCK as u64).expect("there is room");
+            disk.create("log", 3 * BLOCK as u64).expect("the disk has space");
             assert_eq!(disk.size("log"), Ok(3 * BLOCK as u64));
             let mut frame = AlignedBuffer::zeroed(BLOCK);
             frame.fill(7);
-            let log = disk.open_log("log").expect("it was created");
-            log.write_durably(BLOCK as u64, &frame).expect("there is room");
-            let around = disk.read("log", 4090, 4110).expect("it is long enough");
+            let log = disk.open_log("log").expect("the file exists");
+            log.write_durably(BLOCK as u64, &frame).expect("the disk has space");
+            let around = disk.read("log", 4090, 4110).expect("the file is long enough");
             assert_eq!(around[..6], [0; 6]);
             assert!(around[6..4102].iter().all(|&byte| byte == 7));
             assert_eq!(around[4102..], [0; 8]);
             assert!(disk.read("log", 3 * BLOCK as u64 - 1, 2).is_err());
 
-            disk.write("snap.tmp", 0, b"hello ").expect("there is room");
-            disk.write("snap.tmp", 6, b"world").expect("there is room");
-            disk.sync("snap.tmp").expect("it syncs");
-            disk.rename("snap.tmp", "snap").expect("it is there");
-            disk.sync_directory().expect("it syncs");
-            assert_eq!(disk.read("snap", 3, 8).expect("it is long enough"), b"lo world");
+            disk.write("snap.tmp", 0, b"hello ").expect("the disk has space");
+            disk.write("snap.tmp", 6, b"world").expect("the disk has space");
+            disk.sync("snap.tmp").expect("the sync succeeds");
+            disk.rename("snap.tmp", "snap").expect("the path exists");
+            disk.sync_directory().expect("the sync succeeds");
+            assert_eq!(disk.read("snap", 3, 8).expect("the file is long enough"), b"lo world");
             assert!(
                 disk.read("snap.tmp", 0, 1).expect_err("gone").to_string().contains("snap.tmp")
             );
-            disk.remove("snap").expect("it is there");
+            disk.remove("snap").expect("the path exists");
             assert!(!disk.list().expect("readable").contains(&"snap".to_owned()));
         }
     }
@@ -361,20 +361,20 @@ mod tests {
     fn a_file_for_which_there_is_no_room_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join("segment");
-        std::os::unix::fs::symlink("/dev/full", file).expect("there is room");
+        std::os::unix::fs::symlink("/dev/full", file).expect("the disk has space");
         let mut disk = FileDisk::new(directory.path(), WriteMode::WriteThenSync);
-        let error = disk.create("segment", BLOCK as u64).expect_err("it is full");
+        let error = disk.create("segment", BLOCK as u64).expect_err("the disk is full");
         assert!(error.is_no_room(), "{error}");
-        assert_eq!(std::fs::read_dir(directory.path()).expect("it is there").count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("the path exists").count(), 0);
     }
 
     #[test]
     fn a_directory_is_locked_once() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let path = directory.path().join("new/node");
-        let held = lock_directory(&path).expect("it can be created");
+        let held = lock_directory(&path).expect("a new directory");
         assert!(matches!(lock_directory(&path), Err(ServerError::Locked(_))));
         drop(held);
-        lock_directory(&path).expect("it is free again");
+        lock_directory(&path).expect("the lock is released");
     }
 }

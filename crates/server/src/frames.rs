@@ -107,12 +107,12 @@ impl Frames {
         })
     }
 
-    /// The log, for operations that write no frame.
+    /// Returns the log, for operations that write no frame.
     pub(crate) fn log(&mut self) -> &mut Log {
         &mut self.log
     }
 
-    /// The latency of each frame, from its write to the end of its sync.
+    /// Returns the latencies of frames, from the write to the end of the sync.
     pub(crate) fn sync_times(&self) -> &Durations {
         &self.sync_times
     }
@@ -124,7 +124,7 @@ impl Frames {
         self.submit(frame, Some(batch.sequence))
     }
 
-    /// When to seal the last frame; `None` if it is sealed or a write is pending.
+    /// Returns when to seal the last frame; `None` if the frame is sealed or a write is pending.
     pub(crate) fn seal_due(&self) -> Option<Instant> {
         (self.is_idle() && self.log.needs_seal()).then(|| self.last_write + SEAL_AFTER)
     }
@@ -144,12 +144,12 @@ impl Frames {
         self.lacks_file
     }
 
-    /// The name and size of the file that a frame waits for, if an attempt is due. The caller
-    /// creates the file and reports the result to [`Frames::on_file`].
+    /// Returns the name and size of the file that a frame waits for, if an attempt is due. The
+    /// caller creates the file and reports the result to [`Frames::on_file`].
     pub(crate) fn next_file(&mut self, now: Instant) -> Option<(Arc<str>, u64)> {
         let (first, _) = self.waiting.front()?;
         self.file_due.take_if(|due| *due <= now)?;
-        let bytes = first.create.expect("it begins a file");
+        let bytes = first.create.expect("the frame begins a file");
         Some((Arc::clone(&first.file), bytes))
     }
 
@@ -157,7 +157,7 @@ impl Frames {
     pub(crate) fn on_file(&mut self, made: Result<(), String>) -> Result<(), ServerError> {
         if let Err(reason) = made {
             if !self.lacks_file {
-                say(Level::Warning, format_args!("{reason}; the log waits for room"));
+                say(Level::Warning, format_args!("{reason}; log writes wait for free disk space"));
             }
             self.log.give_back();
             (self.lacks_file, self.file_due) = (true, Some(Instant::now() + FILE_RETRY));
@@ -188,7 +188,7 @@ impl Frames {
         Ok(())
     }
 
-    /// The next batch that has become durable.
+    /// Returns the next batch that has become durable.
     pub(crate) fn next_written(&mut self) -> Option<u64> {
         self.written.pop_front()
     }
@@ -267,7 +267,7 @@ impl Frames {
         }
     }
 
-    /// The file of a frame.
+    /// Returns the open segment file of a frame.
     fn segment(&mut self, frame: &FrameWrite) -> Result<Arc<LogFile>, ServerError> {
         match &self.open {
             Some((name, file)) if *name == frame.file => Ok(Arc::clone(file)),
@@ -316,7 +316,7 @@ fn fatal(error: DiskError) -> ServerError {
 #[derive(Debug)]
 struct Outcome {
     result: Result<(), DiskError>,
-    /// How long the write took.
+    /// The duration of the write.
     micros: u64,
     /// The frame's buffer, for reuse.
     data: AlignedBuffer,
@@ -336,7 +336,7 @@ type Writer = Worker<(Arc<LogFile>, FrameWrite), Outcome>;
 mod tests {
     use super::*;
 
-    /// How many writes go to the thread after one that took `micros`.
+    /// Counts the writes that go to the thread after one that took `micros`.
     fn writes_moved(micros: u64) -> usize {
         let quick = std::iter::successors(Some(smoothed(60, micros)), |it| Some(smoothed(*it, 60)));
         quick.take_while(|smoothed| *smoothed >= INLINE_BELOW_MICROS).count()

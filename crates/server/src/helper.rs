@@ -153,7 +153,7 @@ impl Work {
         match unfinished.append(&mut self.disk, &bytes) {
             Ok(()) => Ok(Answer::Appended { shard }),
             Err(error) => {
-                let Unfinished { name, .. } = self.writers.remove(&shard).expect("it was there");
+                let Unfinished { name, .. } = self.writers.remove(&shard).expect("found above");
                 self.give_up(shard, &name, error)
             }
         }
@@ -208,7 +208,7 @@ impl Work {
 
 /// The answer to a job for a snapshot that was already dropped.
 fn dropped(shard: ShardId) -> Answer {
-    Answer::NoRoom { shard, reason: format!("the snapshot of shard {shard} was given up") }
+    Answer::NoRoom { shard, reason: format!("the snapshot of shard {shard} was aborted") }
 }
 
 impl Unfinished {

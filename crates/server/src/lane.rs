@@ -1,10 +1,10 @@
-//! The loop of a lane: look which sockets are ready, give the node what they have, carry out what
-//! it decides.
+//! The event loop of a lane: polls the sockets, passes their events to the node, and executes the
+//! node's outputs.
 //!
-//! A turn: nodes' sockets, new connections, clients' sockets, then the deadline; then the node's
-//! outputs. What is for other nodes leaves **before** the frame of this turn is written, since the
-//! node itself holds back what depends on that. Clients get their replies while another thread
-//! writes the frame, or before the lane does. Nothing else runs on this thread.
+//! A turn handles peer sockets, new connections, client sockets, the timer, and then the node's
+//! outputs. Messages to other nodes are sent **before** the turn's frame is written, since the node
+//! itself holds back messages that depend on the frame. Clients get their replies while another
+//! thread writes the frame, or before the lane does. Nothing else runs on this thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,29 +27,28 @@ use crate::space::Space;
 use crate::usage;
 use crate::watch::{Said, Watched};
 
-/// The lane turns at least this often, so that one that does not is known to be stuck.
+/// The lane runs a turn at least this often, so that the watchdog can detect a stuck lane.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The log is asked for chores no more often than this.
+/// The least interval between runs of the log's housekeeping.
 const CHORES_EVERY: Duration = Duration::from_millis(10);
-/// What the node says of itself is published no more often than this.
+/// The least interval between publications of the node's status.
 const PUBLISH_EVERY: Duration = Duration::from_millis(200);
-/// A timer that is very late waits for so many turns in which nodes' sockets are not read empty.
+/// The most turns for which a very late timer waits until the peer sockets are drained.
 const LATE_TURNS_MAX: u32 = 16;
-/// So often a part of what is cold is read, to see whether it still can be.
+/// The interval between scrubs, which check that a part of the cold data is still readable.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
-/// About so much of it, bytes: a gigabyte in a quarter of an hour.
+/// The approximate size of one scrub, bytes: a gigabyte in a quarter of an hour.
 const SCRUB_BYTES: u64 = 1 << 20;
-/// A chore that failed is tried again so much later.
+/// The delay before retrying a failed chore.
 const CHORE_RETRY: Duration = Duration::from_secs(5);
-/// At a stop, leaderships are given this long to be transferred.
+/// The time allowed for leadership transfers at shutdown.
 const TRANSFERS: Duration = Duration::from_secs(2);
-/// Then clients that have asked something are given this long to get their answers: longer than a
-/// request is held.
+/// The time then allowed for replies to pending requests; longer than the request timeout.
 const LAST_ANSWERS: Duration = Duration::from_secs(5);
-/// The same while a shard has no leader, as when the whole cluster stops.
+/// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
 const LAST_ANSWERS_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
-/// One lane and all it drives.
+/// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
 pub(crate) struct Lane {
     node: Node,
@@ -63,51 +62,51 @@ pub(crate) struct Lane {
     watched: Arc<Watched>,
     console: Console,
     outputs: Vec<Output>,
-    /// Whether anybody reads what is published.
+    /// Whether the HTTP port is open, so that the published status has readers.
     publishes: bool,
     published: Option<Instant>,
     chores_asked: Instant,
     failed_chores: Vec<(Instant, Chore)>,
     /// Files to be removed.
     removals: VecDeque<Chore>,
-    /// Whether one is being removed.
+    /// Whether a file is being removed.
     removing: bool,
     scrubbed: Instant,
-    /// Whether the node was told that the disk is full.
+    /// Whether the node was notified that the disk is full.
     lacked_room: bool,
     space: Space,
     memory: Option<Memory>,
-    /// When the node wanted to be woken, as of the end of the last turn.
+    /// The node's next deadline, as of the end of the last turn.
     due: Time,
-    /// A timer later than this waits until nodes' sockets are read empty, microseconds.
+    /// A timer later than this waits until the peer sockets are drained, microseconds.
     late_micros: u64,
     late_turns: u32,
 }
 
-/// What a lane is put together from.
+/// The components of a lane.
 #[derive(Debug)]
 pub(crate) struct Parts {
-    /// The machine.
+    /// The node's state machine.
     pub(crate) node: Node,
-    /// The clock it was started with.
+    /// The clock that the node was started with.
     pub(crate) clock: Clock,
     /// All sockets.
     pub(crate) network: Network,
     /// The log.
     pub(crate) frames: Frames,
-    /// The thread for snapshots, and whatever is read.
+    /// The thread for snapshots and for all reads.
     pub(crate) helper: Helper,
-    /// Another one for new files of the log, which may be waited for.
+    /// The thread that creates segment files, for which the log may be waiting.
     pub(crate) file_maker: Helper,
-    /// A third one gives back what files take, which it does slowly.
+    /// The thread that removes files, which frees their space slowly.
     pub(crate) remover: Helper,
-    /// What the HTTP port asks for backups.
+    /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
-    /// What other threads see.
+    /// The state shared with other threads.
     pub(crate) watched: Arc<Watched>,
-    /// What there is of the disk.
+    /// The tracker of free disk space.
     pub(crate) space: Space,
-    /// What there is of memory.
+    /// The memory usage and limit of the process.
     pub(crate) memory: Option<Memory>,
     /// Whether the HTTP port is open.
     pub(crate) publishes: bool,
@@ -116,7 +115,7 @@ pub(crate) struct Parts {
 }
 
 impl Lane {
-    /// A lane ready to run.
+    /// Creates a lane that is ready to run.
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts {
             node,
@@ -161,9 +160,9 @@ impl Lane {
         }
     }
 
-    /// Runs until it is asked to stop; then everything on disk is attested.
+    /// Runs until a stop is requested, then seals the log.
     pub(crate) fn run(mut self, stop_wait: Duration) -> Result<(), ServerError> {
-        // The others hear from the first word on which file system this node is.
+        // Measure first, so that the first message to other nodes names this node's file system.
         self.measure(Instant::now());
         self.settle(self.clock.now())?;
         while !self.watched.is_stopping() {
@@ -175,8 +174,8 @@ impl Lane {
     }
 
     fn turn(&mut self) -> Result<(), ServerError> {
-        // A timer fires only if it was due before the sockets were looked at: whoever was away
-        // for long first reads the messages that may make the timer void.
+        // A timer fires only if it was due before the poll: after a long pause, the lane first
+        // reads the messages that may make the timer obsolete.
         let before = self.clock.now();
         let awake = self.wait(before)?;
         self.watched.count_turn();
@@ -190,7 +189,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Other nodes may take one that is busy for so long for dead: somebody should know why.
+    /// Records the turn's duration, and warns if other nodes may have taken this node for dead.
     fn note_turn(&mut self, began: Now) {
         let micros = self.clock.now().time.since(began.time);
         self.node.note_turn(began, micros);
@@ -203,8 +202,8 @@ impl Lane {
         }
     }
 
-    /// Looks at the sockets, and sleeps if nothing is to be done; what can wait comes after. Gives
-    /// the time when it was awake.
+    /// Polls the sockets, sleeping if there is no work, and then does background work. Returns the
+    /// time of waking up.
     fn wait(&mut self, before: Now) -> Result<Now, ServerError> {
         if let Some((name, bytes)) = self.frames.next_file(Instant::now()) {
             self.file_maker.give(Job::Create { name, bytes })?;
@@ -230,10 +229,10 @@ impl Lane {
     }
 
     fn poll(&mut self, timeout: Duration) -> Result<(), ServerError> {
-        self.network.poll(timeout).map_err(ServerError::system("can't look at the sockets"))
+        self.network.poll(timeout).map_err(ServerError::system("can't poll the sockets"))
     }
 
-    /// When something is to be done although no socket is ready.
+    /// Returns the next time at which work is due even if no socket is ready.
     fn deadline(&self, now: Instant) -> Instant {
         let mut until = now + SLEEP_MAX;
         if self.due != Time::NEVER {
@@ -249,7 +248,7 @@ impl Lane {
         if self.due > before.time {
             return;
         }
-        // What was read meanwhile may have put it off.
+        // The messages of this turn may have postponed the deadline.
         let deadline = self.node.deadline();
         if deadline > before.time {
             return;
@@ -263,8 +262,8 @@ impl Lane {
         self.node.handle(now, Event::Wake);
     }
 
-    /// Ends the turn and carries out what the node decides, until nothing follows from it. What
-    /// others wait for to go on comes first: packets to nodes, then the log, then clients' replies.
+    /// Ends the turn and executes the node's outputs, until no more events follow. The most urgent
+    /// work comes first: packets to nodes, then the log, then replies to clients.
     fn settle(&mut self, mut now: Now) -> Result<(), ServerError> {
         loop {
             let mut outputs = std::mem::take(&mut self.outputs);
@@ -294,7 +293,7 @@ impl Lane {
         }
     }
 
-    /// Tells the node of the batches that have become durable; whether there were any.
+    /// Notifies the node of the batches that have become durable. Returns whether there were any.
     fn tell_written(&mut self, now: Now) -> bool {
         let mut any = false;
         while let Some(sequence) = self.frames.next_written() {
@@ -325,8 +324,8 @@ impl Lane {
                 self.read_snapshot(shard, index, number)?;
             }
             Output::Notice(Notice::Restart(reason)) => {
-                say(Level::Warning, format_args!("{reason}; the node starts anew"));
-                // Who was told to stop is done.
+                say(Level::Warning, format_args!("{reason}; restarting the node"));
+                // A stopping node does not restart.
                 if !self.watched.is_stopping() {
                     return Err(ServerError::Restart);
                 }
@@ -360,7 +359,7 @@ impl Lane {
         number: u32,
     ) -> Result<(), ServerError> {
         let Some(file) = self.frames.log().snapshot_at(shard, index).cloned() else {
-            let reason = format!("there is no snapshot of shard {shard} at index {index} any more");
+            let reason = format!("the snapshot of shard {shard} at index {index} no longer exists");
             let event = Event::SnapshotChunk { shard, index, number, result: Err(reason) };
             self.network.tell(event);
             return Ok(());
@@ -369,7 +368,7 @@ impl Lane {
         self.helper.give(Job::Read { file: Box::new(file), number })
     }
 
-    /// What one of the threads for files has done.
+    /// Returns the next result of any helper thread.
     fn next_answer(&self) -> Result<Option<Answer>, ServerError> {
         for thread in [&self.file_maker, &self.remover, &self.helper] {
             if let Some(answer) = thread.take()? {
@@ -379,7 +378,7 @@ impl Lane {
         Ok(None)
     }
 
-    /// Gives the node what the threads for files and the writer thread have done.
+    /// Passes the results of the helper threads and the writer thread to the node.
     fn take_files(&mut self, now: Now) -> Result<(), ServerError> {
         self.frames.collect()?;
         self.tell_written(now);
@@ -397,7 +396,7 @@ impl Lane {
                 }
                 Answer::ChoreFailed(chore, reason) => {
                     self.frames.log().chore_fails(&chore);
-                    say(Level::Warning, format_args!("{reason}; another attempt follows"));
+                    say(Level::Warning, format_args!("{reason}; will retry"));
                     self.failed_chores.push((Instant::now() + CHORE_RETRY, chore));
                     continue;
                 }
@@ -408,7 +407,7 @@ impl Lane {
                 Answer::NoRoom { shard, reason } => {
                     self.space.end(shard, true);
                     self.frames.log().give_back();
-                    say(Level::Warning, format_args!("{reason}; another attempt follows"));
+                    say(Level::Warning, format_args!("{reason}; will retry"));
                     Event::SnapshotFailed { shard }
                 }
                 Answer::Begun { shard, index, kept } => {
@@ -463,7 +462,7 @@ impl Lane {
                 self.removals.push_back(chore);
             } else if matches!(chore, Chore::Prepare { .. }) {
                 if self.frames.lacks_file() {
-                    // There may be room for one file only, and a frame waits for its own.
+                    // The disk may have space for only one file, and a frame waits for its own.
                     self.failed_chores.push((now + CHORE_RETRY, chore));
                 } else {
                     self.file_maker.give(Job::Chore(chore))?;
@@ -478,7 +477,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Tells the node what there is of disk and memory, and the log what of the disk it may have.
+    /// Reports disk space and memory usage to the node, and sets the log's disk budget.
     fn measure(&mut self, now: Instant) {
         let log = self.frames.log();
         let Some(disk) = self.space.measure(log, now) else { return };
@@ -499,7 +498,7 @@ impl Lane {
         }
     }
 
-    /// Has the next file removed, one at a time.
+    /// Starts the removal of the next file, one at a time.
     fn remove_next(&mut self) -> Result<(), ServerError> {
         if !self.removing
             && let Some(chore) = self.removals.pop_front()
@@ -510,7 +509,7 @@ impl Lane {
         Ok(())
     }
 
-    /// What was found damaged while running: an operator reads it, and the node repairs it.
+    /// Logs damage found at runtime, and reports the damage to the node for repair.
     fn tell_damage(&mut self) {
         for damage in self.frames.log().take_damage() {
             say(Level::Warning, &damage);
@@ -528,7 +527,7 @@ impl Lane {
         }
     }
 
-    /// Tells the node when the disk is full, and when there is room again.
+    /// Notifies the node when the disk becomes full, and when space is free again.
     fn note_room(&mut self) {
         let lacks = self.frames.is_full();
         if std::mem::replace(&mut self.lacked_room, lacks) != lacks {
@@ -554,7 +553,8 @@ impl Lane {
         }
     }
 
-    /// Serves on until other nodes lead, and for `patience` at most while a shard needs this node.
+    /// Keeps serving until leadership is transferred, and for at most `patience` while a shard
+    /// needs this node.
     fn hand_over(&mut self, patience: Duration) -> Result<(), ServerError> {
         let (began, now) = (Instant::now(), self.clock.now());
         self.node.begin_stop(now);
@@ -572,7 +572,7 @@ impl Lane {
                 let seconds = patience.as_secs();
                 say(
                     Level::Warning,
-                    format_args!("the stop waits, for {seconds} s at most: {text}"),
+                    format_args!("delaying shutdown for up to {seconds} s: {text}"),
                 );
                 told = reason;
             }
@@ -581,8 +581,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Takes no more clients and requests, gives those waiting their answers, and attests what is
-    /// on disk.
+    /// Stops accepting clients and requests, answers pending requests, and seals the log.
     fn stop(mut self) -> Result<(), ServerError> {
         self.network.stop_listening();
         let began = Instant::now();

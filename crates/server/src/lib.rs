@@ -1,31 +1,31 @@
 //! The driver of real nodes: sockets, threads, clocks and the disk around `flotilla-node`.
 //!
-//! [`run`] starts the nodes of a process, most often one, and returns when it was told to stop
-//! (SIGINT, SIGTERM, the end of its parent) or had to. It decides nothing: what to send, write and
-//! answer is the node's to say, and the simulator drives the same node.
+//! [`run`] starts the nodes of a process, usually one, and returns after a stop request (SIGINT,
+//! SIGTERM, the exit of the parent process) or a fatal error. The driver makes no decisions: the
+//! node determines all messages, writes and replies, and the simulator drives the same node.
 //!
 //! # Threads
 //!
-//! Each node has them all, but for the one of signals:
+//! Each node has all of these threads, except that a process has only one for signals:
 //!
 //! | thread | does |
 //! |---|---|
-//! | lane (the first node's is the caller's) | sockets, the node, frames of the log while the disk is quick |
+//! | lane (the first node's is the caller's) | sockets, the node, frames of the log while the disk is fast |
 //! | log writer | frames of the log while the disk is slow |
 //! | file maker | new segments, for which the log may wait |
-//! | file remover | files that nothing needs any more |
-//! | helper | snapshot files: whatever else may take long and no client waits for |
+//! | file remover | removing obsolete files |
+//! | helper | snapshot files, and other slow work that no client waits for |
 //! | admin | `/healthz`, `/readyz`, `/status.json`, `/metrics`; copies of shards for backups |
-//! | resolver | one lookup of a host name, then it ends |
-//! | certificates | reading TLS certificates again when their files change |
-//! | signals, watchdog | a clean stop; the end of a process whose lane is stuck |
+//! | resolver | one lookup of a host name per thread |
+//! | certificates | reloading TLS certificates when their files change |
+//! | signals, watchdog | clean shutdown; ending a process whose lane is stuck |
 //!
 //! # Invariants
 //!
-//! - What a turn sends leaves before the turn's frame is written; the node holds back what must
-//!   not leave before the frame is durable.
-//! - A failed write or sync ends the process, and is never tried again.
-//! - A frame is reported as written only when the system said that it is durable.
+//! - A turn's messages are sent before the turn's frame is written; the node holds back messages
+//!   that must wait until the frame is durable.
+//! - A failed write or sync ends the process, and is never retried.
+//! - A frame is reported as written only after the system has confirmed that the frame is durable.
 
 mod admin;
 mod backup;

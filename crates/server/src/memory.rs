@@ -1,7 +1,7 @@
-//! How much memory a process uses, and may use.
+//! The memory usage and the memory limit of the process.
 //!
-//! What is used is what the program has asked its allocator for: what was freed can be used again,
-//! also while the system still counts it. The limit leaves room for what comes on top of that.
+//! Usage counts the bytes requested from the allocator: freed memory can be reused, even while the
+//! system still counts it. The limit leaves headroom for overhead.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -14,11 +14,11 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::config::Config;
 
-/// What of the machine's or the container's memory the nodes on it use, unless they are told
-/// otherwise, percent. The rest is for what the allocator can't fill, for the system's buffers of
-/// sockets and files, and for what was under way when the limit was reached.
+/// The default share of the machine's or the container's memory for all nodes there, percent. The
+/// rest is for allocator fragmentation, the kernel's socket and file buffers, and requests in
+/// flight when the limit is reached.
 const SHARE_PERCENT: u64 = 60;
-/// A group of processes without a limit has a number near this one.
+/// A cgroup without a limit reports a number at least this large.
 const NO_LIMIT: u64 = 1 << 60;
 
 /// The memory of this process, which its nodes share.
@@ -30,7 +30,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// What the nodes of a process may use together: what was asked for, or their share.
+    /// Sets the joint limit of the nodes of a process: the configured limit, or their share.
     pub(crate) fn of(config: &Config, nodes_here: usize) -> Self {
         let share = || {
             let all = nodes_beside(&config.layout, config.me).max(nodes_here) as u64;
@@ -44,26 +44,26 @@ impl Memory {
         }
     }
 
-    /// From now on the nodes here may use so many bytes together; 0 for what it was at the start.
+    /// Changes the joint limit of this process's nodes; 0 restores the initial limit.
     pub(crate) fn change_max(&self, bytes: u64) {
         let bytes = if bytes == 0 { self.max_at_start } else { bytes };
         self.max_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// What is used now.
+    /// Returns the current usage and limit.
     pub(crate) fn measure(&self) -> MemoryUse {
         MemoryUse { used_bytes: (self.used)(), max_bytes: self.max_bytes.load(Ordering::Relaxed) }
     }
 }
 
-/// How many nodes of the layout have the address of this one, and so its machine.
+/// Counts the layout's nodes on this node's host.
 fn nodes_beside(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let own = layout.address(me).and_then(host);
     layout.nodes.iter().filter(|address| host(address) == own).count()
 }
 
-/// How much memory a process here can have, bytes: of the machine, its container, or its limits.
+/// Returns the lowest of the machine's memory, the container's limit and the rlimits, bytes.
 fn limit() -> u64 {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
     let own = [Resource::As, Resource::Data].map(|what| getrlimit(what).current);
@@ -73,14 +73,14 @@ fn limit() -> u64 {
     known.min().unwrap_or(u64::MAX)
 }
 
-/// The machine's memory, as `/proc/meminfo` has it.
+/// Parses the machine's total memory from `/proc/meminfo`.
 fn total_of(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
-/// The limits of the control groups that `/proc/self/cgroup` names, and of all above them: version
-/// 2 has one hierarchy, version 1 one for memory. In a container the topmost is its own.
+/// Returns the limits of the cgroups in `/proc/self/cgroup` and of all their ancestors. Version 2
+/// has one hierarchy; version 1 has one for memory. A container sees its own cgroup as the root.
 fn limits_of_groups(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Vec<u64> {
     let mut limits = Vec::new();
     for line in groups.lines() {
@@ -102,8 +102,8 @@ fn limits_of_groups(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Vec
     limits
 }
 
-/// What the system counts as this process's memory, bytes: for programs whose allocator does not
-/// say what is in use.
+/// Returns the resident set size of this process, bytes: for programs whose allocator does not
+/// report its usage.
 pub fn resident_memory() -> u64 {
     let pages = read_to_string("/proc/self/statm")
         .ok()

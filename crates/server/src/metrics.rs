@@ -1,9 +1,8 @@
-//! `GET /metrics`: the node's figures in the text format of OpenMetrics.
+//! `GET /metrics`: the node's metrics in the text format of OpenMetrics.
 //!
-//! Names that begin with `redis_` are those of redis_exporter, so that boards made for Redis work;
-//! what Redis doesn't have begins with `flotilla_`. A sum over all nodes is right: keys are counted
-//! by the leader of their shard, and requests by the node that got them. A figure that the node
-//! doesn't know is left out.
+//! Names that begin with `redis_` are those of redis_exporter, so that Redis dashboards work; all
+//! other names begin with `flotilla_`. Sums over all nodes are correct: keys are counted by the
+//! leader of their shard, and requests by the node that received them. Unknown values are omitted.
 
 mod flotilla;
 mod redis;
@@ -21,19 +20,19 @@ use prometheus_client::registry::Registry;
 
 use crate::watch::Said;
 
-/// What [`text`] is.
+/// The content type of [`text`].
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// All figures of a node; `is_up` says whether its lane turns.
+/// Encodes all metrics of a node; `is_up` is whether the lane is responsive.
 pub(crate) fn text(said: Said, is_up: bool) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures { said, is_up }));
     let mut text = String::new();
-    encode(&mut text, &registry).expect("a String takes everything");
+    encode(&mut text, &registry).expect("writing to a String never fails");
     text
 }
 
-/// What is known when somebody asks.
+/// The values for one scrape.
 #[derive(Debug)]
 struct Figures {
     said: Said,
@@ -51,16 +50,16 @@ impl Collector for Figures {
 /// Names of labels and their values.
 type Labels = Vec<(&'static str, String)>;
 
-/// Takes metrics, one family after the other.
+/// An encoder of metric families.
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
-    /// Something that rises and falls.
+    /// Writes a gauge.
     fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
         self.gauges(name, help, [(Labels::new(), value)])
     }
 
-    /// The same for each of several things.
+    /// Writes a gauge with one value per label set.
     fn gauges<V: EncodeGaugeValue>(
         &mut self,
         name: &str,
@@ -73,12 +72,12 @@ impl Families<'_> {
             .try_for_each(|(labels, value)| family.encode_family(&labels)?.encode_gauge(&value))
     }
 
-    /// Something that only rises while the process runs. `_total` is added to its name.
+    /// Writes a counter, and appends `_total` to its name.
     fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
         self.counters(name, help, [(Labels::new(), value)])
     }
 
-    /// The same for each of several things.
+    /// Writes a counter with one value per label set.
     fn counters<V: EncodeCounterValue>(
         &mut self,
         name: &str,
@@ -91,7 +90,7 @@ impl Families<'_> {
         })
     }
 
-    /// How long something took, in seconds.
+    /// Writes a histogram of durations, in seconds.
     fn histogram(&mut self, name: &str, help: &str, times: &Durations) -> fmt::Result {
         let bound = |micros: Option<u64>| micros.map_or(f64::INFINITY, seconds);
         let buckets: Vec<_> =
@@ -111,7 +110,7 @@ impl Families<'_> {
     }
 }
 
-/// One label.
+/// Creates a set of one label.
 fn label(name: &'static str, value: impl ToString) -> Labels {
     vec![(name, value.to_string())]
 }

@@ -1,9 +1,9 @@
-//! All sockets of a lane: accepting, dialling, reading, writing and closing without waiting.
+//! All sockets of a lane: non-blocking accepting, dialling, reading, writing and closing.
 //!
-//! Readiness is edge-triggered: what a socket was ready for is remembered here until the system
-//! says "not now". Invariants: a connection is in `numbers` exactly while the node knows it; one
-//! that may be read from and is not blocked is in one of the two `ready` lists; one with unsent
-//! bytes is in one of the two `dirty` lists or waits for its socket to become writable.
+//! Readiness is edge-triggered, so this module remembers a socket's readiness until a call would
+//! block. Invariants: a connection is in `numbers` exactly while the node knows the connection; a
+//! readable connection that is not blocked is in one of the two `ready` lists; a connection with
+//! unsent bytes is in one of the two `dirty` lists or waits for its socket to become writable.
 
 mod covered;
 mod inputs;
@@ -30,12 +30,12 @@ pub(crate) use silence::{HOST_SILENCE, Look, Silence};
 
 /// The one buffer that all sockets are read into, bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// A client with more unsent than this is congested, bytes. It is read from all the same: many send
-/// all that they have to ask before they read an answer.
+/// A client with more unsent bytes than this is congested. The lane keeps reading from such a
+/// client, because many clients send all their requests before they read a reply.
 const CLIENT_CONGESTED_BYTES: usize = 1 << 20;
-/// So many looks are taken at a link in the time for which its host may be silent.
+/// The number of checks of a link within the time for which its host may be silent.
 const LOOKS: u32 = 6;
-/// Events taken from the system at once.
+/// The most events per poll.
 const EVENTS: usize = 1_024;
 
 const WAKER: Token = Token(0);
@@ -57,28 +57,28 @@ pub(crate) struct Network {
     ready_clients: Vec<usize>,
     dirty_peers: Vec<usize>,
     dirty_clients: Vec<usize>,
-    /// Memory of bytes that have left since the lane took it last.
+    /// Sent buffers that the lane has not yet returned to the buffer pool.
     spent: Vec<Vec<u8>>,
-    /// Places with a deadline; some may have lost it.
+    /// The indexes of connections with a deadline; some deadlines may have been cleared.
     timed: Vec<usize>,
-    /// What happened while outputs were carried out.
+    /// The events that arose while outputs were executed.
     news: VecDeque<Event<'static>>,
     buffer: Box<[u8]>,
-    /// Certificates, if there are any.
+    /// The TLS certificates, if configured.
     tls: Option<Arc<Tls>>,
-    /// What the last sealed bytes said.
+    /// The buffer for decrypted bytes.
     opened: Vec<u8>,
-    /// So many more steps of handshakes are taken in this turn.
+    /// The number of handshake steps still allowed in this turn.
     handshakes_left: usize,
     refusals: Refusals,
     accepted: u64,
     accepted_open: usize,
     accepted_max: usize,
-    /// Another thread has something for the lane.
+    /// Whether another thread has woken the lane.
     woken: bool,
-    /// Clients are not read from any more.
+    /// Whether reading from clients has stopped.
     stopping: bool,
-    /// When links were looked at last whose hosts may be gone.
+    /// The time of the last check for links to dead hosts.
     links_seen: Instant,
 }
 
@@ -86,14 +86,14 @@ pub(crate) struct Network {
 struct Listener {
     socket: TcpListener,
     face: Face,
-    /// Whether it takes TLS only.
+    /// Whether the port accepts only TLS.
     only_tls: bool,
     ready: bool,
     retry_at: Option<Instant>,
 }
 
 impl Network {
-    /// Sockets for at most `accepted_max` accepted connections.
+    /// Creates a network for at most `accepted_max` accepted connections.
     pub(crate) fn new(accepted_max: usize) -> io::Result<Self> {
         let (readiness, waker) = Readiness::new(WAKER)?;
         Ok(Self {
@@ -126,17 +126,17 @@ impl Network {
         })
     }
 
-    /// How many connections are accepted at most.
+    /// Returns the limit of accepted connections.
     pub(crate) fn accepted_max(&self) -> usize {
         self.accepted_max
     }
 
-    /// Ends the wait of [`Network::poll`] from other threads.
+    /// Returns the waker with which other threads interrupt [`Network::poll`].
     pub(crate) fn waker(&self) -> Arc<Waker> {
         Arc::clone(&self.waker)
     }
 
-    /// Takes TLS from now on, on all ports.
+    /// Enables TLS on all ports.
     pub(crate) fn take_tls(&mut self, tls: Arc<Tls>) {
         self.tls = Some(tls);
     }
@@ -147,7 +147,7 @@ impl Network {
         self.listen_as(socket, face, only_tls)
     }
 
-    /// The same on a port that takes TLS only.
+    /// Accepts only TLS connections on a port.
     pub(crate) fn listen_for_tls(&mut self, socket: std::net::TcpListener) -> io::Result<()> {
         self.listen_as(socket, Face::Plain, true)
     }
@@ -166,21 +166,21 @@ impl Network {
         Ok(())
     }
 
-    /// Accepts no more, and reads no more from clients.
+    /// Stops accepting connections and reading from clients.
     pub(crate) fn stop_listening(&mut self) {
         self.listeners.clear();
         self.ready_clients.clear();
         self.stopping = true;
     }
 
-    /// Whether a client has asked something and heard nothing since, or not all of it has left.
+    /// Whether any client waits for a reply or has unsent bytes.
     pub(crate) fn owes_answers(&self) -> bool {
         self.places.iter().flatten().any(|connection| {
             connection.kind == Kind::Client && (connection.unanswered || connection.has_unsent())
         })
     }
 
-    /// Looks which sockets are ready, and waits up to `timeout` until one is.
+    /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(crate) fn poll(&mut self, timeout: Duration) -> io::Result<()> {
         let mut seen = std::mem::replace(&mut self.seen, Seen::with_capacity(0));
         self.readiness.look(timeout, &mut seen)?;
@@ -208,19 +208,19 @@ impl Network {
             || self.listeners.iter().any(|listener| listener.ready)
     }
 
-    /// Whether something of a node's is to be read.
+    /// Whether a peer socket has bytes to read.
     pub(crate) fn peers_ready(&self) -> bool {
         !self.ready_peers.is_empty()
     }
 
-    /// When something is to be done even if no socket becomes ready.
+    /// Returns the next time at which work is due even if no socket becomes ready.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
         let phases = self.timed.iter().filter_map(|&at| self.places[at].as_ref()?.deadline);
         retries.chain(phases).chain(self.resolver.deadline()).min()
     }
 
-    /// Ends links to hosts that are gone; to be called at least every second.
+    /// Closes links to dead hosts. Call this at least every second.
     pub(crate) fn end_silent_links(&mut self, now: Instant) {
         if now.saturating_duration_since(self.links_seen) < HOST_SILENCE / LOOKS {
             return;
@@ -252,7 +252,7 @@ impl Network {
         self.queue(at);
     }
 
-    /// Whether a connection is not to be read from for now.
+    /// Whether reading from a connection is suspended.
     fn is_blocked(&self, at: usize) -> bool {
         self.places[at].as_ref().is_some_and(|connection| {
             let client = connection.kind != Kind::Peer;
@@ -260,7 +260,7 @@ impl Network {
         })
     }
 
-    /// Puts a connection into its list of those to read from, unless it is blocked.
+    /// Queues a readable connection for reading, unless the connection is blocked.
     fn queue(&mut self, at: usize) {
         let blocked = self.is_blocked(at);
         let Some(connection) = self.places[at].as_mut() else { return };
@@ -271,7 +271,7 @@ impl Network {
         }
     }
 
-    /// Frees a place; the socket closes. A place that is still in a list is skipped there.
+    /// Removes a connection from the table and from all lists, and closes its socket.
     fn remove(&mut self, at: usize) {
         let Some(connection) = self.places[at].take() else { return };
         self.numbers.remove(&connection.id);
@@ -320,7 +320,7 @@ impl Network {
     }
 }
 
-/// What the connection at a place is called in events.
+/// Returns the poll token of the connection at this index.
 fn token(at: usize) -> Token {
     Token(FIRST_CONNECTION + at)
 }

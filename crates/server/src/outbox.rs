@@ -139,9 +139,9 @@ mod tests {
                 outbox.write_to(&mut socket, &mut spent).expect("a full socket is no error");
             }
             socket.room = usize::MAX;
-            outbox.write_to(&mut socket, &mut spent).expect("there is room");
+            outbox.write_to(&mut socket, &mut spent).expect("the socket has space");
             assert!(outbox.is_empty());
-            assert_eq!(spent.len(), 6, "the memory of each piece comes back");
+            assert_eq!(spent.len(), 6, "every buffer is returned for reuse");
             assert_eq!(socket.got, expected);
         }
     }
@@ -153,7 +153,7 @@ mod tests {
             outbox.push(vec![b'x'; JOIN_BYTES], &mut spent);
         }
         let mut socket = Narrow { got: Vec::new(), room: usize::MAX, step: usize::MAX };
-        outbox.write_to(&mut socket, &mut spent).expect("there is room");
+        outbox.write_to(&mut socket, &mut spent).expect("the socket has space");
         assert_eq!(socket.got.len(), 200 * JOIN_BYTES);
     }
 }

@@ -1,8 +1,8 @@
-//! Which addresses are this machine's, and on which of them a node listens.
+//! Finds the addresses of this machine, and the address on which a node listens.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
-/// The addresses for which `host:port` stands now; none if the name is not known.
+/// Resolves `host:port`; returns no addresses if the name is unknown.
 pub fn resolve(address: &str) -> Vec<SocketAddr> {
     address.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
 }
@@ -12,11 +12,11 @@ pub fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The IP address on which the node at `address` listens, in a cluster with the nodes `others`.
+/// Returns the IP address on which the node at `address` listens, in a cluster with `others`.
 ///
-/// A host name may come to stand for another address, and many systems map their own name to a
+/// A host name may later resolve to another address, and many systems map their own name to a
 /// loopback address. So a node with a name listens on all addresses, unless all names of its
-/// cluster stand for loopback addresses.
+/// cluster resolve to loopback addresses.
 pub(crate) fn listening_ip(address: &str, others: &[String]) -> IpAddr {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return address.ip();

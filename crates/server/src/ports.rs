@@ -1,9 +1,9 @@
-//! Opening the ports: one is required, three are optional; and connecting to those of others.
+//! Opens a node's ports, one required and three optional, and connects to other nodes.
 //!
-//! A connection gets a port from the system, which on one host may be that of a node that is down:
-//! it may even meet itself there. Who listens later must have the port all the same, also in the
-//! minute for which the system remembers a connection that is over. So all of ours are made with
-//! `SO_REUSEADDR`, which says just that; those of other programs are waited for.
+//! The ephemeral port of an outgoing connection may be the port of a stopped node on the same host;
+//! the connection may even connect to itself. That node must still be able to listen later, also
+//! during the connection's minute in `TIME_WAIT`. So all outgoing sockets set `SO_REUSEADDR`, which
+//! allows that. If another program's connection has the port, the node waits.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -15,18 +15,17 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::config::{PortWish, ServerError};
 use crate::console::{Level, say};
 
-/// The default cluster port is the plain port and this.
+/// The offset of the default cluster port from the plain port.
 pub const CLUSTER_PORT_DISTANCE: u16 = 1_000;
-/// The default HTTP port is the plain port and this.
+/// The offset of the default HTTP port from the plain port.
 pub const HTTP_PORT_DISTANCE: u16 = 20_000;
 
-/// Connections that may wait to be accepted.
+/// The most connections that may wait to be accepted.
 const BACKLOG: i32 = 1_024;
 
-/// A port on which nobody listens is waited for as long: the system remembers a connection that is
-/// over for a minute.
+/// The longest wait for a port that is in use but has no listener: `TIME_WAIT` lasts a minute.
 const PATIENCE: Duration = Duration::from_secs(70);
-/// One that the node can do without is not waited for longer than this.
+/// The longest wait for a port that the node can do without.
 const LITTLE_PATIENCE: Duration = Duration::from_secs(2);
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
@@ -34,21 +33,21 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 /// The open ports of a node.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// The required one.
+    /// The required port.
     pub(crate) plain: TcpListener,
-    /// The one that `CLUSTER SLOTS` advertises.
+    /// The port that `CLUSTER SLOTS` advertises.
     pub(crate) cluster: Option<TcpListener>,
-    /// The one that takes TLS only.
+    /// The port that accepts only TLS.
     pub(crate) tls: Option<TcpListener>,
-    /// The one of the health checks.
+    /// The port of the health checks.
     pub(crate) http: Option<TcpListener>,
-    /// What an operator should know about ports that were not opened.
+    /// Warnings about ports that were not opened.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Ports {
-    /// Opens them; an error names the first that was asked for and can't be had.
-    /// `nodes` are the addresses of all nodes; `waits` says whether to go on waiting for a port.
+    /// Opens the ports; an error names the first requested port that is unavailable. `nodes` are
+    /// the addresses of all nodes; `waits` returns whether to keep waiting for a port.
     pub(crate) fn open(
         address: SocketAddr,
         (cluster, http): (PortWish, PortWish),
@@ -66,7 +65,7 @@ impl Ports {
             PortWish::Default => Ok(default_port(address, distance, nodes, &try_to_listen)
                 .map_err(|error| {
                     let flag = str::to_lowercase(name);
-                    let advice = format!("another --port avoids that, or --{flag}-port of `run`");
+                    let advice = format!("use another --port, or --{flag}-port of `run`");
                     warnings.push(format!("no {name} port ({error}): {advice}"));
                 })
                 .ok()),
@@ -77,13 +76,13 @@ impl Ports {
         Ok(Self { plain, cluster, tls, http, warnings })
     }
 
-    /// The number of an optional port, 0 if it is off.
+    /// Returns the number of an optional port, or 0 if the port is off.
     pub(crate) fn number(port: Option<&TcpListener>) -> u16 {
         port.and_then(|listener| listener.local_addr().ok()).map_or(0, |address| address.port())
     }
 }
 
-/// Opens the port at that distance from the plain one, unless a node of the cluster needs it.
+/// Opens the port at this offset from the plain port, unless another node of the cluster needs it.
 fn default_port(
     plain: SocketAddr,
     distance: u16,
@@ -98,17 +97,17 @@ fn default_port(
     let port = plain.port().checked_add(distance).ok_or_else(|| refused("ports end at 65535"))?;
     let wanted = Ok(SocketAddr::new(ip, port));
     if nodes.iter().any(|node| node.parse() == wanted) {
-        return Err(refused("another node of the cluster has it"));
+        return Err(refused("another node of the cluster uses this port"));
     }
     listen(ip, port)
 }
 
-/// Listens on a port, and waits for it if only a connection that is over still has it.
+/// Listens on a port, and waits if only a connection, not a listener, occupies the port.
 pub fn listen(ip: IpAddr, port: u16) -> Result<TcpListener, ServerError> {
     listen_while(ip, port, PATIENCE, &|| true)
 }
 
-/// The same, for so long and while `waits` says so.
+/// Like `listen`, but waits for at most `patience`, and only while `waits` returns true.
 fn listen_while(
     ip: IpAddr,
     port: u16,
@@ -134,15 +133,15 @@ fn listen_while(
     }
 }
 
-/// Whether some program listens on a port; also true where the system does not tell.
+/// Whether some program listens on a port; also true if the system does not report listeners.
 fn has_listener(port: u16) -> bool {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
     let mut rows = tables.iter().flatten().flat_map(|table| table.lines());
     tables.iter().all(Result::is_err) || rows.any(|row| is_listener(row, port))
 }
 
-/// Whether a row of `/proc/net/tcp` is that of a listener on a port: the second field is its
-/// address in hex, the fourth its state, 0A for one that listens.
+/// Whether a row of `/proc/net/tcp` is a listener on a port. The second field is the address in
+/// hex, and the fourth is the state, 0A for a listener.
 fn is_listener(row: &str, port: u16) -> bool {
     let mut fields = row.split_whitespace().skip(1);
     let address = fields.next().and_then(|address| address.rsplit_once(':'));
@@ -150,7 +149,7 @@ fn is_listener(row: &str, port: u16) -> bool {
     its_port == Some(port) && fields.nth(1) == Some("0A")
 }
 
-/// Begins to connect to `address`: the socket is not waited for.
+/// Begins a non-blocking connect to `address`.
 pub(crate) fn begin_to_connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = connecting_socket(address)?;
     socket.set_nonblocking(true)?;
@@ -160,7 +159,7 @@ pub(crate) fn begin_to_connect(address: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-/// Connects to `address`, which may take so long.
+/// Connects to `address` within `timeout`.
 pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     let socket = connecting_socket(address)?;
     socket.connect_timeout(&address.into(), timeout)?;
@@ -171,7 +170,7 @@ pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> 
     Ok(stream)
 }
 
-/// A socket whose port may be taken by who listens.
+/// Creates a socket whose port a listener may still bind.
 fn connecting_socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -205,7 +204,7 @@ mod tests {
 
     fn taken() -> (TcpListener, u16) {
         let listener = listen(LOCALHOST, 0).expect("some port is free");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("the socket is bound").port();
         (listener, port)
     }
 
@@ -216,7 +215,7 @@ mod tests {
             let address = SocketAddr::new(LOCALHOST, plain);
             Ports::open(address, (cluster, PortWish::Off), None, &[], &|| true)
         };
-        let error = open(port, PortWish::Off).expect_err("it is taken");
+        let error = open(port, PortWish::Off).expect_err("the port is in use");
         assert!(error.to_string().starts_with(&format!("port {port} on 127.0.0.1 is in use")));
         assert!(matches!(open(0, PortWish::Asked(port)), Err(ServerError::PortInUse { .. })));
     }
@@ -231,24 +230,24 @@ mod tests {
         drop(held);
         let plain = SocketAddr::new(LOCALHOST, port - 1);
         let nodes = [plain, SocketAddr::new(LOCALHOST, port)].map(|node| node.to_string());
-        let error = default_port(plain, 1, &nodes, &listen).expect_err("it is listed");
+        let error = default_port(plain, 1, &nodes, &listen).expect_err("a node has the port");
         assert!(error.to_string().contains("another node"), "{error}");
-        default_port(plain, 1, &nodes[..1], &listen).expect("it is free");
+        default_port(plain, 1, &nodes[..1], &listen).expect("the port is free");
     }
 
-    /// A node that came back was refused its port, which a dial of another node had got.
+    /// A restarting node must get its port even if another node's dial uses that port.
     #[test]
     fn a_link_does_not_keep_a_listener_from_its_port() {
         let is_given = |begin: fn(SocketAddr) -> io::Result<TcpStream>| {
             let (_other, port) = taken();
-            let link = begin(SocketAddr::new(LOCALHOST, port)).expect("it listens");
-            let own = link.local_addr().expect("it has a port").port();
+            let link = begin(SocketAddr::new(LOCALHOST, port)).expect("the port is open");
+            let own = link.local_addr().expect("a local address").port();
             let while_open = listen_once(LOCALHOST, own).is_ok();
-            // Who closes first is remembered for a minute.
+            // The side that closes first stays in `TIME_WAIT` for a minute.
             drop(link);
             while_open && listen_once(LOCALHOST, own).is_ok()
         };
-        // Connections that others have had lately may share the port: then it is not given.
+        // Recent connections of other programs may share the port and make an attempt fail.
         let attempts = 2_000;
         assert!((0..attempts).any(|_| is_given(begin_to_connect)));
         let open = |address| connect(address, Duration::from_secs(5));
@@ -258,18 +257,18 @@ mod tests {
     #[test]
     fn a_port_on_which_nobody_listens_is_waited_for() {
         let holder = TcpListener::bind((LOCALHOST, 0)).expect("some port is free");
-        let port = holder.local_addr().expect("it is bound").port();
+        let port = holder.local_addr().expect("the socket is bound").port();
         assert!(has_listener(port));
         drop(holder);
         assert!(!has_listener(port));
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("there are sockets");
-        socket.bind(&SocketAddr::new(LOCALHOST, port).into()).expect("it is free");
+        socket.bind(&SocketAddr::new(LOCALHOST, port).into()).expect("the port is free");
         let holder = std::cell::Cell::new(Some(socket));
         let waits = || {
             holder.take();
             true
         };
-        listen_while(LOCALHOST, port, PATIENCE, &waits).expect("it was let go");
-        assert!(holder.take().is_none(), "it had to be waited for");
+        listen_while(LOCALHOST, port, PATIENCE, &waits).expect("the port was released");
+        assert!(holder.take().is_none(), "the listener had to wait");
     }
 }

@@ -137,7 +137,7 @@ fn durability_of_overlay(
     kind_of: impl Fn(&str) -> Option<u32>,
 ) -> (Durability, Option<&'static str>) {
     if options.iter().any(|option| matches!(*option, "volatile" | "fsync=volatile")) {
-        return (Durability::No, Some("an overlay that is mounted volatile leaves out all syncs"));
+        return (Durability::No, Some("an overlay that is mounted volatile skips all syncs"));
     }
     let upper = options.iter().find_map(|option| option.strip_prefix("upperdir="));
     match upper.and_then(kind_of) {
@@ -146,12 +146,12 @@ fn durability_of_overlay(
         // In a container the path belongs to the host.
         None => (
             Durability::Unknown,
-            Some("what is below this overlay can't be seen from here: use a volume"),
+            Some("the file system below this overlay is not visible: use a volume"),
         ),
     }
 }
 
-/// The reason why a file system loses everything on a power loss, if it does.
+/// Returns the reason why a file system loses everything on a power loss, if it does.
 fn in_memory(kind: u32) -> Option<&'static str> {
     match kind {
         TMPFS => Some("tmpfs keeps everything in memory"),
@@ -160,12 +160,12 @@ fn in_memory(kind: u32) -> Option<&'static str> {
     }
 }
 
-/// The type numbers have 32 bits; the field is a signed word of the machine's width.
+/// Returns the file system's type number, which has 32 bits; the field is a signed machine word.
 fn kind(found: &StatFs) -> u32 {
     found.f_type as u32
 }
 
-/// The mount options of the overlay file system on this device.
+/// Returns the mount options of the overlay file system on this device.
 fn overlay_options(mountinfo: &str, major: u32, minor: u32) -> Option<Vec<&str>> {
     let device = format!("{major}:{minor}");
     let mount = mountinfo.lines().find(|line| line.split(' ').nth(2) == Some(&device))?;
@@ -180,22 +180,22 @@ mod tests {
     #[test]
     fn the_probe_measures_and_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        let probe = Probe::look_at(directory.path()).expect("it is writable");
+        let probe = Probe::look_at(directory.path()).expect("a writable directory");
         assert!(probe.sync_micros < 10_000_000);
-        assert_eq!(std::fs::read_dir(directory.path()).expect("it is there").count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("the path exists").count(), 0);
     }
 
     #[test]
     fn a_disk_without_room_for_the_probe_is_taken_for_a_usual_one() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join(PROBE_FILE);
-        std::os::unix::fs::symlink("/dev/full", file).expect("there is room");
+        std::os::unix::fs::symlink("/dev/full", file).expect("the disk has space");
         let probe = Probe::look_at(directory.path()).expect("a node can start there");
         assert_eq!(
             (probe.mode, probe.sync_micros),
             (WriteMode::WriteThenSync, UNKNOWN_SYNC_MICROS)
         );
-        assert_eq!(std::fs::read_dir(directory.path()).expect("it is there").count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("the path exists").count(), 0);
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
             22 1 254:0 / / rw - ext4 /dev/vda rw\n\
             99 22 0:51 / /data rw,relatime - overlay overlay rw,lowerdir=/l,upperdir=/u,workdir=/w";
         assert_eq!(overlay_options(mountinfo, 0, 52), None);
-        let options = overlay_options(mountinfo, 0, 51).expect("it is mounted");
+        let options = overlay_options(mountinfo, 0, 51).expect("the mount is listed");
         let on = |kind| durability_of_overlay(&options, |upper| (upper == "/u").then_some(kind)?).0;
         assert_eq!(on(Some(0xef53)), Durability::Yes);
         assert_eq!(on(Some(TMPFS)), Durability::No);

@@ -1,9 +1,8 @@
-//! A process and its nodes: each node has a thread of its own, its lane.
+//! A process and its nodes: each node has its own thread, its lane.
 //!
-//! They share nothing but the process, and talk to each other as nodes of different machines do. So
-//! there is no lock between them, and nothing about them that the simulator, which knows only
-//! nodes, has not seen. They end together: when the process is told to stop, and when one of them
-//! has to.
+//! The nodes share nothing but the process, and communicate like nodes on different machines. So
+//! they need no locks, and have no behaviour that the simulator, which knows only nodes, does not
+//! cover. They stop together: on a stop request, or when one of them fails.
 
 use std::os::unix::process::CommandExt as _;
 use std::panic::resume_unwind;
@@ -24,11 +23,11 @@ use crate::watch::Watched;
 use crate::worker::{Wake, spawn};
 use crate::{console, guard};
 
-/// Runs nodes until the process is told to stop. Errors are final; a caller prints them and exits
-/// with 1.
+/// Runs nodes until the process receives a stop request. Errors are fatal; the caller prints the
+/// error and exits with 1.
 ///
-/// A node whose disk has become another one (P4) begins anew as the same process, by the command
-/// line that it was started with, and the others with it.
+/// If a node's disk has been replaced (P4), the process re-executes its original command line,
+/// which restarts all its nodes.
 pub fn run(nodes: Vec<Config>) -> Result<(), ServerError> {
     match run_once(nodes) {
         Err(ServerError::Restart) => Err(start_again()),
@@ -36,14 +35,14 @@ pub fn run(nodes: Vec<Config>) -> Result<(), ServerError> {
     }
 }
 
-/// Replaces this process by a new one of the same program; comes back with an error only.
+/// Re-executes this program in the same process; returns only on failure.
 fn start_again() -> ServerError {
-    // Also where the program was replaced by a newer one since.
+    // `/proc/self/exe` works even if a newer program has replaced the file.
     let mut arguments = std::env::args_os();
     let mut program = Command::new("/proc/self/exe");
     program.arg0(arguments.next().unwrap_or_default());
     let error = program.args(arguments).exec();
-    ServerError::system("can't start this program again")(error)
+    ServerError::system("can't restart this program")(error)
 }
 
 fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
@@ -74,7 +73,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
         let ended = run_node(&node, network, Arc::clone(&watched), memory.clone());
         watched.end();
         if matches!(ended, Err(ServerError::Left(_))) && parent.is_some() {
-            // `up` starts all nodes that it has founded, and goes on with those that are members.
+            // `up` starts all nodes that it has founded, and keeps running the remaining members.
             say(Level::Info, format_args!("node {} has left the cluster", node.me));
             std::mem::forget(all_end);
             return Ok(());
@@ -83,12 +82,12 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
             lanes.hurry();
         }
         if several && let Err(error) = &ended {
-            // The others may take a while to stop.
+            // Log the error now, because the other nodes may take a while to stop.
             say(Level::Error, error);
         }
         ended
     };
-    // The first has the thread that is there already.
+    // The first node runs on the calling thread.
     let mut ready = ready.into_iter();
     let Some(first) = ready.next() else { return Ok(()) };
     let ended = thread::scope(|scope| {
@@ -105,7 +104,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
         for thread in threads {
             let other = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
             ended = match (ended, other) {
-                // Nothing is tried again where something has failed.
+                // A failure takes precedence over a restart.
                 (Err(ServerError::Restart), Err(error)) => Err(error),
                 (ended, other) => ended.and(other),
             };
@@ -119,7 +118,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
 #[derive(Debug, Default)]
 struct Lanes {
     all: Vec<(Arc<Watched>, Arc<dyn Wake>)>,
-    /// Somebody has told the process to stop: it does not begin anew.
+    /// Whether a signal has requested a stop; the process then does not restart.
     told: AtomicBool,
 }
 
@@ -132,7 +131,7 @@ impl Lanes {
         self.all.iter().for_each(|(watched, _)| watched.hurry());
     }
 
-    /// How the process ends if its nodes have `ended` so.
+    /// Returns the result of the process, given the result of its nodes.
     fn conclude(&self, ended: Result<(), ServerError>) -> Result<(), ServerError> {
         match ended {
             Err(ServerError::Restart) if self.told.load(Ordering::Relaxed) => Ok(()),
@@ -141,7 +140,7 @@ impl Lanes {
     }
 }
 
-/// Stops all lanes when one of them has ended, however it did.
+/// A guard that stops all lanes when one lane ends for any reason.
 struct EndAll<'a>(&'a Lanes);
 
 impl Drop for EndAll<'_> {
@@ -150,7 +149,7 @@ impl Drop for EndAll<'_> {
     }
 }
 
-/// Turns SIGINT and SIGTERM into a clean stop; after a second signal it waits for no other node.
+/// Turns SIGINT and SIGTERM into a clean shutdown. A second signal skips waiting for other nodes.
 fn start_signals(lanes: &Arc<Lanes>) -> Result<(), ServerError> {
     let mut signals =
         Signals::new([SIGINT, SIGTERM]).map_err(ServerError::system("can't listen to signals"))?;

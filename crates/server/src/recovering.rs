@@ -40,7 +40,7 @@ impl<'a> ObservedDisk<'a> {
     fn count(&mut self, bytes: usize) {
         self.read = (self.read + bytes as u64).min(self.total);
         let percent = (self.read * 100).checked_div(self.total).unwrap_or(100);
-        let percent = u8::try_from(percent).expect("a part of a whole is at most 100 %");
+        let percent = u8::try_from(percent).expect("a percentage is at most 100");
         self.watched.set_recovered(percent);
         if self.said.elapsed() >= SAY_EVERY {
             self.said = Instant::now();
@@ -56,7 +56,7 @@ impl ReadFilter for ObservedDisk<'_> {
 
     fn filtered_read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
         if self.watched.is_stopping() {
-            return Err(DiskError::Failed("the node was told to stop".to_owned()));
+            return Err(DiskError::Failed("the node is stopping".to_owned()));
         }
         let read = self.disk.read(name, offset, len);
         if name.ends_with(SEGMENT_SUFFIX) {
@@ -76,12 +76,12 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let mut disk = FileDisk::new(directory.path(), WriteMode::WriteThenSync);
         for (name, bytes) in [("segment-000001.log", 8_192), ("shard-1.snap", 4_096)] {
-            disk.create(name, bytes).expect("there is room");
+            disk.create(name, bytes).expect("the disk has space");
         }
         let watched = Arc::new(Watched::default());
         let mut observed = ObservedDisk::new(&mut disk, &watched).expect("readable");
         let mut read = |name, bytes| {
-            observed.read(name, 0, bytes).expect("it is there");
+            observed.read(name, 0, bytes).expect("the path exists");
             watched.recovered()
         };
         assert_eq!(read("shard-1.snap", 4_096), 0);

@@ -68,9 +68,9 @@ impl Space {
         })
     }
 
-    /// How many bytes of segment files the log may preallocate, given `free` bytes of which `kept`
-    /// are reserved for snapshots. If a snapshot does not fit anyway, the log may use all space for
-    /// deletes, which shrink the next snapshot.
+    /// Returns how many bytes of segment files the log may preallocate, given `free` bytes of which
+    /// `kept` are reserved for snapshots. If a snapshot does not fit anyway, the log may use all
+    /// space for deletes, which shrink the next snapshot.
     pub(crate) fn allowance(&self, free: u64, kept: u64) -> u64 {
         if self.lacked_room { u64::MAX } else { free.saturating_sub(kept) }
     }
@@ -102,12 +102,12 @@ impl Space {
     }
 }
 
-/// The size of a directory's file system, bytes; `u64::MAX` if unknown.
+/// Returns the size of a directory's file system, bytes; `u64::MAX` if unknown.
 pub(crate) fn total_bytes(directory: &Path) -> u64 {
     statvfs(directory).map_or(u64::MAX, |found| found.f_blocks * found.f_frsize)
 }
 
-/// An id of the file system that all processes share until the machine reboots.
+/// Returns an id of the file system that all processes share until the machine reboots.
 fn place(directory: &Path) -> Option<u64> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let device = File::open(directory).and_then(|it| it.metadata()).ok()?.dev();
@@ -132,9 +132,9 @@ mod tests {
     fn what_is_taken_for_a_while_counts_as_free() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let mut space = Space::new(directory.path());
-        std::fs::write(directory.path().join("old"), [0; 5_000]).expect("there is room");
+        std::fs::write(directory.path().join("old"), [0; 5_000]).expect("the disk has space");
         space.removes("old");
-        std::fs::remove_file(directory.path().join("old")).expect("it was there");
+        std::fs::remove_file(directory.path().join("old")).expect("the file exists");
         assert_eq!(space.removals.values().sum::<u64>(), 5_000);
         space.removed("old");
         assert!(space.removals.is_empty());

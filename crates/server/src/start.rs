@@ -1,4 +1,4 @@
-//! Putting a node together: the directory, the ports, the disk, the log, the threads, the lane.
+//! Starts a node: the directory, the ports, the disk, the log, the threads and the lane.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -28,14 +28,14 @@ use crate::tls::{Tls, TlsConfig};
 use crate::watch::{Watched, start_watchdog};
 use crate::{admin, backup, helper};
 
-/// Clients wait for a node that starts, but not for longer.
+/// If startup takes longer than this, connections that are waiting to be accepted are closed.
 const WAITED_FOR: Duration = Duration::from_secs(1);
 
-/// A segment takes no larger part of the disk than one of so many, unless it would be very small.
+/// A segment takes at most one in this many parts of the disk, unless it would be very small.
 const SEGMENTS_OF_DISK: u64 = 256;
 const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// Runs a node until it is told to stop, on the calling thread.
+/// Runs a node on the calling thread until a stop is requested.
 pub(crate) fn run_node(
     config: &Config,
     mut network: Network,
@@ -60,7 +60,7 @@ pub(crate) fn run_node(
         say(
             Level::Warning,
             format_args!(
-                "btrfs copies what is overwritten here ({error}): on a full disk the node will end"
+                "can't disable btrfs's copy on write ({error}): a full disk will stop the node"
             ),
         );
     }
@@ -75,7 +75,7 @@ pub(crate) fn run_node(
     let (backups, asking) = backup::ends(disk.another(), network.waker());
     let publishes = ports.http.is_some();
     if let Some(http) = &ports.http {
-        // It says how far the start is; clients wait, connected, until there is a node.
+        // The HTTP port reports startup progress; clients wait, connected, until the node exists.
         let http = http.try_clone().map_err(ServerError::system("can't share the HTTP port"))?;
         admin::start(http, Arc::clone(&watched), asking, tls.clone())?;
     }
@@ -89,12 +89,12 @@ pub(crate) fn run_node(
         .map_err(RecoverError::from)
         .and_then(|mut disk| Recovery::read(&mut disk, storage, seed));
     if watched.is_stopping() {
-        // Nothing was changed so far.
+        // Nothing on disk has been changed yet.
         return Ok(());
     }
     let (recovery, lane) = read.map_err(failed)?;
     report_recovery(&lane);
-    // What the node refuses stays as it was found.
+    // Create the node first, so that data which the node rejects stays unmodified.
     let node = start_node(config, &ports, &probe, lane, clock)?;
     let log = recovery.begin(&mut disk).map_err(failed)?;
     let helper = helper::start("helper thread", disk.another(), network.waker())?;
@@ -139,14 +139,14 @@ pub(crate) fn run_node(
     Lane::new(parts).run(config.stop_wait)
 }
 
-/// On a small disk segments are small: some are always there, and the room of several is kept free.
+/// Shrinks segments on a small disk: some always exist, and space for several is kept free.
 fn fitting(storage: StorageOptions, disk_bytes: u64) -> StorageOptions {
     let most = (disk_bytes / SEGMENTS_OF_DISK).max(SMALL_SEGMENT_BYTES);
     StorageOptions { segment_bytes: storage.segment_bytes.min(most), ..storage }
 }
 
-/// Ends the connections that wait to be accepted. Who made them may have given up long ago and gone
-/// on elsewhere: what was asked then must not be done now.
+/// Closes the connections that wait to be accepted. Their clients may have timed out and retried
+/// elsewhere long ago, so their stale requests must not be executed now.
 fn turn_away(port: &TcpListener) {
     while port.accept().is_ok() {}
 }
@@ -158,7 +158,7 @@ fn own_address(config: &Config) -> Result<SocketAddr, ServerError> {
         ServerError::Address(format!("node {me} does not exist: the layout has {nodes} nodes"))
     })?;
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    let wrong = || ServerError::Address(format!("'{address}' is no address: give host:port"));
+    let wrong = || ServerError::Address(format!("'{address}' is not an address: use host:port"));
     let others = config.options.serve.as_ref().map_or(&config.layout.nodes, |serve| &serve.seeds);
     let ip = config.bind.unwrap_or_else(|| listening_ip(address, others));
     Ok(SocketAddr::new(ip, port.ok_or_else(wrong)?))
@@ -209,7 +209,7 @@ fn start_node(
         Err(BootError::Left(node)) if config.options.serve.is_some() => {
             say(
                 Level::Info,
-                format_args!("node {node} has left: its data goes, and it joins anew"),
+                format_args!("node {node} has left: deleting its data and joining again"),
             );
             remove_data(&config.data).map_err(ServerError::system("can't remove the data"))?;
             Err(ServerError::Restart)
@@ -236,7 +236,7 @@ fn remove_data(directory: &Path) -> std::io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
-/// Says what was found on disk, if anything was.
+/// Logs the result of recovery, unless the directory was empty.
 fn report_recovery(lane: &RecoveredLane) {
     if lane.fresh {
         return;
@@ -260,14 +260,14 @@ fn report_recovery(lane: &RecoveredLane) {
         say(
             Level::Info,
             format_args!(
-                "cut the unfinished, never acknowledged end of the log: {} at offset {} ({})",
+                "truncated the log's incomplete, unacknowledged tail: {} at offset {} ({})",
                 cut.file, cut.offset, cut.reason
             ),
         );
     }
 }
 
-/// A random number from the system's source of secrets.
+/// Returns a cryptographically secure random number from the system.
 fn random() -> Result<u64, ServerError> {
     let mut bytes = [0; 8];
     getrandom(&mut bytes, GetRandomFlags::empty())
@@ -275,7 +275,7 @@ fn random() -> Result<u64, ServerError> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// On which ports a node takes TLS.
+/// Describes on which ports a node accepts TLS.
 fn tls(config: Option<&TlsConfig>) -> String {
     match config {
         None => "off".to_owned(),
@@ -285,7 +285,7 @@ fn tls(config: Option<&TlsConfig>) -> String {
     }
 }
 
-/// Says where the node listens, on what it writes, and what an operator should know.
+/// Logs the node's addresses, its disk, and warnings about its configuration.
 fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, clients: usize) {
     let port = |port| match Ports::number(port) {
         0 => "off".to_owned(),
@@ -322,7 +322,7 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
         say(
             Level::Warning,
             format_args!(
-                "links between nodes are not authenticated: whoever reaches port {} can pretend to \
+                "links between nodes are not authenticated: anyone reaching port {} can pretend to \
                  be a node; see --secret-file and --tls-ca",
                 address.port()
             ),
@@ -333,7 +333,7 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
             Level::Warning,
             format_args!(
                 "{} is not a loopback address and no password is given: unless users have been set \
-                 up, whoever reaches port {} can read and change everything; see --password-file",
+                 up, anyone reaching port {} can read and change everything; see --password-file",
                 address.ip(),
                 address.port()
             ),
@@ -358,13 +358,13 @@ mod tests {
     #[test]
     fn who_waits_is_turned_away_and_who_comes_later_is_not() {
         let port = listen(IpAddr::V4(Ipv4Addr::LOCALHOST), 0).expect("some port is free");
-        let address = port.local_addr().expect("it is bound");
-        let mut early = TcpStream::connect(address).expect("it listens");
+        let address = port.local_addr().expect("the socket is bound");
+        let mut early = TcpStream::connect(address).expect("the port is open");
         early.write_all(b"PING\r\n").expect("it is connected");
         turn_away(&port);
         let said = early.read(&mut [0; 8]);
-        assert!(!matches!(said, Ok(1..)), "nobody has answered, and the connection is over");
-        let _late = TcpStream::connect(address).expect("it still listens");
-        port.accept().expect("that one is there");
+        assert!(!matches!(said, Ok(1..)), "the connection is closed without a reply");
+        let _late = TcpStream::connect(address).expect("the port is still open");
+        port.accept().expect("the late connection is waiting");
     }
 }

@@ -81,8 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// How many files are filled before the first unfilled one, if each takes `making` to create
-    /// and is requested `pause` after the previous one.
+    /// Counts the files that are filled before the first unfilled one, if each takes `making` to
+    /// create and is requested `pause` after the previous one.
     fn filled(making: Duration, pause: Duration) -> usize {
         let (mut supply, mut now) = (Supply::default(), Instant::now());
         let takes = |_: &usize| {
@@ -108,15 +108,15 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let path = directory.path().join("log");
         let bytes = 64 * BLOCK as u64;
-        allocate(&path, bytes, WriteMode::WriteThenSync).expect("there is room");
-        let made = std::fs::metadata(&path).expect("it is there");
+        allocate(&path, bytes, WriteMode::WriteThenSync).expect("the disk has space");
+        let made = std::fs::metadata(&path).expect("the path exists");
         assert!(made.len() == bytes && made.blocks() * 512 >= bytes, "{made:?}");
-        assert_eq!(std::fs::read(&path).expect("it can be read"), vec![0; 64 * BLOCK]);
+        assert_eq!(std::fs::read(&path).expect("a readable file"), vec![0; 64 * BLOCK]);
         // A frame in the middle leaves the rest unchanged.
         let file = OpenOptions::new().write(true).custom_flags(libc::O_DSYNC).open(&path);
-        let file = file.expect("it was made");
-        file.write_all_at(&[7; BLOCK], 9 * BLOCK as u64).expect("it has that room");
+        let file = file.expect("the file exists");
+        file.write_all_at(&[7; BLOCK], 9 * BLOCK as u64).expect("the space is allocated");
         let expected = [vec![0; 9 * BLOCK], vec![7; BLOCK], vec![0; 54 * BLOCK]].concat();
-        assert_eq!(std::fs::read(&path).expect("it can be read"), expected);
+        assert_eq!(std::fs::read(&path).expect("a readable file"), expected);
     }
 }

@@ -1,5 +1,5 @@
-//! What threads of this crate share: the standard library's, except in `cargo xtask threads`, which
-//! runs the same code on Shuttle's, whose threads change places wherever they may.
+//! The synchronization primitives of this crate: the standard library's, except in
+//! `cargo xtask threads`, which runs the same code on Shuttle's to explore thread interleavings.
 
 #[cfg(not(all(test, feature = "threads")))]
 mod from {

@@ -37,7 +37,7 @@ fn recover_with(
     Log::recover(&mut disk, options, seed).expect("the log is whole")
 }
 
-/// A batch with one entry.
+/// Returns a batch with one entry.
 pub(crate) fn batch(sequence: u64) -> WriteBatch {
     let entry = Entry {
         index: Index(sequence),
@@ -55,14 +55,14 @@ pub(crate) fn batch(sequence: u64) -> WriteBatch {
     WriteBatch { sequence, node_state: None, removed, renewed, writes: vec![(SHARD, write)] }
 }
 
-/// Looks until `look` gives something; panics if that takes too long.
+/// Polls `look` until it returns a value; panics if that takes too long.
 fn wait_for<T>(mut look: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + Duration::from_secs(20);
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < until, "waited in vain");
+        assert!(Instant::now() < until, "timed out");
         std::thread::yield_now();
     }
 }
@@ -71,22 +71,22 @@ fn waker(poll: &Poll) -> Arc<Waker> {
     Arc::new(Waker::new(poll.registry(), Token(0)).expect("a waker"))
 }
 
-/// Makes the file that the log waits for, as the helper does for the lane.
+/// Creates the file that the log waits for, as the helper does for the lane.
 fn make_file(frames: &mut Frames, disk: &mut FileDisk) {
     if let Some((name, bytes)) = frames.next_file(Instant::now()) {
         let names = disk.list().expect("the directory can be read");
-        assert!(!names.iter().any(|there| **there == *name), "the lane has not waited for it");
+        assert!(!names.iter().any(|there| **there == *name), "the lane did not create the file");
         let made = disk.create_at_once(&name, bytes).map_err(|error| error.to_string());
-        frames.on_file(made).expect("there is room");
+        frames.on_file(made).expect("the disk has space");
     }
 }
 
 #[test]
 fn frames_come_back_however_they_were_written() {
-    let poll = Poll::new().expect("readiness is known here");
+    let poll = Poll::new().expect("a poller");
     let waker = waker(&poll);
     let directory = tempfile::tempdir().expect("a directory for the test");
-    let probe = Probe::look_at(directory.path()).expect("it is writable");
+    let probe = Probe::look_at(directory.path()).expect("a writable directory");
     let slow_disk_micros = 1_000;
     for (name, mode, sync_micros) in [
         ("inline", probe.mode, 0),
@@ -95,7 +95,7 @@ fn frames_come_back_however_they_were_written() {
         ("synced by the thread", WriteMode::WriteThenSync, slow_disk_micros),
     ] {
         let path = directory.path().join(name);
-        std::fs::create_dir(&path).expect("there is room");
+        std::fs::create_dir(&path).expect("the disk has space");
         let (log, lane) = recover(&path, mode, 7);
         assert!(lane.fresh);
         let mut disk = FileDisk::new(&path, mode);
@@ -103,16 +103,16 @@ fn frames_come_back_however_they_were_written() {
         let mut frames = frames.expect("a thread");
         let count = 60;
         for sequence in 1..=count {
-            frames.append(&batch(sequence)).expect("there is room");
+            frames.append(&batch(sequence)).expect("the disk has space");
             make_file(&mut frames, &mut disk);
             let written = wait_for(|| {
-                frames.collect().expect("there is room");
+                frames.collect().expect("the disk has space");
                 frames.next_written()
             });
             assert_eq!(written, sequence);
         }
         assert!(frames.seal_due().is_some(), "the last frame is not attested");
-        frames.finish().expect("there is room");
+        frames.finish().expect("the disk has space");
         let (_, lane) = recover(&path, mode, 8);
         assert_eq!(lane.shards[&SHARD].entries.len() as u64, count, "{name}");
         assert_eq!(lane.report.cut, None);
@@ -125,9 +125,9 @@ fn chunk(content: &[u8]) -> SnapshotChunk {
 
 #[test]
 fn a_snapshot_is_written_completed_and_read_by_the_helper() {
-    let poll = Poll::new().expect("readiness is known here");
+    let poll = Poll::new().expect("a poller");
     let directory = tempfile::tempdir().expect("a directory for the test");
-    let mode = Probe::look_at(directory.path()).expect("it is writable").mode;
+    let mode = Probe::look_at(directory.path()).expect("a writable directory").mode;
     let (mut log, _) = recover(directory.path(), mode, 7);
     let helper =
         helper::start("helper thread", FileDisk::new(directory.path(), mode), waker(&poll));
@@ -149,24 +149,24 @@ fn a_snapshot_is_written_completed_and_read_by_the_helper() {
     give(Job::Append { shard: SHARD, chunk: chunk(b"second") });
     assert!(matches!(answer(), Answer::Appended { .. }));
     give(Job::Finish { shard: SHARD });
-    let Answer::Stored(stored) = answer() else { panic!("it is complete") };
+    let Answer::Stored(stored) = answer() else { panic!("expected a stored snapshot") };
     let file = stored.file;
     let names: Vec<_> = std::fs::read_dir(directory.path())
-        .expect("it is there")
-        .map(|entry| entry.expect("it is there").file_name().into_string().expect("plain"))
+        .expect("the path exists")
+        .map(|entry| entry.expect("the path exists").file_name().into_string().expect("plain"))
         .filter(|name| name.contains("snap"))
         .collect();
-    assert_eq!(names, std::slice::from_ref(&file.name), "what was dropped is gone");
+    assert_eq!(names, std::slice::from_ref(&file.name), "the aborted file is removed");
 
     let expected = [Some(chunk(&[1; 10_000])), Some(chunk(b"second")), None];
     for (number, expected) in (0..).zip(expected) {
         give(Job::Read { file: Box::new(file.clone()), number });
-        let Answer::Chunk { result, .. } = answer() else { panic!("it was read") };
+        let Answer::Chunk { result, .. } = answer() else { panic!("expected a chunk") };
         let digest = file.digest;
         assert_eq!(result, Ok(ReadChunk { digest, chunks: 2, chunk: expected }));
     }
     let gone = SnapshotFile { name: "gone.snap".to_owned(), ..file };
     give(Job::Read { file: Box::new(gone), number: 0 });
-    let Answer::Chunk { result, .. } = answer() else { panic!("the lane is told") };
+    let Answer::Chunk { result, .. } = answer() else { panic!("expected a chunk") };
     assert!(result.expect_err("there is no such file").contains("gone.snap"));
 }

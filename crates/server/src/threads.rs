@@ -65,21 +65,21 @@ struct Bell {
 
 impl Bell {
     fn sleep(&self) {
-        let mut rung = self.rung.lock().expect("nobody panics with it");
+        let mut rung = self.rung.lock().expect("the lock is not poisoned");
         while !std::mem::take(&mut *rung) {
-            rung = self.ringing.wait(rung).expect("nobody panics with it");
+            rung = self.ringing.wait(rung).expect("the lock is not poisoned");
         }
     }
 }
 
 impl Wake for Bell {
     fn wake(&self) {
-        *self.rung.lock().expect("nobody panics with it") = true;
+        *self.rung.lock().expect("the lock is not poisoned") = true;
         self.ringing.notify_one();
     }
 }
 
-/// Wakes the bell when dropped.
+/// A guard that wakes a test lane when dropped.
 struct RingsAtItsEnd(Arc<Bell>);
 
 impl Drop for RingsAtItsEnd {
@@ -95,12 +95,12 @@ fn a_lane_sees_every_answer_in_order() {
         let halves = |job: u64| (job.is_multiple_of(2)).then_some(job / 2);
         let worker = Worker::start("worker", bell.clone(), halves).expect("a thread");
         for job in 0..5 {
-            worker.give(job).expect("it runs");
+            worker.give(job).expect("the worker runs");
         }
         let mut seen = Vec::new();
         while seen.len() < 3 {
             bell.sleep();
-            while let Some(answer) = worker.take().expect("it runs") {
+            while let Some(answer) = worker.take().expect("the worker runs") {
                 seen.push(answer);
             }
         }
@@ -118,9 +118,9 @@ fn a_worker_ends_with_its_lane() {
             Some(job)
         };
         let worker = Worker::start("worker", bell.clone(), same).expect("a thread");
-        worker.give(1).expect("it runs");
-        worker.give(2).expect("it runs");
-        assert_eq!(worker.wait().expect("it runs"), 1);
+        worker.give(1).expect("the worker runs");
+        worker.give(2).expect("the worker runs");
+        assert_eq!(worker.wait().expect("the worker runs"), 1);
         drop(worker);
         ended.sleep();
     });
@@ -132,16 +132,16 @@ fn a_lane_hears_all_who_share_its_bell() {
         let bell = Arc::new(Bell::default());
         let (sender, messages) = to_lane(bell.clone());
         let worker = Worker::start("worker", bell.clone(), Some).expect("a thread");
-        worker.give(9).expect("it runs");
+        worker.give(9).expect("the worker runs");
         for name in [0, 10] {
             let sender = sender.clone();
-            thread::spawn(move || (1..=2).for_each(|n| sender.send(name + n).expect("heard")));
+            thread::spawn(move || (1..=2).for_each(|n| sender.send(name + n).expect("sent")));
         }
         let (mut heard, mut answered) = (Vec::new(), None);
         while heard.len() < 4 || answered.is_none() {
             bell.sleep();
             heard.extend(messages.try_iter());
-            answered = answered.or(worker.take().expect("it runs"));
+            answered = answered.or(worker.take().expect("the worker runs"));
         }
         let of = |low| heard.iter().copied().filter(move |n| (low..low + 3).contains(n));
         assert!(of(1).eq([1, 2]) && of(11).eq([11, 12]), "each in its order: {heard:?}");
@@ -170,7 +170,7 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
         thread::spawn(move || {
             for _ in 0..2 {
                 lane.count_turn();
-                turned.send(()).expect("it is heard");
+                turned.send(()).expect("the receiver exists");
             }
         });
         // Under any schedule, a lane that has turned since the previous check is not stuck.
@@ -179,7 +179,7 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
         }
         let alive = Arc::clone(&watched);
         let probe = thread::spawn(move || alive.is_alive());
-        assert!(probe.join().expect("it looks"), "looks are too few by one");
+        assert!(probe.join().expect("no panic"), "one check short of stuck");
         turns.iter().for_each(drop);
         watched.count_turn();
         assert!(!watchdog.finds_it_stuck());
@@ -208,18 +208,18 @@ fn frames_come_in_order(sync_micros: u64) {
         let mut frames = Frames::new(log, disk, sync_micros, bell.clone()).expect("a thread");
         let mut written = Vec::new();
         for sequence in 1..=5 {
-            frames.append(&batch(sequence)).expect("there is room");
+            frames.append(&batch(sequence)).expect("the disk has space");
             // The lane polls while the writer thread works.
-            frames.collect().expect("there is room");
+            frames.collect().expect("the disk has space");
             written.extend(std::iter::from_fn(|| frames.next_written()));
         }
         while written.len() < 5 {
             bell.sleep();
-            frames.collect().expect("there is room");
+            frames.collect().expect("the disk has space");
             written.extend(std::iter::from_fn(|| frames.next_written()));
         }
         assert_eq!(written, [1, 2, 3, 4, 5]);
-        frames.finish().expect("there is room");
+        frames.finish().expect("the disk has space");
     });
 }
 

@@ -1,15 +1,14 @@
-//! TLS: the certificates of a node, and what is made of them for each new connection.
+//! TLS: a node's certificates, and the configuration of each new connection.
 //!
-//! A node with a certificate takes TLS and plain connections on the same ports: the first byte
-//! tells them apart, since no request of RESP or HTTP begins like a handshake. The node itself
-//! knows nothing of it: the [session](session::Session) of a connection stands between its socket
-//! and the bytes that the node is told.
+//! A node with a certificate accepts TLS and plain connections on the same ports: the first byte
+//! tells them apart, since no RESP or HTTP request begins like a handshake. The node itself is
+//! unaware of TLS: a connection's [session](session::Session) sits between the socket and the node.
 //!
-//! The files are looked at every few seconds, and read again when they have changed. Connections
-//! that are open keep what they began with.
+//! The files are checked every few seconds, and reloaded when they have changed. Open connections
+//! keep their original certificates.
 //!
-//! Invariant: what new connections get was read as a whole and fits together; files that don't are
-//! reported, and change nothing.
+//! Invariant: new connections get a complete and consistent set of certificates and keys;
+//! inconsistent files are reported and change nothing.
 
 mod certificates;
 mod client;
@@ -34,36 +33,35 @@ pub use client::{TlsClient, TlsStream};
 pub(crate) use session::{Session, Stage};
 pub use trial::Authority;
 
-/// How often files are looked at. Those that have changed are read when they are the same at two
-/// looks, since a certificate and its key are written one after the other.
+/// The interval between checks of the files. Changed files are reloaded once two checks agree,
+/// since a certificate and its key are written one after the other.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// What a node has for TLS: files in the PEM format.
+/// A node's TLS configuration. All files are in the PEM format.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
-    /// Its certificate, followed by those between it and the authority.
+    /// The node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The authorities of nodes' certificates. With them, links between nodes use TLS, and both
-    /// sides show their certificates.
+    /// The certificate authorities for nodes. If set, links between nodes use mutual TLS.
     pub nodes_ca: Option<PathBuf>,
-    /// The authorities of clients' certificates. With them, who has none is refused.
+    /// The certificate authorities for clients. If set, clients without a certificate are refused.
     pub clients_ca: Option<PathBuf>,
-    /// One more port for clients, which takes TLS only.
+    /// An additional client port that accepts only TLS.
     pub port: Option<u16>,
-    /// Whether all ports take TLS only.
+    /// Whether all ports accept only TLS.
     pub only: bool,
 }
 
 impl TlsConfig {
-    /// All files that are read.
+    /// Returns all configured files.
     fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let authorities = self.nodes_ca.iter().chain(&self.clients_ca);
         [&self.certificate, &self.key].into_iter().chain(authorities)
     }
 
-    /// What changes when one of the files does; `None` while one is missing.
+    /// Returns a value that changes when any of the files does; `None` while a file is missing.
     fn stamp(&self) -> Option<Stamp> {
         let stamp = |file| {
             let about = std::fs::metadata(file).ok()?;
@@ -73,20 +71,20 @@ impl TlsConfig {
     }
 }
 
-/// Inode, size and time of change of each file.
+/// The inode, size and modification time of each file.
 type Stamp = Vec<(u64, u64, i64, i64)>;
 
-/// Whether files are to be read again.
+/// Decides when to reload the files.
 #[derive(Debug)]
 struct Watch {
-    /// As of the last time they were read.
+    /// The state of the files when they were last read.
     read: Option<Stamp>,
-    /// As of the last look.
+    /// The state of the files at the last check.
     seen: Option<Stamp>,
 }
 
 impl Watch {
-    /// Looks once. Files that are missing are about to come.
+    /// Records a check, and returns whether to reload. Missing files are expected to reappear.
     fn is_due(&mut self, now: Option<Stamp>) -> bool {
         let rests = now.is_some() && now == self.seen;
         self.seen = now;
@@ -98,11 +96,11 @@ impl Watch {
     }
 }
 
-/// The certificates of a node, as the files have them.
+/// A node's current certificates, loaded from files.
 #[derive(Debug)]
 pub(crate) struct Tls {
     config: TlsConfig,
-    /// The files as they were read first.
+    /// The state of the files when they were first read.
     first: Option<Stamp>,
     current: Mutex<Arc<Certificates>>,
 }
@@ -115,12 +113,12 @@ impl Tls {
         Ok(Self { config, first, current: Mutex::new(Arc::new(current)) })
     }
 
-    /// What a new connection gets.
+    /// Returns the certificates for a new connection.
     pub(crate) fn current(&self) -> Arc<Certificates> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Has a thread of its own read the files again when they change.
+    /// Starts a thread that reloads the files when they change.
     pub(crate) fn watch(self: &Arc<Self>) -> Result<(), ServerError> {
         let tls = Arc::clone(self);
         let mut watch = Watch { read: self.first.clone(), seen: None };
@@ -134,14 +132,14 @@ impl Tls {
         })
     }
 
-    /// Reads the files again, which may not fit together or may have expired.
+    /// Reloads the files, unless they are inconsistent or only the new certificate has expired.
     fn read_again(&self) {
         match Certificates::read(&self.config) {
             Ok(new) if new.has_expired() && !self.current().has_expired() => say(
                 Level::Warning,
                 format_args!(
                     "the certificate {} has expired: replace it; new connections get the \
-                     certificates as they were before",
+                     previous certificates",
                     self.config.certificate.display()
                 ),
             ),
@@ -152,12 +150,12 @@ impl Tls {
             }
             Err(reason) => say(
                 Level::Warning,
-                format_args!("{reason}; new connections get the certificates as they were before"),
+                format_args!("{reason}; new connections get the previous certificates"),
             ),
         }
     }
 
-    /// Whether clients that use TLS have to show a certificate.
+    /// Whether TLS clients must present a certificate.
     pub(crate) fn asks_for_certificates(&self) -> bool {
         self.config.clients_ca.is_some()
     }

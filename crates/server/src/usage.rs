@@ -1,4 +1,4 @@
-//! What the system says of this process, for `INFO`.
+//! The resource usage of this process, for `INFO`.
 
 use flotilla_node::Process;
 use nix::sys::resource::{UsageWho, getrusage};
@@ -6,7 +6,7 @@ use nix::sys::time::TimeVal;
 
 use crate::memory::resident_memory;
 
-/// This process now.
+/// Returns the id, resident memory and CPU times of this process.
 pub(crate) fn process() -> Process {
     let micros = |time: TimeVal| {
         let micros = time.tv_sec() * 1_000_000 + time.tv_usec();
@@ -30,7 +30,7 @@ mod tests {
     fn a_process_has_an_id_and_has_computed() {
         let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
         while process().user_micros + process().system_micros == 0 {
-            assert!(std::time::Instant::now() < until, "it computes all the time");
+            assert!(std::time::Instant::now() < until, "a busy loop uses CPU time");
         }
         assert_eq!(process().id, std::process::id());
     }

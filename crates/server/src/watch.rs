@@ -1,4 +1,4 @@
-//! What other threads see of a lane: whether it turns, what it says of itself, when it is to stop.
+//! The state that a lane shares with other threads: liveness, published status and stop requests.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -12,34 +12,34 @@ use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::sync::thread;
 use crate::worker::{Wake, spawn};
 
-/// A lane that has not turned for so many looks, one a second, is stuck.
+/// A lane that has run no turn for this many checks, one per second, is stuck.
 pub(crate) const STUCK_LOOKS: u64 = 30;
-/// One that has not for so many answers nobody now.
+/// A lane that has run no turn for this many checks is unresponsive.
 const HUNG_LOOKS: u64 = 3;
-/// The time between two looks.
+/// The interval between checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The size of a block that the allocator takes from the system by itself, bytes.
+/// The size of a block that the allocator maps separately from the system, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Blocks that are freed one after the other: with each the allocator looks at a quarter of its
-/// areas at most, and what came of the block before counts as one.
+/// The number of blocks freed in a row. Each free makes the allocator scan at most a quarter of its
+/// areas, and the area left by the previous block counts as one.
 const BLOCKS: usize = 5;
 
-/// What a lane says of itself and its node.
+/// The status and metrics that a lane publishes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said {
     /// The node's view of itself and the cluster.
     pub(crate) status: Status,
-    /// What the node has counted.
+    /// The node's counters.
     pub(crate) figures: Figures,
-    /// How long durable writes to the log took.
+    /// The latencies of durable writes to the log.
     pub(crate) sync_times: Durations,
-    /// The users, and what they may do.
+    /// The users and their permissions.
     pub(crate) users: Arc<Users>,
-    /// When the node's TLS certificate expires, seconds since 1970; whoever asks adds it.
+    /// The expiry of the node's TLS certificate, seconds since 1970; filled in by the reader.
     pub(crate) certificate_expires_at: Option<i64>,
 }
 
-/// Shared by the lane and the threads that watch it.
+/// The state shared by a lane and the threads that watch the lane.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
     turns: AtomicU64,
@@ -47,7 +47,7 @@ pub(crate) struct Watched {
     stopping: AtomicBool,
     hurrying: AtomicBool,
     ended: AtomicBool,
-    /// How much of the log was read at the start, percent.
+    /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
     said: Mutex<Option<Said>>,
 }
@@ -58,78 +58,78 @@ impl Watched {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether the lane has turned within the last 30 seconds.
+    /// Whether the lane has run a turn within the last 30 seconds.
     pub(crate) fn is_alive(&self) -> bool {
         self.idle_looks.load(Ordering::Relaxed) < STUCK_LOOKS
     }
 
-    /// Whether it has turned within the last seconds, as it does each second with nothing to do.
+    /// Whether the lane has run a turn within the last few seconds, as even an idle lane does.
     pub(crate) fn is_turning(&self) -> bool {
         self.idle_looks.load(Ordering::Relaxed) < HUNG_LOOKS
     }
 
-    /// Asks the lane to stop, and wakes it to hear that.
+    /// Requests a stop, and wakes the lane.
     pub(crate) fn stop(&self, lane: &dyn Wake) {
         self.stopping.store(true, Ordering::Relaxed);
         lane.wake();
     }
 
-    /// Whether the lane is to stop.
+    /// Whether a stop has been requested.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// The lane is to stop without waiting for other nodes.
+    /// Makes the lane stop without waiting for other nodes.
     pub(crate) fn hurry(&self) {
         self.hurrying.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that is so.
+    /// Whether the lane is to stop without waiting for other nodes.
     pub(crate) fn is_hurrying(&self) -> bool {
         self.hurrying.load(Ordering::Relaxed)
     }
 
-    /// The lane turns no more, and is not to.
+    /// Records that the lane has ended, so that the watchdog ends too.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// How much of the log is read, percent.
+    /// Sets the progress of log recovery, percent.
     pub(crate) fn set_recovered(&self, percent: u8) {
         self.recovered.store(percent, Ordering::Relaxed);
     }
 
-    /// How much of the log is read, percent.
+    /// Returns the progress of log recovery, percent.
     pub(crate) fn recovered(&self) -> u8 {
         self.recovered.load(Ordering::Relaxed)
     }
 
-    /// Publishes what the lane says.
+    /// Publishes the lane's status and metrics.
     pub(crate) fn publish(&self, said: Said) {
         *self.said.lock().unwrap_or_else(PoisonError::into_inner) = Some(said);
     }
 
-    /// All that the lane said last.
+    /// Returns the last published status and metrics.
     pub(crate) fn said(&self) -> Option<Said> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the node said last of itself.
+    /// Returns the last published status of the node.
     pub(crate) fn status(&self) -> Option<Status> {
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         said.as_ref().map(|said| said.status.clone())
     }
 
-    /// The users that it had then.
+    /// Returns the last published users.
     pub(crate) fn users(&self) -> Option<Arc<Users>> {
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         said.as_ref().map(|said| Arc::clone(&said.users))
     }
 }
 
-/// Ends the process when the lane is stuck: better a node that is gone than one that holds its
-/// connections and answers nobody. Looks are counted, not time, since a process that was stopped
-/// and continued is not stuck. The same thread has freed memory returned to the system.
+/// Starts a thread that ends the process when the lane is stuck: a dead node is better than a node
+/// that keeps its connections and never replies. The thread counts checks, not time, since a
+/// process that was suspended and resumed is not stuck. The thread also releases freed memory.
 pub(crate) fn start_watchdog(watched: &Arc<Watched>) -> Result<(), ServerError> {
     let mut watchdog = Watchdog::new(Arc::clone(watched));
     let watch = move || {
@@ -140,7 +140,7 @@ pub(crate) fn start_watchdog(watched: &Arc<Watched>) -> Result<(), ServerError> 
             }
             return_freed_memory();
             if watchdog.finds_it_stuck() {
-                say(Level::Error, "the lane has been stuck for 30 seconds: the node ends");
+                say(Level::Error, "the event loop has been stuck for 30 seconds: exiting");
                 std::process::exit(1);
             }
         }
@@ -148,31 +148,31 @@ pub(crate) fn start_watchdog(watched: &Arc<Watched>) -> Result<(), ServerError> 
     spawn("watchdog", watch)
 }
 
-/// Has the allocator return to the system what was freed a while ago. It looks for that when a
-/// block of its own is freed; a node that drops the log behind a snapshot, half as much as its
-/// data, and is idle from then on frees none, and would keep all of it. To have each page returned
-/// at once (`MIMALLOC_PURGE_DELAY=0`) costs a tenth more CPU.
+/// Makes the allocator return memory that was freed a while ago to the system. The allocator does
+/// so only when a separately mapped block is freed. A node that compacts its log (half the size of
+/// its data) after a snapshot and then stays idle frees no such block, and would keep all that
+/// memory. Returning each page at once (`MIMALLOC_PURGE_DELAY=0`) costs a tenth more CPU.
 fn return_freed_memory() {
     for _ in 0..BLOCKS {
         drop(std::hint::black_box(Vec::<u8>::with_capacity(BLOCK_BYTES)));
     }
 }
 
-/// Looks at a lane now and then.
+/// Checks periodically that a lane makes progress.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     watched: Arc<Watched>,
-    /// The lane's turns at the last look.
+    /// The lane's turn count at the last check.
     seen: u64,
 }
 
 impl Watchdog {
-    /// One that has not looked yet.
+    /// Creates a watchdog that has not checked yet.
     pub(crate) fn new(watched: Arc<Watched>) -> Self {
         Self { watched, seen: 0 }
     }
 
-    /// Looks. True if the lane has not turned for too many looks.
+    /// Runs one check. Returns whether the lane has run no turn for too many checks.
     pub(crate) fn finds_it_stuck(&mut self) -> bool {
         let turns = self.watched.turns.load(Ordering::Relaxed);
         let looks = self.watched.idle_looks.load(Ordering::Relaxed);

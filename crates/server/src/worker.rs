@@ -92,7 +92,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
         self.jobs.send(job).map_err(|_| self.gone())
     }
 
-    /// The next answer, if there is one.
+    /// Returns the next answer, if there is one.
     pub(crate) fn take(&self) -> Result<Option<A>, ServerError> {
         match self.answers.try_recv() {
             Ok(answer) => Ok(Some(answer)),

@@ -1,4 +1,4 @@
-//! What Redis doesn't have: shards, their leaders and replicas, the disk, and the log.
+//! The metrics that Redis lacks: shards, their leaders and replicas, the disk, and the log.
 
 use std::fmt;
 

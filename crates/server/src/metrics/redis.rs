@@ -1,4 +1,4 @@
-//! The names of redis_exporter, for what a node has in common with Redis.
+//! The metrics that a node has in common with Redis, under the names of redis_exporter.
 
 use std::fmt;
 
@@ -86,5 +86,5 @@ fn keys(said: &Said, to: &mut Families<'_>) -> fmt::Result {
         all.map(move |(database, keys)| (label("db", format_args!("db{database}")), count(keys)))
     };
     to.gauges("redis_db_keys", "Keys of shards that the node leads", each(|it| it.0))?;
-    to.gauges("redis_db_keys_expiring", "Those of them that expire", each(|it| it.1))
+    to.gauges("redis_db_keys_expiring", "Keys of those shards that expire", each(|it| it.1))
 }

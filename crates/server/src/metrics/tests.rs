@@ -6,7 +6,7 @@ use flotilla_node::{NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
 
 use super::*;
 
-/// A leader with a follower that lags, and a shard that nobody leads.
+/// Returns the report of a leader with a lagging follower, and of a shard without a leader.
 fn said() -> Said {
     let replica = ReplicaStatus {
         shard: 1,
@@ -43,7 +43,7 @@ fn said() -> Said {
     said
 }
 
-/// The names of a text's families, with what is added to them in samples.
+/// Returns the sample names of all metric families in `text`, with their suffixes.
 fn names(text: &str) -> BTreeSet<String> {
     let families = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     families
@@ -91,23 +91,23 @@ fn what_is_not_known_is_left_out() {
     }
 }
 
-/// Whoever renames a figure is to change the board and the alerts with it.
+/// Renaming a metric requires updating the dashboard and the alerts.
 #[test]
 fn the_board_and_the_alerts_name_figures_that_exist() {
     let known = names(&text(said(), true));
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/monitoring");
     for file in ["grafana.json", "alerts.yml"] {
-        let text = fs::read_to_string(folder.join(file)).expect("it is part of the project");
+        let text = fs::read_to_string(folder.join(file)).expect("the file is checked in");
         let is_of_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         let ours = |word: &&str| word.starts_with("redis_") || word.starts_with("flotilla_");
         let named: BTreeSet<&str> = text.split(|it| !is_of_name(it)).filter(ours).collect();
         assert!(named.len() > 10, "{file} names {named:?}");
         let unknown: Vec<_> = named.iter().filter(|name| !known.contains(**name)).collect();
-        assert!(unknown.is_empty(), "{file} names figures that don't exist: {unknown:?}");
+        assert!(unknown.is_empty(), "{file} names metrics that don't exist: {unknown:?}");
     }
 }
 
-/// Names that the board of redis_exporter reads.
+/// Checks the names that the dashboard of redis_exporter reads.
 #[test]
 fn boards_made_for_redis_work() {
     let known = names(&text(said(), true));

@@ -1,8 +1,7 @@
-//! Connections that are covered by TLS: from the first byte to the end of the handshake, and who
-//! is refused.
+//! TLS connections: detection by the first byte, the handshake, and rejections.
 //!
-//! A handshake costs as much time as hundreds of requests. So a turn takes a few steps of
-//! handshakes, and who comes later waits for the next turns; and each has a deadline.
+//! A handshake costs as much time as hundreds of requests. So a turn runs only a few handshake
+//! steps, and further connections wait for later turns. Each handshake has a deadline.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -14,17 +13,17 @@ use crate::connection::{Connection, Cover, GOODBYE_TIMEOUT, Phase};
 use crate::console::{Level, say};
 use crate::tls::{Session, Stage, server_name};
 
-/// So many steps of handshakes are taken in one turn.
+/// The most handshake steps in one turn.
 pub(super) const HANDSHAKES_PER_TURN: usize = 4;
-/// How long a handshake may take.
+/// The time limit of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Refusals are told no more often than this.
+/// The least interval between log lines about refused connections.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
-/// What a plain client is told where it must use TLS.
+/// The reply to a plain client on a port that requires TLS.
 pub(super) const ONLY_TLS: &[u8] = b"-ERR this port takes TLS connections only\r\n";
 
 impl Network {
-    /// A connection was accepted, which may turn out to be TLS, or must.
+    /// Marks an accepted connection as one that may or must use TLS.
     pub(super) fn expect_tls(&mut self, at: usize, only_tls: bool) {
         let Some(connection) = self.places[at].as_mut() else { return };
         if only_tls {
@@ -35,7 +34,7 @@ impl Network {
         }
     }
 
-    /// Takes what a connection has received that is TLS, or may be; whether there may be more.
+    /// Handles received bytes that are or may be TLS. Returns whether to keep reading.
     pub(super) fn uncover(
         &mut self,
         at: usize,
@@ -59,7 +58,7 @@ impl Network {
         goes_on
     }
 
-    /// The first bytes are not those of a handshake.
+    /// Handles first bytes that do not begin a handshake.
     fn on_plain(&mut self, at: usize, bytes: &[u8], sink: &mut impl FnMut(Event<'_>)) -> bool {
         let Some(connection) = self.places[at].as_mut() else { return false };
         if matches!(connection.cover, Cover::Undecided) {
@@ -67,16 +66,16 @@ impl Network {
             return self.receive(at, bytes, sink);
         }
         let _ = connection.socket.write(ONLY_TLS);
-        self.refuse(at, "it does not use TLS, and this port takes nothing else");
+        self.refuse(at, "the connection does not use TLS, which this port requires");
         false
     }
 
-    /// The first byte is that of a handshake.
+    /// Starts a session for a connection whose first byte begins a handshake.
     fn begin_tls(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_mut() else { return };
         let Some(tls) = &self.tls else { return };
         connection.cover = Cover::Tls(Box::new(Session::accept(tls.current())));
-        // One for which there is a place only if it is a node has its deadline.
+        // A connection beyond the client limit already has a deadline.
         if !connection.surplus {
             self.set_deadline(at, Instant::now() + HANDSHAKE_TIMEOUT);
         }
@@ -129,7 +128,7 @@ impl Network {
                 sink(Event::Dialed { conn: connection.id, connected: true });
             }
         }
-        // Answers of the handshake, and what was to be said after it.
+        // Send handshake messages, and any data that waited for the handshake.
         if self.places[at].as_ref().is_some_and(Connection::has_unsent) {
             self.mark_dirty(at);
         }
@@ -142,8 +141,8 @@ impl Network {
         stage != Stage::Ended
     }
 
-    /// Ends a connection that does not keep to TLS, or that may not be here. The other side can
-    /// read why; the node hears that it is gone.
+    /// Closes a connection that violates TLS or is not authorized. The remote side can still read
+    /// the reason; the node is notified of the close.
     pub(super) fn refuse(&mut self, at: usize, reason: &str) {
         let Some(connection) = self.places[at].as_mut() else { return };
         self.refusals.tell(connection, reason);
@@ -157,7 +156,7 @@ impl Network {
         self.places[at].iter_mut().for_each(Connection::say_goodbye);
     }
 
-    /// An operator hears of handshakes that were not finished in time.
+    /// Logs a handshake that has timed out.
     pub(super) fn note_late_handshake(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_ref() else { return };
         let is_known = matches!(connection.phase, Phase::Open | Phase::Handshake);
@@ -167,7 +166,7 @@ impl Network {
     }
 }
 
-/// Tells of refused connections, seldom enough that nobody can fill a disk with it.
+/// Logs refused connections, rate-limited so that a remote client cannot fill the disk.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     told: Option<Instant>,
@@ -183,7 +182,7 @@ impl Refusals {
         }
         self.told = Some(now);
         let remote = connection.socket.peer_addr();
-        let remote = remote.map_or_else(|_| "somebody".to_owned(), super::inputs::named);
+        let remote = remote.map_or_else(|_| "(unknown)".to_owned(), super::inputs::named);
         let whose = if connection.id < ConnId::FIRST_DIALED { "from" } else { "to node" };
         let others = match std::mem::take(&mut self.untold) {
             0 => String::new(),

@@ -1,4 +1,4 @@
-//! What sockets have for the node: bytes, ends, new connections, outcomes of dials.
+//! Socket events for the node: bytes, closes, new connections and dial results.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::net::SocketAddr;
@@ -13,23 +13,23 @@ use super::{Network, READ_BUFFER_BYTES, token};
 use crate::connection::{Connection, Cover, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::console::{Level, say};
 
-/// At most so much is read from one connection a turn, bytes.
+/// The most bytes read from one connection per turn.
 const READ_PER_TURN_BYTES: usize = 256 << 10;
-/// After the system refused to accept (out of descriptors), the next attempt comes so much later.
+/// The delay before retrying a failed `accept`, as when descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// Who says nothing for so long is asked by the system whether it is still there, as Redis does.
+/// The idle time after which TCP keepalive probes a client, as in Redis.
 const CLIENT_SILENCE: Duration = Duration::from_mins(5);
-/// When there is no place for more clients, so many connections are taken all the same, of the
-/// descriptors that are kept for links: it takes their first bytes to know who is a node.
+/// The number of connections accepted beyond the client limit, using the descriptors reserved for
+/// links: only the first bytes show whether a connection is from a node.
 const NODES_MAX: usize = 64;
-/// And they have so long to send these.
+/// The time that such a connection has to send its first bytes.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
-/// What a client beyond the limit is told.
+/// The reply to a client beyond the limit.
 pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Network {
-    /// Gives the node everything at hand: news, nodes' sockets first, then new connections, then
-    /// clients' sockets.
+    /// Delivers all available events to the node: queued events, peer sockets, new connections,
+    /// then client sockets.
     pub(crate) fn deliver(&mut self, sink: &mut impl FnMut(Event<'_>)) {
         self.woken = false;
         self.handshakes_left = HANDSHAKES_PER_TURN;
@@ -44,7 +44,7 @@ impl Network {
         self.deliver_news(sink);
     }
 
-    /// Gives the node what happened while its outputs were carried out; says whether any did.
+    /// Delivers the events that arose while outputs were executed. Returns whether there were any.
     pub(crate) fn deliver_news(&mut self, sink: &mut impl FnMut(Event<'_>)) -> bool {
         let any = !self.news.is_empty();
         while let Some(event) = self.news.pop_front() {
@@ -86,7 +86,7 @@ impl Network {
                         return;
                     }
                     let Some(connection) = self.places[at].as_mut() else { return };
-                    // A short read empties the socket, and what comes later is another event.
+                    // A short read has drained the socket; later bytes cause a new event.
                     if count < READ_BUFFER_BYTES && !connection.read_closed {
                         connection.readable = false;
                         return;
@@ -102,7 +102,7 @@ impl Network {
         }
     }
 
-    /// Tells the node what the other side says; whether there may be more.
+    /// Delivers received bytes to the node. Returns whether to keep reading.
     pub(super) fn receive(
         &mut self,
         at: usize,
@@ -111,7 +111,7 @@ impl Network {
     ) -> bool {
         let Some(connection) = self.places[at].as_mut() else { return false };
         if connection.phase == Phase::Flushing {
-            // Who sends on will read what is left for it once that has gone.
+            // A client that is still sending will read its remaining replies afterwards.
             connection.deadline = Some(Instant::now() + FLUSH_TIMEOUT);
         }
         if connection.phase != Phase::Open {
@@ -126,7 +126,7 @@ impl Network {
             if connection.kind == Kind::Peer {
                 let must_show = self.tls.as_ref().is_some_and(|tls| tls.covers_links());
                 if must_show && !connection.is_certified_node() {
-                    self.refuse(at, "a node has to show a certificate here; see --tls-ca");
+                    self.refuse(at, "nodes must present a certificate; see --tls-ca");
                     return false;
                 }
                 if std::mem::take(&mut connection.surplus) {
@@ -148,8 +148,8 @@ impl Network {
         true
     }
 
-    /// The other side sends no more. A node is gone; a client may still listen (`printf … | nc
-    /// -N`), and the node knows whether there is anything to wait for.
+    /// Handles the end of the incoming stream. A peer is then gone, but a client may still read
+    /// (`printf … | nc -N`), and the node knows whether replies are pending.
     pub(super) fn on_end(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_mut() else { return };
         connection.readable = false;
@@ -164,9 +164,9 @@ impl Network {
         }
     }
 
-    /// There is no place for this client, and it is told so.
+    /// Rejects a client beyond the limit with an error reply.
     pub(super) fn turn_away(&mut self, at: usize) {
-        // By TLS nothing can be said before the handshake.
+        // TLS can send nothing before the handshake.
         if let Some(connection) = self.places[at].as_mut()
             && !matches!(connection.cover, Cover::Tls(_))
         {
@@ -175,7 +175,7 @@ impl Network {
         self.on_broken(at);
     }
 
-    /// The connection is gone; the node is told if it knows it.
+    /// Removes a broken connection, and notifies the node if the node knows the connection.
     pub(super) fn on_broken(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_ref() else { return };
         match connection.phase {
@@ -264,7 +264,7 @@ impl Network {
         }
         let Ok(local) = socket.local_addr() else { return };
         let _ = socket.set_nodelay(true);
-        // A host that is gone without a word would keep its place for ever.
+        // Without keepalive, the connection of a dead host would stay open forever.
         let probes = TcpKeepalive::new().with_time(CLIENT_SILENCE);
         let _ = SockRef::from(&socket).set_tcp_keepalive(&probes);
         let conn = ConnId(self.accepted + 1);
@@ -273,7 +273,7 @@ impl Network {
         self.accepted += 1;
         self.expect_tls(at, self.listeners[listener].only_tls);
         if self.accepted_open >= self.accepted_max {
-            // It may be a node, for which there is always a place.
+            // The connection may be from a node, and nodes are exempt from the client limit.
             if let Some(connection) = self.places[at].as_mut() {
                 connection.surplus = true;
             }
@@ -282,7 +282,7 @@ impl Network {
         self.accepted_open += 1;
         let (remote, local) = (named(remote), named(local));
         sink(Event::Accepted { conn, face, remote, local });
-        // The bytes are often there already, and the system reports them only at the next look.
+        // Bytes have often arrived already, but only the next poll would report them.
         if let Some(connection) = self.places[at].as_mut() {
             connection.readable = true;
         }
@@ -310,14 +310,14 @@ impl Network {
     }
 }
 
-/// An address as its own host calls it: to who listens on `::` the system names one of IPv4 as a
-/// part of IPv6, by which few can dial it.
+/// Formats an address in canonical form. A socket that listens on `::` reports IPv4 addresses as
+/// IPv4-mapped IPv6 addresses, which few clients can dial.
 pub(super) fn named(address: SocketAddr) -> String {
     SocketAddr::new(address.ip().to_canonical(), address.port()).to_string()
 }
 
-/// Tells a node from a client by the first bytes, of which `before` were those of a node already.
-/// Who is taken for a node has no limits.
+/// Distinguishes a node from a client by the first bytes, of which `before` have already matched
+/// the link preface. Client limits do not apply to a node.
 fn recognise(before: &mut usize, bytes: &[u8]) -> Kind {
     let expected = &LINK_PREFACE[*before..];
     let count = expected.len().min(bytes.len());

@@ -1,4 +1,4 @@
-//! What the node wants of the sockets: bytes sent, connections closed, paused and dialled.
+//! The node's outputs for sockets: sending, closing, pausing and dialling.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,15 +12,14 @@ use crate::connection::{Connection, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Ph
 use crate::console::{Level, say};
 use crate::ports::begin_to_connect;
 
-/// A client with more unsent than this is closed, bytes: it is told why, and gets what it has asked
-/// for before. With twice as much it is closed at once.
+/// A client with more unsent bytes than this is closed after its earlier replies and an error. With
+/// twice as many, the client is closed at once.
 const CLIENT_UNSENT_MAX_BYTES: usize = 256 << 20;
-/// Links between nodes have no limit, but an operator hears of one with more than this, bytes.
+/// Links between nodes have no limit, but more unsent bytes than this cause a warning.
 const PEER_UNSENT_WARNING_BYTES: usize = 256 << 20;
 
 impl Network {
-    /// Queues bytes; they leave at the next [`Network::flush_peers`] or
-    /// [`Network::flush_clients`].
+    /// Queues bytes for the next [`Network::flush_peers`] or [`Network::flush_clients`].
     pub(crate) fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
         let Some(&at) = self.numbers.get(&conn) else { return };
         let Some(connection) = self.places[at].as_mut() else { return };
@@ -30,7 +29,7 @@ impl Network {
         if connection.kind == Kind::Peer && before <= limit && connection.outbox.len() > limit {
             say(
                 Level::Warning,
-                format_args!("a node does not keep up: {limit} bytes wait to leave for it"),
+                format_args!("a node does not keep up: its link has {limit} unsent bytes"),
             );
         }
         if connection.awaits_answer() {
@@ -40,7 +39,7 @@ impl Network {
         self.mark_dirty(at);
     }
 
-    /// Something is to be written to a connection, or it is to be closed, at the next flush.
+    /// Marks a connection to be written to or closed at the next flush.
     pub(super) fn mark_dirty(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_mut() else { return };
         if !std::mem::replace(&mut connection.dirty, true) {
@@ -49,7 +48,7 @@ impl Network {
         }
     }
 
-    /// Writes what was queued for other nodes, as far as the sockets take it.
+    /// Writes the bytes queued for other nodes, until the sockets would block.
     pub(crate) fn flush_peers(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty_peers);
         self.write_all(&mut dirty);
@@ -57,7 +56,7 @@ impl Network {
         self.dirty_peers = dirty;
     }
 
-    /// The same for clients.
+    /// Writes the bytes queued for clients, until the sockets would block.
     pub(crate) fn flush_clients(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty_clients);
         self.write_all(&mut dirty);
@@ -76,7 +75,7 @@ impl Network {
         }
     }
 
-    /// The memory of bytes that have left.
+    /// Returns a sent buffer for reuse.
     pub(crate) fn next_spent(&mut self) -> Option<Vec<u8>> {
         self.spent.pop()
     }
@@ -89,7 +88,7 @@ impl Network {
         let result = connection.write(&mut self.spent);
         let unsent = connection.outbox.len();
         if matches!(result, Ok(true)) {
-            // Who still takes what is owed to it is given more time.
+            // A client that is still reading its replies gets more time.
             connection.deadline = match connection.phase {
                 Phase::HalfClosed => Some(Instant::now() + HALF_CLOSED_TIMEOUT),
                 Phase::Flushing => Some(Instant::now() + FLUSH_TIMEOUT),
@@ -108,7 +107,7 @@ impl Network {
         }
     }
 
-    /// Tells the node when a client has left too much unread to go on.
+    /// Notifies the node when a client exceeds the limit of unread replies.
     fn tell_overrun(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_mut() else { return };
         let unsent = connection.outbox.len();
@@ -129,8 +128,8 @@ impl Network {
         self.news.push_back(Event::Overrun { conn: connection.id });
     }
 
-    /// Tells the node when replies begin to pile up that a client does not read, and when that is
-    /// over: what it makes meanwhile would be more to keep.
+    /// Notifies the node when a client's unread replies begin or cease to pile up. This is back
+    /// pressure: further replies would only have to be buffered.
     fn tell_congestion(&mut self, at: usize) {
         let Some(connection) = self.places[at].as_mut() else { return };
         let known = matches!(connection.phase, Phase::Open | Phase::HalfClosed);
@@ -141,7 +140,7 @@ impl Network {
         }
     }
 
-    /// Closes a connection once everything queued has left; the node hears no more of it.
+    /// Closes a connection once all queued bytes are sent. The node gets no further events for it.
     pub(crate) fn close(&mut self, conn: ConnId) {
         let Some(at) = self.numbers.remove(&conn) else {
             self.resolver.cancel(conn);
@@ -161,7 +160,7 @@ impl Network {
         self.queue(at);
     }
 
-    /// The node closed what it was about to be told the end of.
+    /// Drops the queued events of a connection that the node has closed.
     fn drop_news(&mut self, closed: ConnId) {
         self.news.retain(|event| match event {
             Event::Closed { conn }
@@ -178,7 +177,7 @@ impl Network {
         self.news.push_back(event);
     }
 
-    /// Stops (or goes on) reading from a connection.
+    /// Pauses or resumes reading from a connection.
     pub(crate) fn set_paused(&mut self, conn: ConnId, paused: bool) {
         let Some(&at) = self.numbers.get(&conn) else { return };
         if let Some(connection) = self.places[at].as_mut() {
@@ -187,7 +186,7 @@ impl Network {
         self.queue(at);
     }
 
-    /// Begins to connect; the outcome is news.
+    /// Begins to connect; the result arrives as an event.
     pub(crate) fn dial(&mut self, conn: ConnId, address: &str) {
         match address.parse() {
             Ok(address) => self.connect(conn, Some(address), None),

@@ -59,7 +59,7 @@ impl Seen {
         Self { all: Events::with_capacity(events), urgent: Events::with_capacity(events) }
     }
 
-    /// All events, the urgent ones first.
+    /// Returns all events, the urgent ones first.
     pub(super) fn events(&self) -> impl Iterator<Item = &Event> {
         self.urgent.iter().chain(self.all.iter().filter(|event| event.token() != URGENT))
     }
@@ -130,7 +130,7 @@ impl Readiness {
 /// that `Poll` lacks.
 fn is_ready_within(sockets: &Poll, timeout: Duration) -> io::Result<bool> {
     let mut all = [PollFd::new(sockets.registry(), PollFlags::IN)];
-    let timeout = Timespec::try_from(timeout).expect("a part of a second");
+    let timeout = Timespec::try_from(timeout).expect("the timeout is below a second");
     match rustix::event::poll(&mut all, Some(&timeout)) {
         Err(rustix::io::Errno::INTR) => Ok(false),
         outcome => Ok(outcome? > 0),
@@ -176,7 +176,7 @@ impl Gathering {
         self.answer = (self.answer * (SMOOTHING - 1) + took) / SMOOTHING;
     }
 
-    /// The remaining delay.
+    /// Returns the remaining delay.
     fn left(&self, now: Instant) -> Duration {
         match self.looked_at {
             Some(looked_at) if self.waiting >= GATHERS_FROM => {
@@ -204,7 +204,7 @@ mod tests {
         assert!((630..=640).contains(&left), "{left}");
         assert_eq!(gathering.left(now + Duration::from_micros(640)), Duration::ZERO);
         (0..200).for_each(|_| gathering.note_answer(Duration::from_secs(5)));
-        assert!(gathering.left(now) <= Duration::from_millis(1), "whatever answers take");
+        assert!(gathering.left(now) <= Duration::from_millis(1), "the delay is capped");
         gathering.on_answered(ConnId(99));
         assert_eq!(gathering.left(now), Duration::ZERO);
     }

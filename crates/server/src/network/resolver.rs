@@ -1,9 +1,9 @@
-//! Resolves host names for connections to other nodes: anew for each, and outside the lane.
+//! Resolves host names for connections to other nodes: again for each connection, and off the lane.
 //!
-//! Each lookup has a thread of its own, since the system's resolver blocks; a name has at most one
-//! at a time. A connection waits two seconds for its answer, and takes the addresses of the last
-//! answer if there is none by then or the lookup fails. The addresses of a name take turns, and
-//! those that did not connect are left out until none is left.
+//! Each lookup has its own thread, since the system's resolver blocks; a name has at most one
+//! lookup at a time. A connection waits two seconds for the answer, and uses the previous answer if
+//! the lookup is late or fails. A name's addresses are tried round-robin, and those that failed to
+//! connect are skipped until all have failed.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -25,9 +25,9 @@ type Answer = (String, Result<Vec<SocketAddr>, String>);
 /// The lookups of a lane.
 #[derive(Debug)]
 pub(super) struct Resolver {
-    /// By `host:port`.
+    /// The state of each name, by `host:port`.
     names: HashMap<String, Name>,
-    /// The connections that wait: for which name, and until when.
+    /// The waiting connections, each with its name and deadline.
     waiting: Vec<(ConnId, String, Instant)>,
     answers: (Sender<Answer>, Receiver<Answer>),
     waker: Arc<Waker>,
@@ -36,7 +36,7 @@ pub(super) struct Resolver {
 #[derive(Debug, Default)]
 struct Name {
     is_asked: bool,
-    /// Whether the operator was told that the last lookup failed.
+    /// Whether the last lookup failed, which has been logged.
     has_failed: bool,
     /// The last answer, the next address first.
     addresses: Vec<SocketAddr>,
@@ -67,24 +67,24 @@ impl Resolver {
         name.is_asked = lookup.is_ok();
     }
 
-    /// A connection is not wanted any more.
+    /// Cancels a connection's wait for a lookup.
     pub(super) fn cancel(&mut self, conn: ConnId) {
         self.waiting.retain(|(waits, ..)| *waits != conn);
     }
 
-    /// A connection to this address of a name was made.
+    /// Records a successful connection to this address of a name.
     pub(super) fn on_connected(&mut self, name: &str, address: SocketAddr) {
         if let Some(name) = self.names.get_mut(name) {
             name.untrusted.retain(|other| *other != address);
         }
     }
 
-    /// When the first connection has waited long enough.
+    /// Returns the earliest deadline of the waiting connections.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.waiting.first().map(|(_, _, until)| *until)
     }
 
-    /// The connections that wait no longer, each with its name and the address to dial, if any.
+    /// Returns the connections whose wait is over, each with its name and address to dial, if any.
     pub(super) fn take_resolved(&mut self) -> Vec<(ConnId, String, Option<SocketAddr>)> {
         if self.waiting.is_empty() {
             return Vec::new();
@@ -149,6 +149,6 @@ mod tests {
         assert_eq!(name.next_address(), Some(two), "the first did not connect");
         name.untrusted.retain(|address| *address != two);
         name.take_answer("a:1", Err("the resolver is down".to_owned()));
-        assert_eq!(name.next_address(), Some(two), "the second did");
+        assert_eq!(name.next_address(), Some(two), "the second connected");
     }
 }

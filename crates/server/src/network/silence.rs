@@ -76,10 +76,10 @@ mod tests {
                 Look { owes, since_acknowledged: Duration::from_secs(second - acknowledged) };
             silence.lasts(start + Duration::from_secs(second), look).as_secs()
         };
-        assert_eq!(lasts(100, false, 1), 0, "it was asked nothing");
+        assert_eq!(lasts(100, false, 1), 0, "nothing was sent");
         assert_eq!([lasts(101, true, 1), lasts(102, true, 1), lasts(103, true, 1)], [0, 1, 2]);
-        assert_eq!([lasts(104, true, 104), lasts(105, true, 104)], [0, 1], "it spoke");
-        assert_eq!([lasts(106, false, 106), lasts(107, true, 106)], [0, 0], "it owed nothing");
+        assert_eq!([lasts(104, true, 104), lasts(105, true, 104)], [0, 1], "an ACK arrived");
+        assert_eq!([lasts(106, false, 106), lasts(107, true, 106)], [0, 0], "all was acknowledged");
         assert_eq!(lasts(111, true, 106), 4);
     }
 }

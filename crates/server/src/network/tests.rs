@@ -1,4 +1,4 @@
-//! The sockets of a lane against plain clients on this host.
+//! Tests of a lane's sockets against plain clients on this host.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, TcpListener as Listening, TcpStream as Client};
@@ -11,7 +11,7 @@ use super::inputs::TOO_MANY_CLIENTS;
 use super::*;
 use crate::connection::HALF_CLOSED_TIMEOUT;
 
-/// What the node was told, with the bytes of each connection joined.
+/// The events delivered to the node, with the bytes of each connection joined.
 #[derive(Debug, Default)]
 struct Heard {
     accepted: Vec<ConnId>,
@@ -33,7 +33,7 @@ impl Heard {
             Event::Ended { conn } => self.ended.push(conn),
             Event::Congested { conn: FIRST, congested } => self.congested.push(congested),
             Event::Dialed { conn, connected } => self.dialed.push((conn, connected)),
-            other => panic!("sockets don't tell {other:?}"),
+            other => panic!("unexpected event {other:?}"),
         }
     }
 
@@ -42,7 +42,7 @@ impl Heard {
     }
 }
 
-/// A network with one port, and what its node has heard.
+/// A network with one port, and the events that the network has delivered.
 struct World {
     network: Network,
     heard: Heard,
@@ -54,8 +54,8 @@ impl World {
         let mut network = Network::new(accepted_max).expect("sockets can be watched");
         let listener =
             crate::listen(IpAddr::V4(Ipv4Addr::LOCALHOST), 0).expect("some port is free");
-        let port = listener.local_addr().expect("it is bound").port();
-        network.listen(listener, Face::Plain).expect("it can be watched");
+        let port = listener.local_addr().expect("the socket is bound").port();
+        network.listen(listener, Face::Plain).expect("the listener registers");
         Self { network, heard: Heard::default(), port }
     }
 
@@ -71,16 +71,16 @@ impl World {
         self.network.flush_clients();
     }
 
-    /// Turns until `done`; panics if that takes too long.
+    /// Runs turns until `done`; panics if that takes too long.
     fn until(&mut self, mut done: impl FnMut(&Heard) -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
         while !done(&self.heard) {
-            assert!(Instant::now() < end, "in vain: {:?}", self.heard.closed);
+            assert!(Instant::now() < end, "timed out; closed: {:?}", self.heard.closed);
             self.turn();
         }
     }
 
-    /// Turns until nothing has happened for a while.
+    /// Runs enough turns for pending events to arrive.
     fn rest(&mut self) {
         (0..20).for_each(|_| self.turn());
     }
@@ -92,12 +92,12 @@ const FIRST: ConnId = ConnId(1);
 fn what_is_queued_leaves_before_a_close_whatever_the_client_sends() {
     let mut world = World::new(10);
     let mut client = world.client();
-    client.write_all(b"PING").expect("it is open");
+    client.write_all(b"PING").expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 4);
     let reply = vec![b'r'; 8 << 20];
     world.network.send(FIRST, reply.clone());
     world.network.close(FIRST);
-    client.write_all(&[b'x'; 10_000]).expect("it is open");
+    client.write_all(&[b'x'; 10_000]).expect("the socket is open");
     let reading = std::thread::spawn(move || {
         let mut got = Vec::new();
         client.read_to_end(&mut got).map(|_| got)
@@ -105,10 +105,10 @@ fn what_is_queued_leaves_before_a_close_whatever_the_client_sends() {
     while !reading.is_finished() {
         world.turn();
     }
-    let got = reading.join().expect("it only reads").expect("no reset");
+    let got = reading.join().expect("the reader succeeds").expect("no reset");
     assert_eq!(got.len(), reply.len());
     assert_eq!(world.heard.bytes(FIRST), 4, "nothing is read after the close");
-    assert!(world.heard.closed.is_empty(), "the node is not told of what it did");
+    assert!(world.heard.closed.is_empty(), "the node's own close causes no event");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_paused_connection_is_read_when_it_goes_on() {
     let mut client = world.client();
     world.until(|heard| heard.accepted == [FIRST]);
     world.network.set_paused(FIRST, true);
-    client.write_all(b"later").expect("it is open");
+    client.write_all(b"later").expect("the socket is open");
     world.rest();
     assert_eq!(world.heard.bytes(FIRST), 0);
     world.network.set_paused(FIRST, false);
@@ -132,7 +132,7 @@ fn a_client_that_does_not_read_is_read_from_and_told_of() {
     let sent = 64 << 20;
     world.network.send(FIRST, vec![0; sent]);
     world.turn();
-    client.write_all(b"more").expect("it is open");
+    client.write_all(b"more").expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 4);
     assert_eq!(world.heard.congested, [true]);
     let mut reader = client.try_clone().expect("a handle can be cloned");
@@ -143,22 +143,22 @@ fn a_client_that_does_not_read_is_read_from_and_told_of() {
     while !reading.is_finished() {
         world.turn();
     }
-    reading.join().expect("it only reads").expect("everything arrives");
+    reading.join().expect("the reader succeeds").expect("everything arrives");
     assert_eq!(world.heard.congested, [true, false]);
 }
 
-/// It would have none at all as a node.
+/// A connection mistaken for a node would have no limits at all.
 #[test]
 fn who_only_begins_like_a_node_has_the_limits_of_a_client() {
     let mut world = World::new(10);
     let mut client = world.client();
-    client.write_all(&LINK_PREFACE[..3]).expect("it is open");
+    client.write_all(&LINK_PREFACE[..3]).expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 3);
-    client.write_all(b"GET").expect("it is open");
+    client.write_all(b"GET").expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 6);
     let kinds: Vec<Kind> = world.network.places.iter().flatten().map(|place| place.kind).collect();
     assert_eq!(kinds, [Kind::Client]);
-    // What waits for an answer is counted.
+    // The count of clients that wait for a reply must stay consistent.
     world.network.send(FIRST, b"-ERR".to_vec());
     world.turn();
     world.network.close(FIRST);
@@ -173,8 +173,8 @@ fn a_client_that_sends_no_more_may_still_listen() {
     world.until(|heard| heard.closed == [FIRST]);
 
     let mut client = world.client();
-    client.write_all(b"GET").expect("it is open");
-    client.shutdown(Shutdown::Write).expect("it is open");
+    client.write_all(b"GET").expect("the socket is open");
+    client.shutdown(Shutdown::Write).expect("the socket is open");
     let second = ConnId(2);
     world.until(|heard| heard.bytes(second) == 3);
     world.rest();
@@ -188,36 +188,36 @@ fn a_client_that_sends_no_more_may_still_listen() {
     while !reading.is_finished() {
         world.turn();
     }
-    let got = reading.join().expect("it only reads").expect("no reset");
+    let got = reading.join().expect("the reader succeeds").expect("no reset");
     assert_eq!(got, "reply");
-    assert_eq!(world.heard.closed, [FIRST], "the node is not told of what it did");
+    assert_eq!(world.heard.closed, [FIRST], "the node's own close causes no event");
 
     let mut peer = world.client();
-    peer.write_all(&LINK_PREFACE).expect("it is open");
-    peer.shutdown(Shutdown::Write).expect("it is open");
+    peer.write_all(&LINK_PREFACE).expect("the socket is open");
+    peer.shutdown(Shutdown::Write).expect("the socket is open");
     let third = ConnId(3);
     let asked = Instant::now();
     world.until(|heard| heard.closed.contains(&third));
     assert!(asked.elapsed() < HALF_CLOSED_TIMEOUT, "a node's end is a hint for elections");
 }
 
-/// Replies may have left after its last bytes, and more of them may be due.
+/// Replies may have been sent after the client's last bytes, and more replies may be due.
 #[test]
 fn a_client_that_was_answered_and_sends_no_more_is_not_gone() {
     let mut world = World::new(10);
     let mut client = world.client();
-    client.write_all(b"GET GET").expect("it is open");
+    client.write_all(b"GET GET").expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 7);
     world.network.send(FIRST, b"one".to_vec());
     world.turn();
-    client.shutdown(Shutdown::Write).expect("it is open");
+    client.shutdown(Shutdown::Write).expect("the socket is open");
     world.until(|heard| heard.ended == [FIRST]);
     world.rest();
     assert!(world.heard.closed.is_empty());
     world.network.send(FIRST, b"two".to_vec());
     world.turn();
     let mut got = [0; 6];
-    client.read_exact(&mut got).expect("it is told everything");
+    client.read_exact(&mut got).expect("all replies arrive");
     assert_eq!(&got, b"onetwo");
 }
 
@@ -225,10 +225,10 @@ fn a_client_that_was_answered_and_sends_no_more_is_not_gone() {
 fn dials_succeed_or_fail_and_carry_bytes() {
     let mut world = World::new(10);
     let there = Listening::bind("127.0.0.1:0").expect("some port is free");
-    let address = there.local_addr().expect("it is bound").to_string();
+    let address = there.local_addr().expect("the socket is bound").to_string();
     let nowhere = {
         let gone = Listening::bind("127.0.0.1:0").expect("some port is free");
-        gone.local_addr().expect("it is bound").to_string()
+        gone.local_addr().expect("the socket is bound").to_string()
     };
     let dial = |number| ConnId(ConnId::FIRST_DIALED.0 + number);
     world.network.dial(dial(0), &address);
@@ -237,8 +237,8 @@ fn dials_succeed_or_fail_and_carry_bytes() {
     world.until(|heard| heard.dialed.len() == 3);
     world.heard.dialed.sort_unstable();
     assert_eq!(world.heard.dialed, [(dial(0), true), (dial(1), false), (dial(2), false)]);
-    let (mut peer, _) = there.accept().expect("it was dialled");
-    peer.write_all(b"hello").expect("it is open");
+    let (mut peer, _) = there.accept().expect("a pending dial");
+    peer.write_all(b"hello").expect("the socket is open");
     world.until(|heard| heard.bytes(dial(0)) == 5);
     drop(peer);
     world.until(|heard| heard.closed == [dial(0)]);
@@ -250,38 +250,38 @@ fn a_client_beyond_the_limit_is_told_why_and_a_node_has_its_place() {
     let _first = world.client();
     world.until(|heard| heard.accepted == [FIRST]);
     let mut second = world.client();
-    second.write_all(b"PING").expect("it is open");
+    second.write_all(b"PING").expect("the socket is open");
     world.until(|heard| heard.closed == [ConnId(2)]);
     let mut silent = world.client();
     let third = ConnId(3);
     world.until(|heard| heard.closed.contains(&third));
     for client in [&mut second, &mut silent] {
         let mut got = String::new();
-        client.read_to_string(&mut got).expect("it is told and closed");
+        client.read_to_string(&mut got).expect("an error, then a close");
         assert_eq!(got.as_bytes(), TOO_MANY_CLIENTS);
     }
     let mut peer = world.client();
-    peer.write_all(&LINK_PREFACE).expect("it is open");
+    peer.write_all(&LINK_PREFACE).expect("the socket is open");
     let fourth = ConnId(4);
     world.until(|heard| heard.bytes(fourth) == LINK_PREFACE.len());
     world.rest();
-    assert!(!world.heard.closed.contains(&fourth), "it is a node");
+    assert!(!world.heard.closed.contains(&fourth), "nodes are exempt from the limit");
 }
 
-/// The link to a node that was stopped for a while was ended, and all that it was to get was lost.
+/// Closing the link to a briefly suspended node would lose all data queued for that node.
 #[test]
 fn a_node_that_has_no_room_for_a_while_keeps_its_link() {
     let mut world = World::new(10);
     let mut peer = world.client();
-    peer.write_all(&LINK_PREFACE).expect("it is open");
+    peer.write_all(&LINK_PREFACE).expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == LINK_PREFACE.len());
     world.network.send(FIRST, vec![0; 64 << 20]);
-    // So long the kernel takes to end a link whose host it believes to be gone.
+    // Longer than the kernel takes to end a link to a host that it considers dead.
     let end = Instant::now() + Duration::from_secs(7);
     while Instant::now() < end {
         world.turn();
         world.network.end_silent_links(Instant::now());
-        assert!(world.heard.closed.is_empty(), "its host acknowledges everything");
+        assert!(world.heard.closed.is_empty(), "the peer's host acknowledges everything");
     }
 }
 

@@ -1,7 +1,7 @@
-//! Faults of a real disk: errors and kills that strace injects, and a file system that is full.
+//! Faults of a real disk: errors and kills that strace injects, and a full file system.
 //!
-//! The test runs itself under strace: the copy writes batches and notes each that it was told is
-//! durable; what it noted must be there, whatever became of it.
+//! The test runs itself under strace. The child process writes batches and records each batch that
+//! was reported durable; every recorded batch must survive, however the child ends.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,25 +16,25 @@ use crate::disk::FileDisk;
 use crate::frames::Frames;
 use crate::probe::{Probe, WriteMode};
 
-/// Where the copy writes; it is the copy if this is set.
+/// The variable with the child's directory; set only in the child process.
 const DIRECTORY: &str = "FLOTILLA_TEST_INJECTED";
 const BATCHES: u64 = 60;
-/// One segment is filled and another begun, which is ready then: all later faults meet frames.
+/// The batches fill one segment and begin a preallocated one, so all later faults hit frames.
 const SEGMENT_BYTES: u64 = 160 << 10;
-/// The copy's exit code after an error of the disk.
+/// The child's exit code after a disk error.
 const DISK_FAILED: i32 = 3;
 
-/// The copy: writes batches until the disk fails, and ends then at once.
+/// Runs in the child: writes batches until the disk fails, and then returns at once.
 fn write_batches(directory: &Path) -> i32 {
     let mode = WriteMode::WriteThenSync;
     let (mut log, _) = recover_with(directory, mode, 7, SEGMENT_BYTES);
     let mut disk = FileDisk::new(directory, mode);
-    // Some segments are ready: it is mostly frames that meet the fault.
+    // Prepare some segments, so that the fault mostly hits frames.
     for mut chore in log.housekeeping() {
-        chore.run(&mut disk).expect("there is room");
+        chore.run(&mut disk).expect("the disk has space");
         log.chore_done(&chore);
     }
-    let poll = Poll::new().expect("readiness is known here");
+    let poll = Poll::new().expect("a poller");
     let micros = if directory.join("by-thread").exists() { 1_000 } else { 0 };
     let mut frames = Frames::new(log, disk, micros, waker(&poll)).expect("a thread");
     for sequence in 1..=BATCHES {
@@ -46,14 +46,14 @@ fn write_batches(directory: &Path) -> i32 {
         if outcome.is_err() {
             return DISK_FAILED;
         }
-        // Noted by other system calls than those that meet faults.
+        // Recorded with system calls that get no injected faults.
         let noted = std::fs::write(directory.join("acknowledged"), sequence.to_string());
-        noted.expect("there is room");
+        noted.expect("the disk has space");
     }
     0
 }
 
-/// Runs the test `name` again under strace as the copy.
+/// Runs the test `name` again under strace, as the child process.
 fn copy_under_strace(name: &str, directory: &Path, options: &[&str]) -> Option<i32> {
     let this = std::env::current_exe().expect("a test has a binary");
     let status = Command::new("strace")
@@ -68,18 +68,18 @@ fn copy_under_strace(name: &str, directory: &Path, options: &[&str]) -> Option<i
     status.expect("strace is there").code()
 }
 
-/// Ends the process if it is a copy, when it has done what a copy does.
+/// Writes the batches and exits, if this is the child process.
 fn be_the_copy() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         std::process::exit(write_batches(Path::new(&directory)));
     }
 }
 
-/// One fault; gives back how many batches were acknowledged before it.
+/// Injects one fault, and returns the number of batches acknowledged before the fault.
 fn suffer(name: &str, by_thread: bool, call: &str, fault: &str) -> u64 {
     let directory = tempfile::tempdir().expect("a directory for the test");
     if by_thread {
-        std::fs::write(directory.path().join("by-thread"), b"").expect("there is room");
+        std::fs::write(directory.path().join("by-thread"), b"").expect("the disk has space");
     }
     let (trace, inject) = (format!("trace={call}"), format!("inject={call}:{fault}"));
     let options = ["-o", "/dev/null", "-e", &trace, "-e", &inject];
@@ -103,7 +103,7 @@ fn an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing() {
     let name = "tests::injected::an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing";
     let mut acknowledged = 0;
     for by_thread in [false, true] {
-        // Counted for each thread by itself: one of two makes half of the calls at least.
+        // strace counts per thread; one of the two threads makes at least half of the calls.
         for when in [12, 20, 29] {
             for fault in ["error=EIO", "error=ENOSPC", "signal=KILL"] {
                 for call in ["fdatasync", "pwrite64"] {
@@ -124,7 +124,7 @@ fn a_batch_costs_one_sync() {
     for by_thread in [false, true] {
         let directory = tempfile::tempdir().expect("a directory for the test");
         if by_thread {
-            std::fs::write(directory.path().join("by-thread"), b"").expect("there is room");
+            std::fs::write(directory.path().join("by-thread"), b"").expect("the disk has space");
         }
         let log = directory.path().join("calls");
         let log = log.to_str().expect("a plain path");
@@ -132,7 +132,7 @@ fn a_batch_costs_one_sync() {
         assert_eq!(copy_under_strace(name, directory.path(), &options), Some(0));
         let calls = std::fs::read_to_string(log).expect("strace wrote it");
         let syncs = calls.lines().filter(|line| line.contains("fdatasync(")).count();
-        assert_eq!(syncs as u64, BATCHES, "of all that is synced only frames take fdatasync");
+        assert_eq!(syncs as u64, BATCHES, "only frames use fdatasync");
     }
 }
 
@@ -140,16 +140,16 @@ fn a_batch_costs_one_sync() {
 struct Mounted<'a>(&'a Path);
 
 impl<'a> Mounted<'a> {
-    /// A file system of 24 MiB in a file.
+    /// Mounts a file system of 24 MiB in an image file.
     fn new(image: &Path, at: &'a Path) -> Self {
         let run = |command: &mut Command| {
             let output = command.output().expect("the tool is there");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         };
-        let file = std::fs::File::create(image).expect("there is room");
-        file.set_len(24 << 20).expect("there is room");
+        let file = std::fs::File::create(image).expect("the disk has space");
+        file.set_len(24 << 20).expect("the disk has space");
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-        std::fs::create_dir(at).expect("there is room");
+        std::fs::create_dir(at).expect("the disk has space");
         run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(at));
         Self(at)
     }
@@ -166,15 +166,15 @@ fn chores(log: &mut Log, disk: &mut FileDisk) {
         match chore.run(disk) {
             Ok(()) => log.chore_done(&chore),
             Err(error) if error.is_no_room() => log.chore_failed(&chore),
-            // As the server does: any other error of the disk is final.
+            // As in the server, any other disk error is fatal.
             Err(_) => std::process::exit(DISK_FAILED),
         }
     }
 }
 
-/// Takes all the room there is.
+/// Uses up all free space.
 fn fill(file: &Path) {
-    let filler = std::fs::File::create(file).expect("there is room for a name");
+    let filler = std::fs::File::create(file).expect("space for a name");
     let mut offset = 0;
     while std::os::unix::fs::FileExt::write_at(&filler, &[1; 4096], offset).is_ok_and(|n| n > 0) {
         offset += 4096;
@@ -187,21 +187,21 @@ fn on_a_full_file_system_the_reserve_is_left_and_room_ends_the_shortage() {
     let directory = tempfile::tempdir().expect("a directory for the test");
     let at = directory.path().join("mounted");
     let _mounted = Mounted::new(&directory.path().join("image"), &at);
-    let mode = Probe::look_at(&at).expect("it is writable").mode;
+    let mode = Probe::look_at(&at).expect("a writable directory").mode;
     let mut disk = FileDisk::new(&at, mode);
     let options = Options { segment_bytes: 1 << 20, max_segments: 1_000, ..Options::default() };
-    let (mut log, _) = Log::recover(&mut disk, options.clone(), 7).expect("it is blank");
+    let (mut log, _) = Log::recover(&mut disk, options.clone(), 7).expect("an empty directory");
     chores(&mut log, &mut disk);
     fill(&at.join("filler"));
-    let poll = Poll::new().expect("readiness is known here");
+    let poll = Poll::new().expect("a poller");
     let mut frames = Frames::new(log, disk.another(), 0, waker(&poll)).expect("a thread");
     let mut written = 0;
     let mut write = |frames: &mut Frames| {
         written += 1;
-        assert!(written < 5_000, "what was ready must come to an end");
-        frames.append(&batch(written)).expect("what is ready is enough");
+        assert!(written < 5_000, "the preallocated space must run out");
+        frames.append(&batch(written)).expect("preallocated space suffices");
         wait_for(|| {
-            frames.collect().expect("what is ready is enough");
+            frames.collect().expect("preallocated space suffices");
             frames.next_written()
         });
         written
@@ -211,7 +211,7 @@ fn on_a_full_file_system_the_reserve_is_left_and_room_ends_the_shortage() {
         chores(frames.log(), &mut disk);
     }
     assert!(frames.log().ready_bytes() > 500 << 10, "{}", frames.log().ready_bytes());
-    // What can't be refused goes on in the reserve; when that is used up, a frame waits for room.
+    // Writes that can't be refused use the reserve; after that, a frame waits for free space.
     let mut last = write(&mut frames);
     assert!(last > 100, "{last}");
     while frames.log().ready_bytes() > 8 << 10 {
@@ -221,7 +221,7 @@ fn on_a_full_file_system_the_reserve_is_left_and_room_ends_the_shortage() {
         last += 1;
         frames.append(&batch(last)).expect("to wait is no error");
         let wanted = wait_for(|| {
-            frames.collect().expect("what was ready is enough");
+            frames.collect().expect("preallocated space suffices");
             let wanted = frames.next_file(Instant::now());
             (wanted.is_some() || frames.next_written().is_some()).then_some(wanted)
         });
@@ -234,18 +234,18 @@ fn on_a_full_file_system_the_reserve_is_left_and_room_ends_the_shortage() {
     assert!(made.is_err());
     frames.on_file(made).expect("to wait is no error");
     assert!(frames.is_full() && frames.seal_due().is_none());
-    std::fs::remove_file(at.join("filler")).expect("it is there");
+    std::fs::remove_file(at.join("filler")).expect("the path exists");
     let again = wait_for(|| frames.next_file(Instant::now()));
     assert_eq!(again, (Arc::clone(&name), bytes));
-    frames.on_file(make(&mut disk)).expect("there is room");
+    frames.on_file(make(&mut disk)).expect("the disk has space");
     let written = wait_for(|| {
-        frames.collect().expect("there is room");
+        frames.collect().expect("the disk has space");
         frames.next_written()
     });
     assert_eq!(written, last);
     chores(frames.log(), &mut disk);
     assert!(!frames.is_full());
-    frames.finish().expect("there is room");
+    frames.finish().expect("the disk has space");
     let (_, lane) = Log::recover(&mut disk, options, 8).expect("all is whole");
     assert_eq!(lane.shards[&SHARD].entries.len() as u64, last);
 }

@@ -1,4 +1,4 @@
-//! Reading certificates and keys, and what `rustls` makes of them.
+//! Reads certificates and keys, and builds the `rustls` configurations.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::TlsConfig;
 use crate::clock::wall_ms;
 
-/// What new connections get.
+/// The TLS configurations for new connections.
 #[derive(Debug)]
 pub(crate) struct Certificates {
-    /// For who connects to this node.
+    /// The configuration for clients of this node.
     pub(super) clients: Arc<ServerConfig>,
-    /// For the HTTP port, whose health checks need no certificate.
+    /// The configuration for the HTTP port, whose health checks need no certificate.
     pub(super) http: Arc<ServerConfig>,
-    /// For links between nodes, if they use TLS.
+    /// The configurations for links between nodes, if links use TLS.
     pub(super) links: Option<Links>,
-    /// When the first certificate of the node's chain expires, seconds since 1970.
+    /// The earliest expiry in the node's certificate chain, seconds since 1970.
     expires_at: Option<i64>,
 }
 
-/// Both sides of a link.
+/// The configurations for both sides of a link.
 #[derive(Debug)]
 pub(super) struct Links {
-    /// For a node that connects to this one.
+    /// The configuration for incoming links.
     pub(super) accepted: Arc<ServerConfig>,
-    /// For this node, which connects to another one.
+    /// The configuration for outgoing links.
     pub(super) dialed: Arc<ClientConfig>,
 }
 
-/// The protocol that a node asks for when it connects to another one [RFC 7301]. So the other one
-/// knows whose certificate it has to see.
+/// The ALPN protocol that a node requests when it connects to another node [RFC 7301]. The other
+/// node then knows to require a node's certificate.
 pub(super) const LINK: &[u8] = b"flotilla-link";
 
 impl Certificates {
@@ -64,12 +64,12 @@ impl Certificates {
 }
 
 impl Certificates {
-    /// For who connects to the HTTP port.
+    /// Returns the configuration for the HTTP port.
     pub(crate) fn for_http(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.http)
     }
 
-    /// When clients and nodes refuse the node's certificate, seconds since 1970.
+    /// Returns when the node's certificate chain expires, seconds since 1970.
     pub(crate) fn expires_at(&self) -> Option<i64> {
         self.expires_at
     }
@@ -81,7 +81,7 @@ impl Certificates {
     }
 }
 
-/// What one side shows of itself.
+/// A certificate chain with its private key.
 pub(super) struct Own {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -94,7 +94,7 @@ impl Own {
         Ok(Self { chain: read_certificates(chain)?, key: private })
     }
 
-    /// When the first of the chain expires.
+    /// Returns the earliest expiry in the chain.
     fn expires_at(&self) -> Option<i64> {
         let ends = self.chain.iter().filter_map(|certificate| {
             let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -103,7 +103,7 @@ impl Own {
         ends.min()
     }
 
-    /// For who connects to this node.
+    /// Builds the configuration for incoming connections.
     fn accept(&self, shown: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, Error> {
         ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
@@ -111,7 +111,7 @@ impl Own {
             .with_single_cert(self.chain.clone(), self.key.clone_key())
     }
 
-    /// For links between nodes.
+    /// Builds the configurations for links between nodes.
     fn link(&self, nodes_ca: Arc<RootCertStore>) -> Result<Links, Error> {
         let mut accepted = self.accept(shown(Some(&nodes_ca), true)?)?;
         let mut dialed = connecting(nodes_ca, Some(self))?;
@@ -121,7 +121,7 @@ impl Own {
     }
 }
 
-/// Which certificates are asked for, and whether who has none is refused.
+/// Builds the verifier of client certificates; `is_required` rejects clients without a certificate.
 fn shown(
     authorities: Option<&Arc<RootCertStore>>,
     is_required: bool,
@@ -132,7 +132,7 @@ fn shown(
     verifier.build().map_err(|error| Error::General(error.to_string()))
 }
 
-/// For who connects to a node of these authorities.
+/// Builds the configuration for connecting to nodes that these authorities have certified.
 pub(super) fn connecting(
     authorities: Arc<RootCertStore>,
     own: Option<&Own>,
@@ -146,8 +146,8 @@ pub(super) fn connecting(
     }
 }
 
-/// The cryptography of all connections. Who connects chooses the curve: links and tools take
-/// X25519, since P-384, the first choice of `rustls`, costs many times as much.
+/// Returns the crypto provider of all connections. The connecting side chooses the curve: links and
+/// tools use X25519, since P-384, the first choice of `rustls`, costs many times as much.
 #[expect(deprecated, reason = "the provider with post-quantum algorithms needs minutes to build")]
 fn provider() -> Arc<CryptoProvider> {
     let kx_groups: Vec<&dyn SupportedKxGroup> =
@@ -179,6 +179,6 @@ fn wrong(file: &Path, what: &str, error: &pem::Error) -> String {
         pem::Error::NoItemsFound => {
             format!("{} has no {what} in the PEM format", file.display())
         }
-        error => format!("{} is no {what} in the PEM format: {error}", file.display()),
+        error => format!("{} is not a valid {what} in the PEM format: {error}", file.display()),
     }
 }

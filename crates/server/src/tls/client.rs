@@ -1,4 +1,4 @@
-//! TLS for programs that ask nodes, as the tools of the binary do.
+//! TLS for clients of nodes, such as the binary's tools.
 
 use std::io;
 use std::net::TcpStream;
@@ -11,16 +11,16 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use super::certificates::{Own, connecting, read_authorities};
 use crate::config::ServerError;
 
-/// A connection to a node by TLS.
+/// A TLS connection to a node.
 pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// What a program needs to ask nodes by TLS.
+/// The configuration for connecting to nodes over TLS.
 #[derive(Clone, Debug)]
 pub struct TlsClient(Arc<ClientConfig>);
 
 impl TlsClient {
-    /// Trusts nodes with a certificate of these authorities, and shows them its own certificate, if
-    /// it has one: that and its key.
+    /// Reads the authorities by which to verify nodes and, optionally, the client's own certificate
+    /// and key.
     pub fn read(
         authorities: &Path,
         own: Option<(&PathBuf, &PathBuf)>,
@@ -33,7 +33,7 @@ impl TlsClient {
         Ok(Self(Arc::new(read().map_err(ServerError::Tls)?)))
     }
 
-    /// Does the handshake on a new connection to the node at `address`, which is `host:port`.
+    /// Runs the handshake on a new connection to the node at `address`, which is `host:port`.
     pub fn cover(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
         let mut stream = self.over(socket, address)?;
         while stream.conn.is_handshaking() {
@@ -42,7 +42,7 @@ impl TlsClient {
         Ok(stream)
     }
 
-    /// The same before the handshake, which the first words bring about.
+    /// Wraps a socket without a handshake; the first read or write then runs the handshake.
     pub(crate) fn over(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
         let name = server_name(address)?;
         let tls = ClientConnection::new(Arc::clone(&self.0), name).map_err(io::Error::other)?;
@@ -50,7 +50,7 @@ impl TlsClient {
     }
 }
 
-/// The name that the certificate of the node at `host:port` has to bear.
+/// Returns the name that the certificate of the node at `host:port` must contain.
 pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

@@ -1,5 +1,5 @@
-//! The TLS of one connection: sealed bytes in, plain bytes out, and the other way round. It has no
-//! socket: the connection gives it what was read, and writes what it seals.
+//! The TLS session of one connection: decrypts incoming bytes and encrypts outgoing bytes. The
+//! session has no socket: the connection does the reading and writing.
 
 use std::fmt;
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Write};
@@ -15,20 +15,20 @@ use super::certificates::LINK;
 /// The first byte of a handshake: the type of its record [RFC 8446 §5.1].
 const HANDSHAKE: u8 = 22;
 
-/// The TLS of a connection.
+/// The TLS session of a connection.
 #[derive(Debug)]
 pub(crate) struct Session {
     state: State,
-    /// Whether the other side has shown the certificate of a node.
+    /// Whether the session is a link, for which the remote side must present a node's certificate.
     of_node: bool,
 }
 
 enum State {
-    /// The other side has not said hello completely.
+    /// The `ClientHello` is not complete yet.
     Greeted(Acceptor, Arc<Certificates>),
-    /// Everything after that.
+    /// The handshake is in progress or complete.
     Begun(Connection),
-    /// What was received is no TLS.
+    /// The received bytes were not valid TLS.
     Failed,
 }
 
@@ -42,10 +42,10 @@ impl fmt::Debug for State {
     }
 }
 
-/// Where a session stands after bytes were received.
+/// The stage of a session after receiving bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Nobody knows the other side yet.
+    /// The handshake is not complete.
     Handshake,
     /// In use.
     Open,
@@ -54,17 +54,17 @@ pub(crate) enum Stage {
 }
 
 impl Session {
-    /// Whether a connection that begins so wants TLS.
+    /// Whether these first bytes of a connection begin a TLS handshake.
     pub(crate) fn is_wanted(first_bytes: &[u8]) -> bool {
         first_bytes.first() == Some(&HANDSHAKE)
     }
 
-    /// The session of a connection that was accepted.
+    /// Creates the session of an accepted connection.
     pub(crate) fn accept(certificates: Arc<Certificates>) -> Self {
         Self { state: State::Greeted(Acceptor::default(), certificates), of_node: false }
     }
 
-    /// The session of a link that this node begins; `None` if links don't use TLS.
+    /// Creates the session of an outgoing link; `None` if links don't use TLS.
     pub(crate) fn dial(certificates: &Certificates, node: ServerName<'static>) -> Option<Self> {
         let config = Arc::clone(&certificates.links.as_ref()?.dialed);
         let tls = ClientConnection::new(config, node).ok()?;
@@ -76,13 +76,13 @@ impl Session {
         self.of_node && self.is_open()
     }
 
-    /// Whether both sides know each other.
+    /// Whether the handshake is complete.
     pub(crate) fn is_open(&self) -> bool {
         matches!(&self.state, State::Begun(tls) if !tls.is_handshaking())
     }
 
-    /// Takes what was received, and appends what it says to `opened`. After an error the session
-    /// has an alert to write, and takes no more.
+    /// Decrypts received bytes and appends the result to `opened`. On an error the session writes
+    /// an alert and accepts no more bytes.
     pub(crate) fn open(
         &mut self,
         mut sealed: &[u8],
@@ -95,13 +95,13 @@ impl Session {
                 State::Begun(tls) => match take(tls, &mut sealed, opened) {
                     Ok(stage) => stage,
                     Err(error) => {
-                        // The other side hears why, if its socket has room.
+                        // Send the alert, if the socket has space.
                         let _ = tls.write_tls(answer);
                         self.state = State::Failed;
                         return Err(error.to_string());
                     }
                 },
-                State::Failed => return Err("it has failed before".to_owned()),
+                State::Failed => return Err("the TLS session has already failed".to_owned()),
             };
             if stage == Stage::Ended {
                 return Ok(stage);
@@ -110,7 +110,7 @@ impl Session {
         Ok(if self.is_open() { Stage::Open } else { Stage::Handshake })
     }
 
-    /// Takes bytes of the hello. Once it is complete, the certificates are chosen.
+    /// Reads bytes of the `ClientHello`, and chooses the certificates once the message is complete.
     fn greet(&mut self, sealed: &mut &[u8], answer: &mut impl Write) -> Result<Stage, String> {
         let State::Greeted(acceptor, certificates) = &mut self.state else {
             return Ok(Stage::Handshake);
@@ -148,19 +148,19 @@ impl Session {
         }
     }
 
-    /// Whether sealed bytes wait to be written.
+    /// Whether encrypted bytes wait to be written.
     pub(crate) fn has_unsent(&self) -> bool {
         matches!(&self.state, State::Begun(tls) if tls.wants_write())
     }
 
-    /// Seals that nothing more will be sent.
+    /// Queues a `close_notify` alert.
     pub(crate) fn end(&mut self) {
         if let State::Begun(tls) = &mut self.state {
             tls.send_close_notify();
         }
     }
 
-    /// Writes plain bytes to a socket through this session.
+    /// Returns a writer that encrypts bytes with this session and writes them to `socket`.
     pub(crate) fn over<'a, W: Write>(&'a mut self, socket: &'a mut W) -> Sealing<'a, W> {
         Sealing { session: self, socket, has_written: false }
     }
@@ -170,7 +170,7 @@ fn asks_for_link<'a>(mut protocols: impl Iterator<Item = &'a [u8]>) -> bool {
     protocols.any(|protocol| protocol == LINK)
 }
 
-/// Takes some of the bytes and everything that is complete by them.
+/// Consumes some of the bytes, and decrypts all records that they complete.
 fn take(
     tls: &mut Connection,
     sealed: &mut &[u8],
@@ -196,17 +196,17 @@ fn take(
     }
 }
 
-/// A socket that takes plain bytes, and says "not now" like any other while sealed ones wait.
+/// A writer that encrypts plain bytes, and returns `WouldBlock` while encrypted bytes are unsent.
 #[derive(Debug)]
 pub(crate) struct Sealing<'a, W> {
     session: &'a mut Session,
     socket: &'a mut W,
-    /// Whether the socket took anything.
+    /// Whether any bytes were written to the socket.
     pub(crate) has_written: bool,
 }
 
 impl<W: Write> Sealing<'_, W> {
-    /// Writes what is sealed; an error if not all of it leaves.
+    /// Writes the pending encrypted bytes; fails unless all of them are written.
     fn write_sealed(&mut self) -> io::Result<&mut Connection> {
         let State::Begun(tls) = &mut self.session.state else {
             return Err(ErrorKind::WouldBlock.into());
@@ -228,8 +228,8 @@ impl<W: Write> Write for Sealing<'_, W> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Takes as much as `rustls` seals at once. What the socket does not take of that is kept, and
-    /// nothing more is taken before it has left.
+    /// Accepts as many bytes as `rustls` encrypts at once. Bytes that do not fit into the socket
+    /// are buffered, and no more are accepted until those are sent.
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let tls = self.write_sealed()?;
         if tls.is_handshaking() {

@@ -1,10 +1,10 @@
-//! Files of certificates, and what becomes of them.
+//! Tests of loading and reloading certificate files.
 
 use std::path::Path;
 
 use super::*;
 
-/// A directory with an authority `ca` and a certificate `node` of it.
+/// A directory with an authority `ca` and a certificate `node` that the authority has issued.
 pub(crate) struct Files {
     directory: tempfile::TempDir,
     authority: Authority,
@@ -13,16 +13,16 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        let authority = Authority::create(&directory.path().join("ca.pem")).expect("it is made");
+        let authority = Authority::create(&directory.path().join("ca.pem")).expect("a new CA");
         let files = Self { directory, authority };
         files.issue("node", 2100);
         files
     }
 
-    /// A certificate that is valid until this year.
+    /// Issues a certificate that is valid until this year.
     pub(crate) fn issue(&self, name: &str, until_year: i32) {
         let (certificate, key) = (self.path(name), self.key(name));
-        self.authority.issue_until(until_year, &certificate, &key).expect("it is issued");
+        self.authority.issue_until(until_year, &certificate, &key).expect("a new certificate");
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -57,17 +57,17 @@ fn files_are_read_again_when_they_rest_after_a_change() {
 #[test]
 fn a_pair_that_does_not_fit_changes_nothing() {
     let files = Files::new();
-    let tls = Tls::read(files.config()).expect("they fit");
+    let tls = Tls::read(files.config()).expect("valid TLS files");
     let first = tls.current();
     let before = files.config().stamp();
     files.issue("other", 2100);
-    std::fs::copy(files.path("other"), files.path("node")).expect("there is room");
+    std::fs::copy(files.path("other"), files.path("node")).expect("the disk has space");
     assert_ne!(files.config().stamp(), before);
     tls.read_again();
     assert!(Arc::ptr_eq(&tls.current(), &first));
-    let error = Tls::read(files.config()).expect_err("they don't fit").to_string();
+    let error = Tls::read(files.config()).expect_err("a mismatched key").to_string();
     assert!(error.contains("KeyMismatch"), "{error}");
-    std::fs::copy(files.key("other"), files.key("node")).expect("there is room");
+    std::fs::copy(files.key("other"), files.key("node")).expect("the disk has space");
     tls.read_again();
     assert!(!Arc::ptr_eq(&tls.current(), &first));
 }
@@ -78,7 +78,7 @@ fn a_file_that_can_not_be_used_is_named() {
     let told = |change: fn(&mut TlsConfig, &Path), file: &Path| {
         let mut config = files.config();
         change(&mut config, file);
-        Tls::read(config).expect_err("it is wrong").to_string()
+        Tls::read(config).expect_err("an invalid file").to_string()
     };
     let missing = told(|config, file| config.certificate = file.into(), &files.path("none"));
     assert!(missing.contains("none.pem") && missing.contains("can't read"), "{missing}");
@@ -92,7 +92,7 @@ fn a_file_that_can_not_be_used_is_named() {
 fn it_is_known_when_a_certificate_expires() {
     let files = Files::new();
     files.issue("node", 2030);
-    let tls = Tls::read(files.config()).expect("they fit");
+    let tls = Tls::read(files.config()).expect("valid TLS files");
     let year = tls.current().expires_at().map(|at| 1970 + at / 31_556_952);
     assert!(matches!(year, Some(2029 | 2030)), "{year:?}");
 }
@@ -101,7 +101,7 @@ fn it_is_known_when_a_certificate_expires() {
 fn an_expired_certificate_does_not_replace_a_valid_one() {
     let files = Files::new();
     files.issue("node", 2001);
-    let tls = Tls::read(files.config()).expect("they fit");
+    let tls = Tls::read(files.config()).expect("valid TLS files");
     let is_taken = |until_year| {
         let before = tls.current();
         files.issue("node", until_year);

@@ -1,5 +1,5 @@
-//! An authority for trying TLS, as `flotilla up --tls` and tests do. Its key is nowhere but in
-//! memory, so what it has issued is all that there will be.
+//! A certificate authority for trying out TLS, as `flotilla up --tls` and tests do. Its key exists
+//! only in memory, so no further certificates can be issued later.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,7 +11,7 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
-/// What the certificates stand for: this machine, as its own programs call it.
+/// The names in the certificates: the loopback names of this machine.
 const NAMES: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 
 /// Issues certificates for this machine.
@@ -19,11 +19,11 @@ const NAMES: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one, with a certificate of its own at `file`.
+    /// Creates an authority, and writes its self-signed certificate to `file`.
     pub fn create(file: &Path) -> io::Result<Self> {
         let mut about = CertificateParams::default();
         let key = new_key()?;
-        // Who compares names sees that another one is another one.
+        // Give each authority its own name, so that names distinguish authorities.
         let number = key
             .public_key_raw()
             .iter()
@@ -37,12 +37,12 @@ impl Authority {
         Ok(Self(authority))
     }
 
-    /// Issues a certificate, and writes it and its key, which only the user may read.
+    /// Issues a certificate, and writes it and its key to files. Only the owner may read the key.
     pub fn issue(&self, certificate: &Path, key: &Path) -> io::Result<()> {
         self.issue_until(2100, certificate, key)
     }
 
-    /// The same, valid until that year begins.
+    /// Like `issue`, for a certificate that expires when `year` begins.
     pub(super) fn issue_until(&self, year: i32, certificate: &Path, key: &Path) -> io::Result<()> {
         let names = NAMES.map(str::to_owned).to_vec();
         let mut about = CertificateParams::new(names).map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! TLS behaves as plain connections do, but for who is refused.
+//! Tests that TLS connections behave like plain ones, except for rejections.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -9,7 +9,7 @@ use crate::tls::tests::Files;
 use crate::tls::{Tls, TlsClient, TlsConfig, TlsStream};
 
 impl World {
-    /// A network that takes TLS too, or only.
+    /// Creates a network that accepts or requires TLS.
     fn with_tls(config: TlsConfig) -> Self {
         let mut world = Self::new(10);
         let tls = Arc::new(Tls::read(config).expect("the files are right"));
@@ -19,20 +19,20 @@ impl World {
         world
     }
 
-    /// Turns until a client on a thread of its own is done.
+    /// Runs turns until a client on its own thread has finished.
     fn serve<T>(&mut self, client: JoinHandle<T>) -> T {
         while !client.is_finished() {
             self.turn();
         }
-        client.join().expect("it does not panic")
+        client.join().expect("the client succeeds")
     }
 
     /// Connects as a client that trusts the authority and has a certificate, if one is named.
     fn covered(&self, files: &Files, certificate: Option<(&Files, &str)>) -> TlsStream {
         let own = certificate.map(|(files, name)| (files.path(name), files.key(name)));
         let own = own.as_ref().map(|(chain, key)| (chain, key));
-        let client = TlsClient::read(&files.path("ca"), own).expect("they fit");
-        client.over(self.client(), "127.0.0.1:1").expect("it is an address")
+        let client = TlsClient::read(&files.path("ca"), own).expect("valid TLS files");
+        client.over(self.client(), "127.0.0.1:1").expect("a valid address")
     }
 }
 
@@ -44,7 +44,7 @@ fn what_is_sent_by_tls_arrives_whole_in_both_directions() {
     let asked: Vec<u8> = (0..20 << 20).map(|at: u32| (at / 7) as u8).collect();
     let sent = asked.clone();
     let sending = std::thread::spawn(move || {
-        client.write_all(&sent).and_then(|()| client.flush()).expect("it is open");
+        client.write_all(&sent).and_then(|()| client.flush()).expect("the socket is open");
         client
     });
     let mut client = world.serve(sending);
@@ -57,7 +57,7 @@ fn what_is_sent_by_tls_arrives_whole_in_both_directions() {
     let size = asked.len();
     let reading = std::thread::spawn(move || {
         let mut got = vec![0; size];
-        client.read_exact(&mut got).expect("it is open");
+        client.read_exact(&mut got).expect("the socket is open");
         (client, got)
     });
     let (_client, got) = world.serve(reading);
@@ -72,9 +72,9 @@ fn a_close_leaves_after_all_that_was_queued() {
     let mut world = World::with_tls(files.config());
     let mut client = world.covered(&files, None);
     let asking = std::thread::spawn(move || {
-        client.write_all(b"QUIT").expect("it is open");
+        client.write_all(b"QUIT").expect("the socket is open");
         let mut got = Vec::new();
-        // An end without a word would be an error.
+        // A close without `close_notify` would be an error.
         client.read_to_end(&mut got).map(|_| got.len())
     });
     world.until(|heard| heard.bytes(FIRST) == 4);
@@ -92,9 +92,9 @@ fn a_covered_client_that_sends_no_more_may_still_listen() {
     let mut world = World::with_tls(files.config());
     let mut client = world.covered(&files, None);
     let asking = std::thread::spawn(move || {
-        client.write_all(b"GET").expect("it is open");
+        client.write_all(b"GET").expect("the socket is open");
         client.conn.send_close_notify();
-        client.flush().expect("it is open");
+        client.flush().expect("the socket is open");
         let mut got = String::new();
         client.read_to_string(&mut got).map(|_| got)
     });
@@ -111,20 +111,20 @@ fn plain_clients_are_served_beside_tls_or_told_to_use_it() {
     let files = Files::new();
     let mut world = World::with_tls(files.config());
     let mut plain = world.client();
-    plain.write_all(b"PING").expect("it is open");
+    plain.write_all(b"PING").expect("the socket is open");
     world.until(|heard| heard.bytes(FIRST) == 4);
 
     let mut world = World::with_tls(TlsConfig { only: true, ..files.config() });
     let mut plain = world.client();
-    plain.write_all(b"PING").expect("it is open");
+    plain.write_all(b"PING").expect("the socket is open");
     world.until(|heard| heard.closed == [FIRST]);
     let mut got = Vec::new();
-    plain.read_to_end(&mut got).expect("it is told and closed");
+    plain.read_to_end(&mut got).expect("an error, then a close");
     assert_eq!(got, ONLY_TLS);
     assert_eq!(world.heard.bytes(FIRST), 0);
 }
 
-/// What a client gets that sends `PING`, if it is not refused.
+/// Sends `PING`, and returns the length of the reply or the reason for the rejection.
 fn ping(world: &mut World, mut client: TlsStream) -> Result<usize, String> {
     let asking = std::thread::spawn(move || {
         client.write_all(b"PING").and_then(|()| client.read(&mut [0; 16]))
@@ -136,7 +136,7 @@ fn ping(world: &mut World, mut client: TlsStream) -> Result<usize, String> {
     world.network.send(conn, b"PONG".to_vec());
     let answer = world.serve(asking).map_err(|error| error.to_string());
     world.rest();
-    assert_eq!(world.heard.closed.contains(&conn), answer.is_err(), "the node knows");
+    assert_eq!(world.heard.closed.contains(&conn), answer.is_err(), "the node is notified");
     answer
 }
 
@@ -159,7 +159,7 @@ fn who_has_no_valid_certificate_is_refused_where_one_is_needed() {
         let error = ask(certificate).expect_err(reason);
         assert!(error.contains(reason), "{error}");
     }
-    assert_eq!(ask(Some((&files, "node"))), Ok(4), "others go on");
+    assert_eq!(ask(Some((&files, "node"))), Ok(4), "other clients are still served");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn nodes_show_each_other_their_certificates() {
     let mut world = World::with_tls(config(&files));
     let address = format!("127.0.0.1:{}", world.port);
     let dial = |number| ConnId(ConnId::FIRST_DIALED.0 + number);
-    // It meets itself, which is enough for a link.
+    // The network dials itself, which is enough for a link.
     world.network.dial(dial(0), &address);
     world.until(|heard| heard.dialed == [(dial(0), true)]);
     world.network.send(dial(0), LINK_PREFACE.to_vec());
@@ -178,7 +178,7 @@ fn nodes_show_each_other_their_certificates() {
     world.network.send(FIRST, b"hello".to_vec());
     world.until(|heard| heard.bytes(dial(0)) == 5);
 
-    // Who is of another cluster, has no certificate or none of a node is no node.
+    // Rejected as nodes: another cluster's certificate, no certificate, and a client's session.
     let mut other = World::with_tls(config(&others));
     other.network.dial(dial(0), &address);
     while other.heard.dialed.is_empty() {
@@ -187,13 +187,13 @@ fn nodes_show_each_other_their_certificates() {
     }
     assert_eq!(other.heard.dialed, [(dial(0), false)]);
     let mut plain = world.client();
-    plain.write_all(&LINK_PREFACE).expect("it is open");
+    plain.write_all(&LINK_PREFACE).expect("the socket is open");
     world.until(|heard| heard.closed.contains(&ConnId(3)));
     let mut client = world.covered(&files, Some((&files, "node")));
     let sending = std::thread::spawn(move || client.write_all(&LINK_PREFACE).map(|()| client));
     world.until(|heard| heard.closed.contains(&ConnId(4)));
     let _client = world.serve(sending);
-    assert!(!world.heard.closed.contains(&FIRST), "the link goes on");
+    assert!(!world.heard.closed.contains(&FIRST), "the link stays open");
 }
 
 #[test]
@@ -208,6 +208,6 @@ fn many_handshakes_at_once_are_done_one_after_the_other() {
     let asking: Vec<_> = asking.collect();
     world.until(|heard| heard.received.len() == 50);
     for client in asking {
-        world.serve(client).expect("it is open");
+        world.serve(client).expect("the socket is open");
     }
 }
