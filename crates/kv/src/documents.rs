@@ -50,7 +50,7 @@ impl DocumentKind {
         found.map(|(kind, ..)| *kind)
     }
 
-    /// The kind's name in the command that [`change_documents`] builds.
+    /// Returns the kind's name in the command that [`change_documents`] builds.
     pub fn name(self) -> &'static str {
         KINDS[self as usize - 1].1
     }
@@ -238,7 +238,7 @@ fn word_of(name_len: usize, whole: &[u8]) -> u64 {
 }
 
 impl Machine {
-    /// The documents, if this is the meta shard and it has ever had any.
+    /// Returns the documents, if this machine is the meta shard's and has ever had any.
     pub fn documents(&self) -> Option<&Documents> {
         self.keyspace.documents.as_deref()
     }
@@ -284,11 +284,11 @@ mod tests {
         let mut answers = Answers::default();
         machine.apply(index, &entry.finish(), &mut answers).expect("no checkpoint is named");
         let reply = answers.iter().map(|answer| answers.reply(answer).to_vec());
-        String::from_utf8(reply.flatten().collect()).expect("it is text").trim_end().to_owned()
+        String::from_utf8(reply.flatten().collect()).expect("valid UTF-8").trim_end().to_owned()
     }
 
     fn names(machine: &Machine) -> Vec<&[u8]> {
-        machine.documents().expect("there are some").iter(KIND).map(|(name, _)| name).collect()
+        machine.documents().expect("documents exist").iter(KIND).map(|(name, _)| name).collect()
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(names(&machine), [b"b", b"c"]);
         assert_eq!(ask(&mut machine, None, &[Clear, Set(b"d", b"4")]), ":3");
         assert_eq!(names(&machine), [b"d"]);
-        let documents = machine.documents().expect("there are some");
+        let documents = machine.documents().expect("documents exist");
         assert_eq!((documents.version(KIND), documents.get(KIND, b"d")), (3, Some(&b"4"[..])));
         assert_eq!(documents.version(DocumentKind::Users), 0);
         assert_ne!(machine.state_hash(), before);
@@ -334,13 +334,13 @@ mod tests {
         let restored = loop {
             let mut chunk = Vec::new();
             let complete = machine.walk_snapshot(BUDGET_MIN, &mut chunk).complete;
-            restorer.chunk(&chunk).expect("it was just written");
+            restorer.chunk(&chunk).expect("the chunk is valid");
             if complete {
-                break restorer.finish().expect("it is whole");
+                break restorer.finish().expect("the snapshot is complete");
             }
         };
         assert_eq!(restored.state_hash(), machine.state_hash());
-        let documents = restored.documents().expect("there are some");
+        let documents = restored.documents().expect("documents exist");
         assert_eq!(documents.get(KIND, b"a"), Some(&long[..]));
         assert_eq!((documents.get(KIND, b"b"), documents.version(KIND)), (Some(&b""[..]), 1));
     }

@@ -1,9 +1,10 @@
-//! The payload of a Raft entry: a batch of commands for one shard.
+//! The payload of a Raft entry: batches of commands for one shard.
 //!
-//! An entry consists of a header and chunks. A chunk is the batch of requests that one origin sends
-//! in one event-loop turn; the leader copies it from the origin's frame into the log byte for byte.
-//! A position is a command's sequence number. A position is unsettled until the origin has received
-//! its reply or given up. All integers are little-endian.
+//! An entry consists of a header and batches. A batch holds the commands that one origin sends in
+//! one event-loop turn; the leader copies the batch from the origin's frame into the log byte for
+//! byte. In this module's names, a *chunk* is a batch of commands. A position is a command's
+//! sequence number. A position is pending until the origin has received the reply or given up. All
+//! integers are little-endian.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
@@ -11,23 +12,23 @@
 //! | 2 | version of the command table (P12) |
 //! | 8 | timestamp, Unix milliseconds (P9) |
 //! | 8 + 8 | index and state hash of a checkpoint of the leader; or 0 and a clock offset (below) |
-//! | 4 | number of chunks |
-//! | per chunk: 4 + … | its length, the chunk |
+//! | 4 | number of batches |
+//! | per batch: 4 + … | its length, the batch |
 //!
-//! | bytes | field of a chunk |
+//! | bytes | field of a batch |
 //! |---|---|
 //! | 4 + 8 + 8 + 2 | origin: node, incarnation, boot nonce, lane (P7) |
-//! | 8 | epoch of the stream |
+//! | 8 | epoch of the origin's request queue |
 //! | 8 | acked: replies up to this position may be forgotten |
-//! | 8 | floor: the origin's low-water mark, its lowest unsettled position over all shards |
-//! | 4 | number of unsettled positions; 2^32 − 1: no list, the epoch has begun before |
+//! | 8 | low-water mark (`floor`): the origin's lowest pending position over all shards |
+//! | 4 | number of pending positions; 2^32 − 1: no list, the epoch has begun before |
 //! | 8 each | these positions, ascending |
 //! | 4 | number of commands |
 //! | per command: 8 + 2 + 4 + 1 | position, slot (0xFFFF: the whole shard), generation, flags |
 //! | 4 + … | length of the arguments, the arguments ([`Args`]) |
 //!
-//! Bit 0 of a command's flags joins it to the next command; bits 1 to 7 are its sender's number. An
-//! entry without chunks is a *clock entry* (tick): it only advances the clock.
+//! Bit 0 of a command's flags joins the command to the next one; bits 1 to 7 are the sender's
+//! number. An entry without batches is a *clock entry*, which only advances the clock.
 //!
 //! If the checkpoint index is 0, the next field is either 0 or the new clock offset plus one. The
 //! offset is the number of milliseconds by which the shard's clock is ahead of the wall clock from
@@ -45,12 +46,12 @@ const FORMAT: u8 = 1;
 const NO_LIST: u32 = u32::MAX;
 const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
-/// Offset of the number of unsettled positions in a chunk.
+/// Offset of the number of pending positions in a batch.
 const UNSETTLED_AT: usize = 46;
 /// Bytes of a command before its arguments.
 const COMMAND_HEAD: usize = 19;
 
-/// The sender of a stream of commands to a shard: one lane of one node, in one boot (P7).
+/// The sender of a request queue to a shard: one lane of one node, in one boot (P7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The node's id.
@@ -63,22 +64,22 @@ pub struct Origin {
     pub lane: u16,
 }
 
-/// The header of a chunk: the state of the origin's stream.
+/// The header of a batch: the state of the origin's request queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkHead {
-    /// The origin that sends the stream.
+    /// The origin that sends the batch.
     pub origin: Origin,
-    /// Rises with every new connection, leader or retry.
+    /// The queue's epoch, which rises with every new connection, leader or retry.
     pub epoch: u64,
     /// Replies up to this position have arrived and may be forgotten.
     pub acked: u64,
-    /// The low-water mark: the origin's lowest unsettled position over all shards.
+    /// The low-water mark: the origin's lowest pending position over all shards.
     pub floor: u64,
-    /// In the first chunk of an epoch: all positions not settled in this shard, ascending.
+    /// In the first batch of an epoch: all pending positions of this shard, ascending.
     pub unsettled: Option<Vec<u64>>,
 }
 
-/// One command of a chunk.
+/// One command of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkCommand<'a> {
     /// The command's sequence number (position) at its origin.
@@ -93,7 +94,7 @@ pub struct ChunkCommand<'a> {
     pub args: Args<'a>,
 }
 
-/// Builds a chunk.
+/// Builds a batch.
 #[derive(Clone, Debug)]
 pub struct ChunkWriter {
     bytes: Vec<u8>,
@@ -103,7 +104,7 @@ pub struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Starts an empty chunk. Panics if the unsettled positions don't ascend.
+    /// Starts an empty batch. Panics if the pending positions don't ascend.
     pub fn begin(head: &ChunkHead) -> Self {
         Self::with_room(head, 0, 0)
     }
@@ -118,7 +119,7 @@ impl ChunkWriter {
             bytes.extend_from_slice(&field.to_le_bytes());
         }
         if let Some(unsettled) = &head.unsettled {
-            assert!(unsettled.is_sorted_by(|a, b| a < b), "unsettled positions ascend");
+            assert!(unsettled.is_sorted_by(|a, b| a < b), "pending positions must ascend");
             bytes.extend_from_slice(&length(unsettled.len()).to_le_bytes());
             for seq in unsettled {
                 bytes.extend_from_slice(&seq.to_le_bytes());
@@ -150,7 +151,7 @@ impl ChunkWriter {
         joined: bool,
         args: Args<'_>,
     ) {
-        assert!(self.last.is_none_or(|(last, _)| last < seq), "positions ascend in a chunk");
+        assert!(self.last.is_none_or(|(last, _)| last < seq), "positions must ascend in a batch");
         assert!(is_slot(slot), "a command names a slot or the whole shard");
         debug_assert!(is_of_slot(args, slot), "a command goes to the slot of its keys");
         let mut head = [0; COMMAND_HEAD];
@@ -165,19 +166,19 @@ impl ChunkWriter {
         self.count += 1;
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes so far.
     pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Commands so far.
+    /// Returns the number of commands so far.
     pub fn count(&self) -> usize {
         self.count as usize
     }
 
-    /// Returns the encoded chunk. Panics if the last command is joined to a next one.
+    /// Returns the encoded batch. Panics if the last command is joined to a next one.
     pub fn finish(mut self) -> Vec<u8> {
-        assert!(!self.ends_joined(), "the last command is joined with none");
+        assert!(!self.ends_joined(), "the last command must not be joined to a next one");
         self.bytes[self.count_at..self.count_at + 4].copy_from_slice(&self.count.to_le_bytes());
         self.bytes
     }
@@ -187,17 +188,17 @@ impl ChunkWriter {
     }
 }
 
-/// A validated chunk, as a view of its bytes.
+/// A validated batch of commands, as a view of its bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Chunk<'a> {
     bytes: &'a [u8],
-    /// Where the commands begin.
+    /// The offset of the first command.
     commands_at: usize,
     count: u32,
 }
 
 impl<'a> Chunk<'a> {
-    /// Checks that `bytes` is exactly one chunk: fields, arguments, ascending positions, and slots
+    /// Checks that `bytes` is exactly one batch: fields, arguments, ascending positions, and slots
     /// that are those of the keys.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
@@ -209,22 +210,22 @@ impl<'a> Chunk<'a> {
             let (command, _) = read_command(&mut reader)?;
             Args::parse(command.args.bytes())?;
             if !is_of_slot(command.args, command.slot) {
-                return Err(Malformed::new("slot of a command: its keys are not there"));
+                return Err(Malformed::new("slot of a command: its keys are in another slot"));
             }
             if last.is_some_and(|last| last.seq >= command.seq) {
-                return Err(Malformed::new("chunk: positions don't ascend"));
+                return Err(Malformed::new("batch: positions don't ascend"));
             }
             last = Some(command);
         }
         if last.is_some_and(|last| last.joined) {
-            return Err(Malformed::new("chunk: the last command is joined with none"));
+            return Err(Malformed::new("batch: the last command is marked as joined"));
         }
-        reader.end("chunk: bytes after the last command")?;
+        reader.end("batch: bytes after the last command")?;
         Ok(Self { bytes, commands_at, count })
     }
 
-    /// Wraps a chunk that [`Chunk::parse`] has accepted or [`ChunkWriter`] has made. With other
-    /// bytes, this function or the chunk's methods may panic.
+    /// Wraps a batch that [`Chunk::parse`] has accepted or [`ChunkWriter`] has made. With other
+    /// bytes, this function or the batch's methods may panic.
     pub fn validated(bytes: &'a [u8]) -> Self {
         let unsettled = u32_at(bytes, UNSETTLED_AT);
         let listed = if unsettled == NO_LIST { 0 } else { unsettled as usize };
@@ -232,12 +233,12 @@ impl<'a> Chunk<'a> {
         Self { bytes, commands_at: count_at + 4, count: u32_at(bytes, count_at) }
     }
 
-    /// The chunk's header.
+    /// Returns the batch's header.
     pub fn head(&self) -> ChunkHead {
-        read_head(&mut Reader::new(self.bytes)).expect("a chunk is validated when parsed")
+        read_head(&mut Reader::new(self.bytes)).expect("a batch is validated when parsed")
     }
 
-    /// Its commands, in order.
+    /// Returns the batch's commands, in order.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = ChunkCommand<'a>> + Clone + use<'a> {
         self.sent().map(|(command, _)| command)
     }
@@ -248,7 +249,7 @@ impl<'a> Chunk<'a> {
     ) -> impl ExactSizeIterator<Item = (ChunkCommand<'a>, u8)> + Clone + use<'a> {
         let mut reader = Reader::new(&self.bytes[self.commands_at..]);
         (0..self.count)
-            .map(move |_| read_command(&mut reader).expect("a chunk is validated when parsed"))
+            .map(move |_| read_command(&mut reader).expect("a batch is validated when parsed"))
     }
 
     /// Number of commands.
@@ -256,7 +257,7 @@ impl<'a> Chunk<'a> {
         self.count as usize
     }
 
-    /// Its encoding.
+    /// Returns the encoded batch.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -276,7 +277,7 @@ impl EntryWriter {
         Self::with_room(version, stamp_ms, check, (0, 0))
     }
 
-    /// Like `new`, with capacity for `chunks` chunks of `chunk_bytes` bytes in total.
+    /// Like `new`, with capacity for `chunks` batches of `chunk_bytes` bytes in total.
     pub fn with_room(
         version: u16,
         stamp_ms: u64,
@@ -302,19 +303,19 @@ impl EntryWriter {
         self.bytes[CHECK_AT..COUNT_AT].copy_from_slice(fields.as_flattened());
     }
 
-    /// Adds a chunk that was validated or built here.
+    /// Adds a batch that was validated or built here.
     pub fn push_chunk(&mut self, chunk: &[u8]) {
         self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());
         self.bytes.extend_from_slice(chunk);
         self.count += 1;
     }
 
-    /// Whether the entry has no chunk yet.
+    /// Whether the entry has no batch yet.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The payload.
+    /// Returns the encoded payload.
     pub fn finish(mut self) -> Vec<u8> {
         self.bytes[COUNT_AT..COUNT_AT + 4].copy_from_slice(&self.count.to_le_bytes());
         self.bytes
@@ -324,11 +325,11 @@ impl EntryWriter {
 /// An entry, as a view of its bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryView<'a> {
-    /// Version of the command table that its leader used.
+    /// The version of the command table that the entry's leader used.
     pub version: u16,
     /// When the leader proposed the entry, in Unix milliseconds on the shard's clock.
     pub stamp_ms: u64,
-    /// Index and state hash of a checkpoint of its leader.
+    /// The index and state hash of one of the leader's checkpoints.
     pub check: Option<(u64, u64)>,
     /// The new offset of the shard's clock from the wall clock, in milliseconds, if this entry
     /// changes the offset.
@@ -338,28 +339,28 @@ pub struct EntryView<'a> {
 }
 
 impl<'a> EntryView<'a> {
-    /// Checks that `bytes` is exactly one entry, with all its chunks.
+    /// Checks that `bytes` is exactly one entry, with all its batches.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let view = Self::of_leader(bytes)?;
         let mut reader = Reader::new(view.chunks);
         for _ in 0..view.count {
             Chunk::parse(read_chunk(&mut reader)?)?;
         }
-        reader.end("entry: bytes after the last chunk")?;
+        reader.end("entry: bytes after the last batch")?;
         Ok(view)
     }
 
-    /// Parses an entry that a leader built from validated chunks. Checks only the header; accessing
-    /// a malformed chunk panics.
+    /// Parses an entry that a leader built from validated batches. Checks only the header;
+    /// accessing a malformed batch panics.
     pub(crate) fn of_leader(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         if reader.u8("format of an entry")? != FORMAT {
             return Err(Malformed::new("format of an entry"));
         }
         let version = reader.u16("version of the command table")?;
-        let stamp_ms = reader.u64("stamp")?;
+        let stamp_ms = reader.u64("timestamp")?;
         let check = (reader.u64("checkpoint index")?, reader.u64("checkpoint hash")?);
-        let count = reader.u32("number of chunks")?;
+        let count = reader.u32("number of batches")?;
         let chunks = &bytes[bytes.len() - reader.left()..];
         let (check, ahead_ms) = match check {
             (0, word) => (None, word.checked_sub(1)),
@@ -368,21 +369,21 @@ impl<'a> EntryView<'a> {
         Ok(Self { version, stamp_ms, check, ahead_ms, chunks, count })
     }
 
-    /// Its chunks, in order.
+    /// Returns the entry's batches, in order.
     pub fn chunks(&self) -> impl Iterator<Item = Chunk<'a>> + use<'a> {
         let mut reader = Reader::new(self.chunks);
         (0..self.count).map(move |_| {
-            Chunk::validated(read_chunk(&mut reader).expect("a leader makes entries of chunks"))
+            Chunk::validated(read_chunk(&mut reader).expect("the leader validated the batches"))
         })
     }
 
-    /// Number of chunks; 0 for a clock entry.
+    /// Number of batches; 0 for a clock entry.
     pub fn count(&self) -> usize {
         self.count as usize
     }
 }
 
-/// Writes an origin as in a chunk.
+/// Writes an origin as in a batch.
 pub(crate) fn put_origin(bytes: &mut Vec<u8>, origin: &Origin) {
     bytes.extend_from_slice(&origin.node.to_le_bytes());
     bytes.extend_from_slice(&origin.incarnation.to_le_bytes());
@@ -397,9 +398,9 @@ fn read_head(reader: &mut Reader<'_>) -> Result<ChunkHead, Malformed> {
         nonce: reader.u64("boot nonce")?,
         lane: reader.u16("lane of an origin")?,
     };
-    let (epoch, acked) = (reader.u64("epoch of a stream")?, reader.u64("acked position")?);
-    let floor = reader.u64("floor")?;
-    let unsettled = match reader.u32("number of unsettled positions")? {
+    let (epoch, acked) = (reader.u64("epoch of a batch")?, reader.u64("acked position")?);
+    let floor = reader.u64("low-water mark")?;
+    let unsettled = match reader.u32("number of pending positions")? {
         NO_LIST => None,
         count => Some(read_unsettled(reader, count)?),
     };
@@ -409,9 +410,9 @@ fn read_head(reader: &mut Reader<'_>) -> Result<ChunkHead, Malformed> {
 fn read_unsettled(reader: &mut Reader<'_>, count: u32) -> Result<Vec<u64>, Malformed> {
     let mut unsettled = Vec::new();
     for _ in 0..count {
-        let seq = reader.u64("unsettled position")?;
+        let seq = reader.u64("pending position")?;
         if unsettled.last().is_some_and(|&last| last >= seq) {
-            return Err(Malformed::new("chunk: unsettled positions don't ascend"));
+            return Err(Malformed::new("batch: pending positions don't ascend"));
         }
         unsettled.push(seq);
     }
@@ -435,8 +436,8 @@ fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), M
 }
 
 fn read_chunk<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
-    let len = reader.u32("length of a chunk")?;
-    reader.take(len as usize, "chunk")
+    let len = reader.u32("length of a batch")?;
+    reader.take(len as usize, "batch")
 }
 
 /// Whether the command's keys, if any, belong to `slot`. A command that is unknown or lacks
@@ -459,7 +460,7 @@ fn is_slot(slot: u16) -> bool {
 }
 
 fn length(len: usize) -> u32 {
-    u32::try_from(len).expect("chunks and requests are limited far below 4 GiB (P15)")
+    u32::try_from(len).expect("batches and requests are limited far below 4 GiB (P15)")
 }
 
 #[cfg(test)]
@@ -524,7 +525,7 @@ mod tests {
             bytes[slot_at..slot_at + 2].copy_from_slice(&slot.to_le_bytes());
             Chunk::parse(&bytes).map(|chunk| chunk.count())
         };
-        let (foo, wrong) = (slot_of(b"foo").0, "slot of a command: its keys are not there");
+        let (foo, wrong) = (slot_of(b"foo").0, "slot of a command: its keys are in another slot");
         assert_eq!(parsed(foo, &[b"SET", b"foo", b"1"]), Ok(1));
         assert_eq!(parsed(foo, &[b"MSET", b"foo", b"1", b"{foo}x", b"2"]), Ok(1));
         assert_eq!(parsed(1, &[b"SET", b"foo", b"1"]), Err(Malformed::new(wrong)));

@@ -45,7 +45,7 @@ const NO_DESCRIPTION: u32 = u32::MAX;
 /// A function that can be called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownFunction {
-    /// Its name as it was registered.
+    /// The function's name as it was registered.
     pub name: String,
     /// The function's library.
     pub library: String,

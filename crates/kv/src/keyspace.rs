@@ -1,11 +1,11 @@
-//! The keys of a shard: a table per slot and database, the expiry index, SCAN, and the cut (the
-//! copy-on-write view that a snapshot writes).
+//! The keys of a shard: a table per slot and database, the expiry index, SCAN, and the
+//! copy-on-write view that a snapshot writes.
 //!
 //! Every change goes through [`Keyspace::set`], `Keyspace::edit` for collections,
 //! [`Keyspace::append`], `Keyspace::overwrite`, [`Keyspace::set_expiry`], [`Keyspace::remove`],
 //! [`Keyspace::purge`] or the two `clear`s. These methods maintain the totals (number of keys,
-//! bytes, digest), the expiry index and any cut in progress. An expired key counts as absent,
-//! whether or not it was purged.
+//! bytes, digest), the expiry index and any snapshot view. An expired key counts as absent, whether
+//! or not it was purged.
 //!
 //! Invariants: `totals` is the sum over the slots; `earliest` holds the earliest expiry of each
 //! slot that has an expiring key; a slot's keys have not changed since the later of its own change
@@ -89,7 +89,7 @@ pub struct Keyspace {
     pub(crate) documents: Option<Box<Documents>>,
     /// Index of the entry being applied; changed tables record this index.
     index: u64,
-    /// The seed of random choices: the entry's index, and how many of its commands have drawn one.
+    /// The seed of random choices: the entry's index, and the number of draws in that entry.
     seed: (u64, u64),
     /// Number of reads outside the log.
     reads: Cell<u64>,
@@ -387,7 +387,7 @@ impl Keyspace {
     }
 
     /// Overwrites part of an existing long value in place. Returns `false` and changes nothing if
-    /// the value is short or a cut still needs it; the caller must then set the whole value.
+    /// the value is short or a snapshot still needs it; the caller must then set the whole value.
     pub(crate) fn overwrite(
         &mut self,
         at: TableId,
@@ -542,7 +542,7 @@ impl Keyspace {
             self.expired += u64::from(is_gone);
             if !is_gone {
                 let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
-                self.edit(at, &key, now_ms, purge).expect("its fields expire");
+                self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
             }
             if self.has_listeners() {
                 self.tell_event(at, &key, if is_gone { "expired" } else { "hexpired" });

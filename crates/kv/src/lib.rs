@@ -5,8 +5,8 @@
 //! the same hash seed that apply the same entries hold the same state and give the same replies,
 //! byte for byte; [`Machine::state_hash`] summarizes the state in 64 bits.
 //!
-//! Only this crate knows the semantics of commands. It knows nothing of Raft, sockets, files or
-//! connections: an [`entry`] comes in, [`Answers`] go out.
+//! Only this crate knows the semantics of commands. The crate knows nothing of Raft, sockets, files
+//! or connections: an [`entry`] comes in, [`Answers`] go out.
 //!
 //! ```
 //! use flotilla_kv::{Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Slot};
@@ -30,7 +30,7 @@
 //!
 //! # The parts
 //! - [`args`]: one encoding of a command for the wire, the log and apply.
-//! - [`mod@entry`]: the payload of a Raft entry, a batch of commands for one shard.
+//! - [`mod@entry`]: the payload of a Raft entry, batches of commands for one shard.
 //! - [`command`], [`execute`]: the command table and the commands' implementations.
 //! - [`keyspace`]: the per-slot hash tables, with expiry, SCAN and copy on write for snapshots.
 //! - [`session`]: exactly-once execution (P7).

@@ -1,11 +1,11 @@
 //! The state machine of one shard: applies entries, answers reads, and computes the state hash.
 //!
-//! [`Machine::apply`] is a pure function of the state and the entry. It first advances the clock to
-//! the entry's timestamp (P9), purges a bounded number of expired keys and frees a bounded number
-//! of removed keys. Then it checks each chunk's commands, in order, against their origin's session
-//! (P7) and against slot ownership, and executes the commands that pass. Applying fails in one case
-//! only: the entry carries a checkpoint hash that differs from the hash this machine recorded, so
-//! the replicas have diverged.
+//! [`Machine::apply`] is a pure function of the state and the entry. The function first advances
+//! the clock to the entry's timestamp (P9), purges a bounded number of expired keys and frees a
+//! bounded number of removed keys. Then the function checks each batch's commands, in order,
+//! against their origin's session (P7) and against slot ownership, and executes the commands that
+//! pass. Applying fails in one case only: the entry carries a checkpoint hash that differs from the
+//! hash this machine recorded, so the replicas have diverged.
 //!
 //! Invariants: `applied_index` and `clock_ms` never decrease; a command is executed only if the
 //! shard owns the slot at the generation that the command names.
@@ -49,7 +49,7 @@ pub const CHECKPOINT_INTERVAL: u64 = 1_024;
 /// Number of checkpoints kept, so that a long-delayed entry still finds the checkpoint it names.
 const CHECKPOINTS_KEPT: usize = 4;
 
-/// Minimum number of commands in a chunk for which prefetching their keys pays off.
+/// Minimum number of commands in a batch for which prefetching their keys pays off.
 const MANY: usize = 4;
 
 /// The replicated state of a shard.
@@ -69,7 +69,7 @@ pub struct Machine {
 /// This replica's state differs from the leader's. One of the two is wrong, and this replica must
 /// halt (P13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("state diverged: at index {index} the hash is {own:016x} here and {theirs:016x} there")]
+#[error("state diverged at index {index}: hash {own:016x} here, {theirs:016x} on the leader")]
 pub struct Diverged {
     /// The checkpoint's index.
     pub index: u64,
@@ -148,7 +148,7 @@ impl Machine {
     /// [`Diverged`]: nothing was applied, and the machine must not be used further.
     ///
     /// # Panics
-    /// If the entry is malformed (the leader has validated the chunks of other nodes, and checksums
+    /// If the entry is malformed (the leader validated the batches of other nodes, and checksums
     /// have protected the entry since), if its command table version is unknown, if its index was
     /// already applied, or if its timestamp is below the previous one. After a panic the machine
     /// must not be used further.
@@ -174,8 +174,8 @@ impl Machine {
         if let Some(map) = map_in(entry) {
             self.take_map(map);
         } else if !entry.is_empty() {
-            let view = EntryView::of_leader(entry).expect("a leader makes entries of this form");
-            assert!(view.version <= TABLE_VERSION, "the cluster uses versions all its nodes know");
+            let view = EntryView::of_leader(entry).expect("the leader writes well-formed entries");
+            assert!(view.version <= TABLE_VERSION, "the entry's command table version is unknown");
             self.compare(view.check)?;
             self.keyspace.begin_entry(index);
             self.keyspace.level = view.version.saturating_sub(1) as u8;
@@ -357,7 +357,7 @@ impl Machine {
         &self.ownership.owned
     }
 
-    /// The ownership generation of a slot (P7): how often it has moved.
+    /// Returns a slot's ownership generation (P7): the number of times that the slot has moved.
     pub fn generation(&self, slot: Slot) -> u32 {
         self.ownership.generation(slot)
     }
@@ -426,7 +426,7 @@ impl Machine {
         self.keyspace.free(FREED_PER_ENTRY);
     }
 
-    /// Applies a chunk. Returns the number of commands processed, which is equal on all replicas.
+    /// Applies a batch. Returns the number of commands processed, which is equal on all replicas.
     fn apply_chunk(
         &mut self,
         chunk: &Chunk<'_>,
@@ -477,7 +477,7 @@ impl Machine {
     }
 }
 
-/// The commands, with their slots, of the chunks that are too small to prefetch on their own.
+/// The commands, with their slots, of the batches that are too small to prefetch on their own.
 fn of_short_chunks(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)> {
     let chunks = entry.chunks().filter(|chunk| chunk.count() < MANY);
     chunks.flat_map(|chunk| chunk.commands()).map(|command| (command.slot, command.args))
@@ -487,7 +487,7 @@ fn of_short_chunks(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)
 const UNSETTLED_TEXT: &str = "ERR the command was not executed: replies of 64 MiB to this node's \
      earlier commands are not taken yet; send fewer at once";
 
-/// The state on which the commands of one chunk are executed.
+/// The state on which the commands of one batch are executed.
 struct Execution<'a> {
     keyspace: &'a mut Keyspace,
     ownership: &'a Ownership,

@@ -4,10 +4,10 @@
 //! every replica runs it ([`flotilla_lua`] is deterministic). For keys in several shards, a node
 //! runs the script on a temporary keyspace with values fetched from these shards.
 //!
-//! The keys that a script uses are known only after it has run. So a script runs as an *attempt*:
-//! if it needs unavailable keys, all its changes are rolled back, and the reply lists what is
-//! missing ([`ScriptNeeds`]). The script still runs to its end as if these keys were absent, to
-//! discover further keys.
+//! The keys that a script uses are known only after the script has run. So a script runs as an
+//! *attempt*: if the script needs unavailable keys, all its changes are rolled back, and the reply
+//! lists the missing input ([`ScriptNeeds`]). The script still runs to its end as if these keys
+//! were absent, to discover further keys.
 //!
 //! A shard caches the source of scripts (`known`), so that the log carries the source once and not
 //! with each call.

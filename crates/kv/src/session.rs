@@ -1,22 +1,23 @@
-//! Exactly-once execution: the session that a shard keeps for each origin's stream (P7).
+//! Exactly-once execution: the session that a shard keeps for each origin (P7).
 //!
 //! An origin gives each command a sequence number (its position), and resends unanswered commands
-//! under the same number. The shard caches the reply for each number until the origin acks it, or
-//! begins a new epoch without listing the number as unsettled (still awaiting a reply). So a
-//! command is executed at most once, however often it arrives.
+//! under the same number. The shard caches the reply for each number until the origin acks the
+//! reply, or begins a new epoch without listing the number as pending (still awaiting a reply). So
+//! a command is executed at most once, however often it arrives.
 //!
-//! | the chunk carries | outcome of its commands |
+//! | the batch carries | outcome of its commands |
 //! |---|---|
 //! | an incarnation below the lowest one allowed | refused |
 //! | the current incarnation with another boot nonce | refused |
 //! | a higher incarnation | the node's sessions are dropped, then as below |
-//! | an older epoch, or a new one without the list of unsettled positions | void |
-//! | a new epoch | only records of unsettled positions stay, then as below |
+//! | an older epoch, or a new one without the list of pending positions | skipped |
+//! | a new epoch | only records of pending positions stay, then as below |
 //! | a position that has a record | answered from the record |
-//! | a position that was acked | void |
+//! | a position that was acked | skipped |
 //! | any other position | executed and recorded, if the shard owns the slot |
 //!
-//! Void means: not executed by this attempt, and never will be. Sessions never time out.
+//! A skipped command (`Void`) is not executed by this attempt, and never will be. Sessions never
+//! time out.
 //!
 //! Invariants: `min_incarnation`, and within an incarnation `epoch`, `acked` and `floor` (the
 //! low-water mark), never decrease; every record is above `acked`; `reply_bytes` is the sum over
@@ -45,7 +46,7 @@ pub(crate) struct Sessions {
     nodes: BTreeMap<u32, NodeSession>,
 }
 
-/// A node's current incarnation, and the streams of its lanes.
+/// A node's current incarnation, and the sessions of its lanes.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSession {
     pub(crate) min_incarnation: u64,
@@ -54,7 +55,7 @@ pub(crate) struct NodeSession {
     pub(crate) streams: BTreeMap<u16, Stream>,
 }
 
-/// The stream of one origin.
+/// The session of one origin.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     pub(crate) epoch: u64,
@@ -85,18 +86,18 @@ pub(crate) enum Reply {
     Long(Arc<[u8]>),
 }
 
-/// The session's decision on a chunk.
+/// The session's decision on a batch.
 #[derive(Debug)]
 pub(crate) enum Admission<'a> {
-    /// The chunk's commands proceed on this stream.
+    /// The batch's commands proceed in this session.
     Stream(&'a mut Stream),
-    /// None of the chunk's commands is executed.
+    /// None of the batch's commands is executed.
     Void,
     /// The node must take an incarnation above this one.
     Refused { min_incarnation: u64 },
 }
 
-/// The status of a position in a stream.
+/// The status of a position in a session.
 #[derive(Debug)]
 pub(crate) enum Position<'a> {
     /// Already executed, with this reply.
@@ -108,7 +109,7 @@ pub(crate) enum Position<'a> {
 }
 
 impl Sessions {
-    /// Updates the session from a chunk's header, and decides whether the commands may run.
+    /// Updates the session from a batch's header, and decides whether the commands may run.
     pub(crate) fn admit(&mut self, head: &ChunkHead) -> Admission<'_> {
         let origin = &head.origin;
         let node = self.nodes.entry(origin.node).or_insert_with(|| NodeSession::new(origin));
@@ -129,15 +130,15 @@ impl Sessions {
         self.nodes.get(&node).map(|node| node.min_incarnation)
     }
 
-    /// The stream of an origin, unless a later boot of its node has replaced the origin.
+    /// Returns an origin's session, unless a later boot of its node has replaced the origin.
     pub(crate) fn stream_mut(&mut self, origin: &Origin) -> Option<&mut Stream> {
         let node = self.nodes.get_mut(&origin.node)?;
         let is_present = (node.incarnation, node.nonce) == (origin.incarnation, origin.nonce);
         node.streams.get_mut(&origin.lane).filter(|_| is_present)
     }
 
-    /// Whether the transaction's node has settled all requests of this transaction. `false` if that
-    /// boot of the node has not written to this shard.
+    /// Whether the transaction's node has completed all requests of this transaction. `false` if
+    /// that boot of the node has not written to this shard.
     pub(crate) fn is_over(&self, id: TransactionId) -> bool {
         self.nodes.get(&id.node).is_some_and(|node| match node.incarnation.cmp(&id.incarnation) {
             Ordering::Less => false,
@@ -188,12 +189,12 @@ impl NodeSession {
 }
 
 impl Stream {
-    /// A stream without records.
+    /// Creates a session without records.
     pub(crate) fn new(epoch: u64, acked: u64, floor: u64) -> Self {
         Self { epoch, acked, floor, ..Self::default() }
     }
 
-    /// Applies a chunk's header; returns whether the chunk belongs to the current epoch.
+    /// Applies a batch's header; returns whether the batch belongs to the current epoch.
     fn follow(&mut self, head: &ChunkHead) -> bool {
         if head.epoch < self.epoch {
             return false;
@@ -281,8 +282,8 @@ impl Stream {
         self.records.binary_search_by_key(&seq, |record| record.0)
     }
 
-    /// A hash of the records, computed on demand: it is rarely needed, and most records are gone by
-    /// then.
+    /// Computes a hash of the records on demand: the hash is rarely needed, and most records are
+    /// gone by then.
     fn digest(&self) -> u64 {
         let words = self.records.iter();
         let words = words.map(|(seq, record)| of_words(*seq, record.slot.into(), record.word));
@@ -391,7 +392,7 @@ mod tests {
         assert!(matches!(after.position(2), Position::Recorded(_)));
         assert!(
             matches!(after.position(3), Position::New(_)),
-            "its attempts are void by their epoch"
+            "attempts of the old epoch are skipped"
         );
         assert_eq!(after.reply_bytes, 40);
         assert!(matches!(sessions.admit(&head(1, 7, 1, 0)), Admission::Void));

@@ -16,8 +16,8 @@
 //! | 3 | 2 + 4 | slot, its generation if not 0 |
 //! | 4 | 8 + 8 | checkpoint: index, state hash; or 0 and the clock offset |
 //! | 5 | 4 + 8 + 8 + 8 | node: id, lowest incarnation allowed, incarnation, boot nonce |
-//! | 6 | 2 + 8 + 8 + 8 | stream of that node: lane, epoch, acked, floor (low-water mark) |
-//! | 7 | 8 + 2 + 4 | record of that stream: position, slot, length of the reply; bodies follow |
+//! | 6 | 2 + 8 + 8 + 8 | session of that node: lane, epoch, acked, low-water mark |
+//! | 7 | 8 + 2 + 4 | record of that session: position, slot, length of the reply; bodies follow |
 //! | 8 | 2 + 8 + 4 + 4 | key: slot, expiry or 0, length of key, of value; bodies follow |
 //! | 9 | 4 + … | body: length, next bytes of a reply or of key and value |
 //! | 10 | 8 + 8 | end: number of keys, hash of the whole snapshot state |
@@ -36,8 +36,8 @@
 //! length if the text has a separate allocation (4 bytes), and the payload. Entries are written in
 //! order, and a body may end anywhere. In a hash with expiring fields, an 8-byte score precedes
 //! each entry: first come all fields with score 0, then the expiring fields with their expiry times
-//! as scores. A stream's entries have such a prefix too, and are of several sorts
-//! (`values/stream`).
+//! as scores. A stream's entries have such a prefix too, and are of several sorts, which the module
+//! for stream values lists.
 //!
 //! If the shard's clock is ahead of the wall clock (P9), the first checkpoint has index 0, and its
 //! hash field holds the offset in milliseconds plus one.
@@ -122,7 +122,7 @@ const BODY_MIN: usize = 64;
 pub(crate) struct Walk {
     /// The pieces before the keys, all captured at the start.
     captured: VecDeque<Captured>,
-    /// How much of the first captured body is written.
+    /// The number of written bytes of the first captured body.
     written: usize,
     keys_done: bool,
     end: Piece,
@@ -143,7 +143,7 @@ pub struct Walked {
     /// The part that this call completed, if any: all bytes since the end of the previous part. The
     /// next call starts another part.
     pub part: Option<Part>,
-    /// The snapshot is complete.
+    /// Whether the snapshot is complete.
     pub complete: bool,
 }
 
@@ -204,7 +204,7 @@ impl Machine {
     /// parts already hold them.
     ///
     /// # Panics
-    /// If no snapshot was started, or if keys were walked.
+    /// If no snapshot was started, or if keys were written already.
     pub fn leave_out(&mut self, slots: &SlotSet) {
         let walk = self.walk.as_mut().expect("a snapshot was started");
         walk.left_out = slots.clone();
@@ -217,7 +217,7 @@ impl Machine {
     /// # Panics
     /// If no snapshot was started, or if the budget is below [`BUDGET_MIN`].
     pub fn walk_snapshot(&mut self, budget_bytes: usize, out: &mut Vec<u8>) -> Walked {
-        assert!(budget_bytes >= BUDGET_MIN, "a budget holds at least a piece");
+        assert!(budget_bytes >= BUDGET_MIN, "the budget must hold at least one piece");
         let walk = self.walk.as_mut().expect("a snapshot was started");
         let start = out.len();
         let mut pieces = Pieces { limit: start + budget_bytes, out };

@@ -169,7 +169,7 @@ impl Arena {
             chunk.extend_from_slice(record);
             *offset = *offset & !OFFSET_MASK | new;
         }
-        assert_eq!(packed.length, self.used(), "what is no item is a hole");
+        assert_eq!(packed.length, self.used(), "the offsets must cover all items");
         *self = packed;
     }
 
@@ -198,7 +198,7 @@ impl Arena {
         self.capacity() + spilled * size_of::<Vec<u8>>()
     }
 
-    /// Bytes of items that the chunks have room for.
+    /// Returns the capacity of the chunks, in bytes.
     fn capacity(&self) -> usize {
         let Some((last, full)) = self.chunks.split_last() else { return 0 };
         full.len() * CHUNK_BYTES + last.capacity()

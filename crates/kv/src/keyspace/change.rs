@@ -1,4 +1,5 @@
-//! A change to one table: notifies observers, and saves old values for the cut and the undo log.
+//! A change to one table: notifies observers, and saves old values for the snapshot view and the
+//! undo log.
 
 use super::cut::Cut;
 use super::graveyard::Graveyard;
@@ -51,7 +52,8 @@ impl Change<'_> {
         self.table.insert_item(self.hasher, hash, item);
     }
 
-    /// Edits a tree in place. A cut that has yet to write the tree keeps a copy-on-write clone.
+    /// Edits a tree in place. A snapshot that has yet to write the tree keeps a copy-on-write
+    /// clone.
     pub(super) fn edit_tree<T: Collection, R>(
         mut self,
         hash: u64,
@@ -75,7 +77,7 @@ impl Change<'_> {
         let hasher = self.hasher;
         let (garbage, is_empty, is_changed, result) =
             self.table.change_tree(hasher, hash, bucket, |large| {
-                let Ok(tree) = large.try_into() else { unreachable!("the kind was looked at") };
+                let Ok(tree) = large.try_into() else { unreachable!("the kind was checked") };
                 let mut open = T::open(hasher, Form::Tree(tree));
                 let result = edit(&mut open);
                 let (garbage, is_empty) = (open.take_garbage(), open.is_empty());
@@ -96,7 +98,7 @@ impl Change<'_> {
         result
     }
 
-    /// Saves the old state of a key for the cut and the undo log, before the key is set.
+    /// Saves the old state of a key for the snapshot view and the undo log, before the key is set.
     #[inline(never)]
     pub(super) fn keep_old(&mut self, hash: u64, key: &[u8]) {
         let at = (self.at, hash);
@@ -167,7 +169,7 @@ impl Change<'_> {
         (key, true)
     }
 
-    /// Removes an item from the table, and hands it to the cut and the undo log if they need it.
+    /// Removes an item from the table; the snapshot view and the undo log keep it if they need it.
     pub(super) fn take_out(&mut self, hash: u64, key: &[u8]) {
         self.touch(hash);
         let at = (self.at, hash);

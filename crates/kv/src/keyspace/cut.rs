@@ -1,17 +1,18 @@
-//! The cut: a copy-on-write view of the keys at one moment, which a snapshot writes while the keys
-//! keep changing [P11].
+//! The snapshot view: a copy-on-write view of the keys at one moment, which a snapshot writes while
+//! the keys keep changing [P11].
 //!
-//! The walker visits the keys in the order of (slot, hash, key). A change below its `position`
-//! needs no copy. From `position` on, the first change of a key saves a *shadow* (a copy-on-write
-//! entry). A shadow holds the old item, or says that the key was absent, or says that the old value
-//! is a prefix of the current one (after an append or a new expiry, so that a big value is never
-//! copied). For each hash, the walker writes the table's unshadowed keys and the shadows' old
-//! items. A slot that is cleared before the walker reaches it is kept whole. The caller can exclude
-//! slots that an earlier snapshot has written: the walker skips them, and their changes need no
-//! copy.
+//! The snapshot writer visits the keys in the order of (slot, hash, key). A change below the
+//! writer's `position` needs no copy. From `position` on, the first change of a key saves a
+//! *copy-on-write entry*. Such an entry holds the old item, or records that the key was absent, or
+//! records that the old value is a prefix of the current one (after an append or a new expiry, so
+//! that a big value is never copied). For each hash, the writer emits the table's unchanged keys
+//! and the entries' old items. A slot that is cleared before the writer reaches it is kept whole.
+//! The caller can exclude slots that an earlier snapshot has written: the writer skips these slots,
+//! and their changes need no copy.
 //!
-//! Invariants: at any time, the written keys and [table − shadows + old items] from `position` on
-//! are the keys at the cut; shadows below `position` are gone; a kept slot gets no new shadow.
+//! Invariants: at any time, the written keys and [table − changed keys + old items] from `position`
+//! on are the keys at the snapshot's start; no copy-on-write entry is below `position`; a kept slot
+//! gets no new copy-on-write entry.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ const STEPS_PER_WALK: usize = KEYS_PER_TABLE;
 /// The old states of changed keys, by table and hash.
 pub(super) type Shadows = BTreeMap<(TableId, u64), SmallVec<[Shadow; 1]>>;
 
-/// A copy-on-write entry: the state at the cut of a key that has changed since.
+/// A copy-on-write entry: a changed key's state at the start of the snapshot.
 #[derive(Debug)]
 pub(super) enum Shadow {
     /// The key did not exist.
@@ -53,10 +54,10 @@ impl Shadow {
     }
 }
 
-/// A key as it was at the cut.
+/// A key as it was at the start of the snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Old<'a> {
-    /// Its slot.
+    /// The key's slot.
     pub(crate) slot: Slot,
     /// The table number of the key's database.
     pub(crate) database: u8,
@@ -72,7 +73,7 @@ pub(crate) struct Old<'a> {
     pub(crate) large: Option<&'a Large>,
 }
 
-/// How much of an item has been written.
+/// The progress in writing one item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Written {
     /// Complete entries of a tree; the key counts as the first entry.
@@ -101,7 +102,7 @@ impl<'a> Old<'a> {
     }
 }
 
-/// The walker's position, and the old data that the walker still needs.
+/// The snapshot writer's position, and the old data that the writer still needs.
 #[derive(Debug)]
 pub(super) struct Cut {
     hasher: KeyHasher,
@@ -111,7 +112,7 @@ pub(super) struct Cut {
     pending: Vec<u64>,
     /// The last hash of the part that is being written.
     pending_end: Option<u64>,
-    /// The next key to write for the current hash, and how much of it is already written.
+    /// The next key to write for the current hash, and the progress within that key.
     resume: Option<(Box<[u8]>, Option<Written>)>,
     shadows: Shadows,
     kept: Slots,
@@ -120,30 +121,30 @@ pub(super) struct Cut {
 }
 
 impl Keyspace {
-    /// Starts a cut of the current keys for [`Keyspace::walk_cut`]. Panics if a cut is in progress.
+    /// Starts a view of the current keys for [`Keyspace::walk_cut`]. Panics if a view exists.
     pub(crate) fn begin_cut(&mut self) {
-        assert!(self.cut.is_none(), "one cut is walked at a time");
+        assert!(self.cut.is_none(), "only one snapshot view may exist at a time");
         self.cut = Some(Box::new(Cut::new(self.hasher)));
     }
 
-    /// Passes a bounded number of the cut's keys to `put`, in the order of (slot, hash, key);
-    /// returns whether the walk is complete. `put` receives a key and its progress so far (`None`
+    /// Passes a bounded number of the view's keys to `put`, in the order of (slot, hash, key);
+    /// returns whether all keys are written. `put` receives a key and its progress so far (`None`
     /// for a new key), and returns the new progress. A partly written key ends the call.
     pub(crate) fn walk_cut(
         &mut self,
         put: &mut dyn FnMut(&Old<'_>, Option<Written>) -> Option<Written>,
     ) -> bool {
-        let cut = self.cut.as_mut().expect("a cut was begun");
+        let cut = self.cut.as_mut().expect("a snapshot view exists");
         cut.walk(&self.slots, &mut self.graveyard, put)
     }
 
-    /// Excludes these slots from the cut. The walk must not have started.
+    /// Excludes these slots from the view. No key must have been written yet.
     pub(crate) fn leave_out_of_cut(&mut self, slots: &SlotSet) {
-        let cut = self.cut.as_mut().expect("a cut was begun");
+        let cut = self.cut.as_mut().expect("a snapshot view exists");
         cut.leave_out(slots, &self.slots, &mut self.graveyard);
     }
 
-    /// Discards the cut, whether or not the walk is complete.
+    /// Discards the view, whether or not all keys are written.
     pub(crate) fn end_cut(&mut self) {
         let Some(mut cut) = self.cut.take() else { return };
         for database in 0..cut.kept.databases() {
@@ -176,7 +177,7 @@ impl Cut {
         assert_eq!(
             self.position,
             (Slot(0).into(), 0),
-            "slots are left out before the first is walked"
+            "slots must be excluded before the first key is written"
         );
         self.left_out = slots.clone();
         let unneeded = self.shadows.extract_if(.., |at, _| slots.contains(at.0.slot()));
@@ -186,7 +187,7 @@ impl Cut {
         }
     }
 
-    /// Whether a change of this key replaces an item that the walker has yet to write.
+    /// Whether a change of this key replaces an item that the writer has yet to write.
     pub(super) fn needs_item(&self, at: TableId, hash: u64, key: &[u8]) -> bool {
         self.covers(at, hash)
             && matches!(self.shadow(at, hash, key), None | Some(Shadow::Within { .. }))
@@ -216,7 +217,7 @@ impl Cut {
             None => shadows.push(Shadow::Item(item)),
             Some(shadow) => {
                 let Shadow::Within { value_len, expires_at_ms, .. } = *shadow else {
-                    panic!("an item that the cut needs has no older state yet");
+                    panic!("an item that the snapshot needs must not be preserved already");
                 };
                 item.truncate(value_len);
                 item.set_expiry(expires_at_ms);
@@ -225,7 +226,7 @@ impl Cut {
         }
     }
 
-    /// Takes a cleared table, and keeps it if the walker has not passed it yet.
+    /// Accepts a cleared table, and keeps the table if the writer has not passed it yet.
     pub(super) fn keep_table(&mut self, at: TableId, table: SlotTable, graveyard: &mut Graveyard) {
         let written = at < self.position.0 || self.left_out.contains(at.slot());
         if written || self.kept_tables.contains(at) {
@@ -236,7 +237,7 @@ impl Cut {
         }
     }
 
-    /// Takes a cleared page, and keeps the tables that the walker has not passed yet.
+    /// Accepts a cleared page, and keeps the tables that the writer has not passed yet.
     pub(super) fn keep_page(
         &mut self,
         database: u8,
@@ -258,7 +259,7 @@ impl Cut {
         }
     }
 
-    /// Whether the walker has yet to write this table's keys with this hash.
+    /// Whether the writer has yet to write this table's keys with this hash.
     fn covers(&self, at: TableId, hash: u64) -> bool {
         (at, hash) >= self.position
             && !self.kept_tables.contains(at)
@@ -294,7 +295,7 @@ impl Cut {
         true
     }
 
-    /// Passes the keys of one hash to `put`; returns whether `put` took them all.
+    /// Passes the keys of one hash to `put`; returns whether `put` accepted them all.
     fn write_hash(
         &mut self,
         live: &Slots,
@@ -321,7 +322,7 @@ impl Cut {
         self.resume.is_none()
     }
 
-    /// The keys with this hash in the current table, as of the cut, ascending.
+    /// Returns the view's keys with this hash in the current table, ascending.
     fn olds<'a>(&'a self, live: &'a Slots, hash: u64) -> SmallVec<[Old<'a>; 2]> {
         let at = self.position.0;
         let mut olds = SmallVec::new();
@@ -347,7 +348,7 @@ impl Cut {
         olds
     }
 
-    /// The table that holds the unshadowed keys at the walker's position.
+    /// Returns the table that holds the unchanged keys at the writer's position.
     fn source<'a>(&'a self, live: &'a Slots) -> Option<&'a SlotTable> {
         let at = self.position.0;
         if self.kept_tables.contains(at) { self.kept.get(at) } else { live.get(at) }
@@ -366,7 +367,8 @@ impl Cut {
             pending.extend(hashes.filter(|&hash| hash >= from));
             end = last;
         }
-        // A slot with few keys left may have any number of shadows, so they bound the part too.
+        // A slot with few keys left may have many copy-on-write entries, so these bound the part
+        // too.
         let mut shadows = self.shadows.range((at, from)..=(at, end)).map(|(at, _)| at.1);
         pending.extend(shadows.by_ref().take(KEYS_PER_TABLE).inspect(|_| looked_at += 1));
         if let Some(beyond) = shadows.next() {
@@ -414,7 +416,7 @@ impl Cut {
         self.position = (next, 0);
     }
 
-    /// Releases the current table's shadows up to this hash.
+    /// Releases the current table's copy-on-write entries up to this hash.
     fn drop_shadows_to(&mut self, hash: u64, graveyard: &mut Graveyard) {
         let bound = (self.position.0, hash);
         while let Some(first) = self.shadows.first_entry().filter(|first| *first.key() <= bound) {

@@ -52,7 +52,7 @@ impl Graveyard {
         self.pages.push(page);
     }
 
-    /// Queues the copy-on-write entries of a cut.
+    /// Queues the copy-on-write entries of a snapshot view.
     pub(super) fn bury_shadows(&mut self, shadows: Shadows) {
         self.shadows.push(shadows);
     }
@@ -121,7 +121,7 @@ impl Graveyard {
 
 impl std::fmt::Debug for Graveyard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Graveyard(empty: {})", self.is_empty())
+        write!(f, "FreeQueue(empty: {})", self.is_empty())
     }
 }
 

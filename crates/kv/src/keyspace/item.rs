@@ -1,7 +1,7 @@
 //! Items (a key with its value and expiry), and their layout as a separate allocation.
 //!
 //! This layout is used for items too large for the [`Arena`](super::arena::Arena), and for items
-//! that a cut keeps.
+//! that a snapshot view keeps.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -75,7 +75,7 @@ pub(crate) struct ItemView<'a> {
 }
 
 impl<'a> ItemView<'a> {
-    /// Its key.
+    /// Returns the key.
     pub(crate) fn key(&self) -> &'a [u8] {
         &self.body[..self.key_len]
     }
@@ -163,7 +163,7 @@ impl Item {
     /// An item whose value is a tree.
     pub(crate) fn tree(key: &[u8], large: Large, expires_at_ms: Option<u64>) -> Self {
         let Self::Flat(head) = Self::new(key, Flat::string(b""), expires_at_ms) else {
-            unreachable!("it was just made as one allocation")
+            unreachable!("a new item is one allocation")
         };
         Self::Tree(Box::new(TreeItem { head, large: Some(large) }))
     }
@@ -179,7 +179,7 @@ impl Item {
         }
     }
 
-    /// Its key.
+    /// Returns the key.
     pub(crate) fn key(&self) -> &[u8] {
         &self.bytes()[HEADER..self.value_start()]
     }
@@ -288,7 +288,7 @@ impl Item {
 
     /// Truncates the value to `len` bytes. Panics if the value is shorter.
     pub(crate) fn truncate(&mut self, len: usize) {
-        assert!(len <= self.value_len(), "a value is cut, never stretched");
+        assert!(len <= self.value_len(), "truncating must not lengthen a value");
         self.set_value_len(len);
     }
 

@@ -1,9 +1,9 @@
 //! Key locks and dry runs for cross-shard transactions (P16).
 //!
-//! A participant computes the replies of a transaction's commands before the commit decision. So it
-//! does a dry run (a *trial*): it executes the commands and rolls them back in the same entry. The
-//! locks keep other commands from changing the keys until the transaction ends, so executing the
-//! commands again at the same [`Moment`] gives the same replies.
+//! A participant computes the replies of a transaction's commands before the commit decision. So
+//! the participant does a dry run: it executes the commands and rolls them back in the same entry.
+//! The locks keep other commands from changing the keys until the transaction ends, so executing
+//! the commands again with the same [`Moment`] gives the same replies.
 
 use std::mem;
 
@@ -96,7 +96,7 @@ impl Keyspace {
         self.line = Some(Box::new(Line::read(&mut reader)?));
         self.outcomes = Outcomes::read(&mut reader)?;
         self.end_line();
-        reader.end("snapshot: bytes behind its transactions")
+        reader.end("snapshot: bytes after the transaction state")
     }
 
     /// The next position in the lock queue.
@@ -130,7 +130,7 @@ impl Keyspace {
         Moment { now_ms, seed: self.seed, ahead_ms: self.ahead_ms }
     }
 
-    /// Switches execution to `moment`; returns the current moment, for switching back.
+    /// Switches execution to `moment`; returns the current context, for switching back.
     pub(crate) fn go_to(&mut self, moment: Moment) -> Moment {
         let present = self.moment(moment.now_ms);
         (self.seed, self.ahead_ms) = (moment.seed, moment.ahead_ms);

@@ -17,7 +17,7 @@ pub(super) struct Observers {
     news: AwaitedNews,
     /// The undo log, while commands may still be rolled back; other observers are notified later.
     pub(super) undo: Option<Undo>,
-    /// Pending keyspace events, if anybody listens to them.
+    /// Pending keyspace events, if any client has subscribed to them.
     pub(super) events: Option<Vec<KeyEvent>>,
     /// The keys that the current command has changed, while they are being recorded.
     touched: Option<Vec<Watched>>,
@@ -26,7 +26,7 @@ pub(super) struct Observers {
 /// A key event, as in Redis's keyspace notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// Its database.
+    /// The key's database.
     pub database: u8,
     /// The key.
     pub key: Vec<u8>,

@@ -198,8 +198,8 @@ impl SlotTable {
             hash.map(|item| Times::of(&item.view()))
         };
         let before = times(table);
-        let place = table.tree_mut(bucket).expect("its value is a tree");
-        let old = place.take().expect("a tree is in its place but for this change");
+        let place = table.tree_mut(bucket).expect("the value is a tree");
+        let old = place.take().expect("the tree is absent only during an edit");
         let (old_bytes, old_digest) = (old.sums().bytes, old.digest(hash));
         let (new, result) = change(old);
         let (bytes, digest) = (new.sums().bytes, new.digest(hash));
@@ -335,7 +335,7 @@ impl SlotTable {
         self.totals.expiring > 0
     }
 
-    /// The sums over its items.
+    /// Returns the totals over the table's items.
     pub(super) fn totals(&self) -> Totals {
         self.totals
     }
@@ -417,7 +417,7 @@ impl SlotTable {
         for seam in seams.into_iter().flatten() {
             let together = self.table(seam).len() + self.table(seam - 1).len();
             if together <= JOINED_BELOW {
-                let upper = self.rest.remove(&seam).expect("a seam is where a sub-table begins");
+                let upper = self.rest.remove(&seam).expect("a sub-table begins at each boundary");
                 self.table_mut(seam - 1).absorb(hasher, upper);
                 return;
             }
@@ -502,7 +502,7 @@ struct Weight {
 }
 
 impl Weight {
-    /// The weight of an item whose value has these bytes and this digest.
+    /// Computes the totals of an item whose value has these bytes and this digest.
     fn new(hash: u64, key: &[u8], (bytes, digest): (u64, u64), times: Times) -> Self {
         let digest = digest::of_head(hash, times.expires_at_ms).wrapping_add(digest);
         Self { bytes: key.len() as u64 + bytes + ITEM_BYTES, digest, due_ms: times.due_ms }

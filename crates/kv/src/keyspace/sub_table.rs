@@ -1,11 +1,11 @@
-//! The items of one hash interval: a hash table of item references (*places*). Small items are in
-//! an arena; every other item has a separate allocation.
+//! The items of one hash interval: a hash table of item references. Small items are in an arena;
+//! every other item has a separate allocation.
 //!
-//! A place takes 4 bytes and stores no hash: growing, splitting or listing the table recomputes the
-//! hash from the key. A lookup compares its key with the keys whose 7-bit tags in the table match,
-//! which happens by chance for one in 128.
+//! A reference takes 4 bytes and stores no hash: growing, splitting or listing the table recomputes
+//! the hash from the key. A lookup compares its key with the keys whose 7-bit tags in the table
+//! match, which happens by chance for one in 128.
 //!
-//! Invariants: `places` has exactly one place for each small item of `arena` and each item of
+//! Invariants: `places` has exactly one reference for each small item of `arena` and each item of
 //! `large`; the location of an item is not observable.
 
 use hashbrown::HashTable;
@@ -160,7 +160,7 @@ impl SubTable {
     /// Appends `tail` to a value, and returns the new value.
     pub(super) fn append(&mut self, bucket: Bucket, tail: &[u8]) -> &[u8] {
         self.grow(bucket, tail);
-        let place = self.places.get_bucket(bucket.number).expect("no key has come or gone");
+        let place = self.places.get_bucket(bucket.number).expect("the bucket is still valid");
         place.view(&self.arena, &self.large).value()
     }
 
@@ -344,7 +344,7 @@ impl SubTable {
         Self { places, arena: Arena::with_room(bytes), large: Vec::new() }
     }
 
-    /// Stores an item and returns its place, which is not in the hash table yet.
+    /// Stores an item and returns its reference, which is not in the hash table yet.
     fn store(&mut self, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) -> Place {
         let small = self.arena.push(key, value.bytes, expires_at_ms);
         if let Some(offset) = small {
@@ -387,21 +387,22 @@ impl SubTable {
             let item = match place.large() {
                 None => Leaving::Small(place.view(&arena, &[])),
                 Some(number) => {
-                    Leaving::Large(large[number].take().expect("a place is of one item"))
+                    Leaving::Large(large[number].take().expect("each item has one reference"))
                 }
             };
             give(hasher.hash(item.view().key()), item);
         }
     }
 
-    /// Removes a large item whose place is gone or about to change; the last item takes its index.
+    /// Removes a large item whose reference is gone or about to change; the last item takes the
+    /// freed index.
     fn take_large(&mut self, hasher: &KeyHasher, number: usize) -> Item {
         let taken = self.large.swap_remove(number);
         if let Some(moved) = self.large.get(number) {
             let last = Place::of_large(self.large.len());
             let hash = spread(hasher.hash(moved.key()));
             let place = self.places.find_mut(hash, |&place| place == last);
-            *place.expect("each item has a place") = Place::of_large(number);
+            *place.expect("each item has a reference") = Place::of_large(number);
         }
         taken
     }

@@ -144,7 +144,7 @@ fn contents(keys: &Keyspace) -> Model {
     model
 }
 
-/// Walks a part of the cut, at most `budget` bytes, into `written`.
+/// Serializes at most `budget` bytes of the snapshot view into `written`.
 fn walk(keys: &mut Keyspace, budget: usize, written: &mut Vec<(u16, Vec<u8>, usize, u64)>) -> bool {
     let mut left = budget;
     keys.walk_cut(&mut |old, so_far| {
@@ -425,7 +425,7 @@ fn each_key_has_a_position_of_its_own() {
         keys.set(slot, &name(number), b"", (number % 10 == 0).then_some(5));
     }
     let found: BTreeSet<_> = (0..5_000).filter_map(|at| keys.key_at(0, at, 5)).collect();
-    assert_eq!(found.len(), 4_500, "what has expired is left out");
+    assert_eq!(found.len(), 4_500, "expired keys are skipped");
     assert_eq!((keys.key_at(0, 5_000, 5), keys.key_at(1, 0, 5)), (None, None));
     assert!(keys.first_key(0, 5).is_some_and(|key| found.contains(key)));
 }

@@ -204,7 +204,7 @@ impl Keyspace {
             Kept::Item(item) => item,
             Kept::Edited(edited) => {
                 let present = self.slots.get(at).and_then(|table| table.find(hash, &edited.key));
-                let present = present.expect("an item that was only edited is there");
+                let present = present.expect("an edited item is still in the table");
                 if !matches!(present.content(), Value::String(_)) {
                     // An in-place edit of a collection is saved differently: only its expiry has
                     // changed.
@@ -259,7 +259,7 @@ mod tests {
             let pushed = keyspace.edit(at, key.as_bytes(), 1, |list: &mut ListEdit| {
                 (0..len).for_each(|number| list.push(format!("element {number}").as_bytes()));
             });
-            pushed.expect("there was none");
+            pushed.expect("the key is new");
         }
         keyspace
     }

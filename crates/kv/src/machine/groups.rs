@@ -28,7 +28,7 @@ pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
 /// A pseudo slot without keys: with a sender number, it names a connection in the lock queue.
 const SENDERS: u16 = WHOLE_SHARD;
 
-/// Collects the outcomes of a chunk's commands, if this replica answers the chunk's origin.
+/// Collects the outcomes of a batch's commands, if this replica answers the batch's origin.
 pub(super) struct Told<'a> {
     pub(super) answers: &'a mut Answers,
     pub(super) head: &'a ChunkHead,
@@ -116,7 +116,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Executes a group that has reached its turn. A group that takes locks holds them at `place`
+    /// Executes a group that has no lock conflict. A group that takes locks holds them at `place`
     /// in the lock queue. `sender` is set only for a group that has not waited.
     fn go(
         &mut self,
@@ -386,7 +386,7 @@ fn wants_of(
     Wants::new(keys, whole)
 }
 
-/// Encodes a group as a chunk of its own.
+/// Encodes a group as a batch of its own.
 pub(super) fn bytes_of(head: &ChunkHead, sender: u8, group: &Group<'_>) -> Vec<u8> {
     let bytes = group.iter().map(|command| command.args.bytes().len()).sum();
     let head = ChunkHead { unsettled: None, ..*head };

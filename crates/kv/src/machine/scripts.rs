@@ -1,8 +1,9 @@
 //! Client scripts that run in a shard: they are log commands, and every replica runs them (P16).
 //!
 //! A script runs only when its declared keys are unlocked. If the script uses other keys of this
-//! shard that are locked, it waits for them too. If the script needs keys of other shards, or the
-//! shard lacks its source, the whole group is rolled back and the reply says what is missing.
+//! shard that are locked, the script waits for those keys too. If the script needs keys of other
+//! shards, or the shard lacks its source, the whole group is rolled back and the reply lists the
+//! missing input.
 //!
 //! The script work per entry is bounded. Scripts beyond the bound wait for the next entry, and so
 //! do the commands queued behind them.
@@ -174,7 +175,7 @@ impl Execution<'_> {
         }
         let start = told.answers.bytes.len();
         let ends = self.execute_unrecorded(group, told);
-        let attempt = self.keyspace.attempt.take().expect("it was just put there");
+        let attempt = self.keyspace.attempt.take().expect("the attempt was set above");
         if let Some(ends) = ends {
             self.keyspace.keep_attempt();
             return self.record_all(group, (start, &ends), told);

@@ -114,7 +114,7 @@ mod tests {
         for number in 1..=2 {
             assert!(known.take(&name(number), Some(&long), 10).is_some());
         }
-        assert!(known.take(&name(3), Some(&long), 20).is_some(), "it runs all the same");
+        assert!(known.take(&name(3), Some(&long), 20).is_some(), "an uncached script still runs");
         assert!(!known.has(&name(3)) && known.has(&name(1)));
         assert!(known.take(&name(1), None, KEPT_MS).is_some());
         assert!(known.take(&name(3), Some(&long), KEPT_MS + 11).is_some());

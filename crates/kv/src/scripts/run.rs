@@ -60,7 +60,7 @@ pub trait ScriptAccess {
     }
 }
 
-/// Where and when a script runs.
+/// The keyspace, time and feature level with which a script runs.
 #[derive(Debug)]
 pub struct ScriptPlace<'a> {
     /// The keys.
@@ -244,7 +244,7 @@ impl Runner<'_, '_> {
         }
         let pattern = option(b"match").and_then(|at| args.get(at + 1)).unwrap_or(b"*");
         let keys = ArgsBuf::from_slices(&[b"KEYS", pattern]).with_context_of(args);
-        let spec = find(b"keys").expect("the table has it");
+        let spec = find(b"keys").expect("KEYS is in the command table");
         let mut found = Vec::new();
         self.execute_whole(spec, keys.as_args(), &mut found);
         if found.first() != Some(&b'-') {

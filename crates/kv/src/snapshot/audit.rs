@@ -10,8 +10,9 @@ use crate::keyspace::ItemDigest;
 use crate::machine::Machine;
 use crate::values::Value;
 
-/// A streaming reader of a snapshot. Its memory is bounded by the sessions and the largest key and
-/// value, whatever the number of keys. It checks everything that [`super::Restorer`] checks.
+/// A streaming reader of a snapshot, which makes the same checks as [`super::Restorer`]. The
+/// reader's memory is bounded by the sessions and the largest key and value, whatever the number of
+/// keys.
 #[derive(Debug)]
 pub struct Audit {
     decoder: Decoder,

@@ -79,7 +79,7 @@ pub struct SnapshotKey<'a> {
     pub slot: Slot,
     /// The key.
     pub key: &'a [u8],
-    /// Its value.
+    /// The key's value.
     pub value: &'a [u8],
     /// When the key expires, in Unix milliseconds; `None` if never.
     pub expires_at_ms: Option<u64>,
@@ -133,10 +133,10 @@ impl Decoder {
                 return Err(Malformed::new("snapshot: a piece after the end"));
             }
             if self.hasher.is_some() == (kind == HEAD) {
-                return Err(Malformed::new("snapshot: it begins with its one head"));
+                return Err(Malformed::new("snapshot: the head must come first, and only once"));
             }
             if (self.open.is_some() || self.tree.is_some()) != (kind == BODY) {
-                return Err(Malformed::new("snapshot: bodies follow what they are of"));
+                return Err(Malformed::new("snapshot: a body is missing or unexpected"));
             }
             match kind {
                 RECORD => self.record(&mut reader, take)?,
@@ -223,7 +223,7 @@ impl Decoder {
         let len = reader.u32("length of a body")?;
         let part = reader.take(len as usize, "body")?;
         let (Some(tree), Some(hasher)) = (&mut self.tree, &self.hasher) else {
-            return Err(Malformed::new("snapshot: a body of nothing"));
+            return Err(Malformed::new("snapshot: a body without a header"));
         };
         let (slot, expires_at_ms) = (tree.slot, tree.expires_at_ms);
         let Some((key, large)) = tree.take(hasher, part)? else { return Ok(()) };
@@ -255,7 +255,7 @@ impl Decoder {
     ) -> Result<(), Malformed> {
         let len = reader.u32("length of a body")?;
         let part = reader.take(len as usize, "body")?;
-        let mut open = self.open.take().ok_or(Malformed::new("snapshot: a body of nothing"))?;
+        let mut open = self.open.take().ok_or(Malformed::new("snapshot: a body without a header"))?;
         let so_far = (open.body.len() + part.len()) as u64;
         if part.is_empty() || so_far > open.len {
             return Err(Malformed::new("length of a body"));
@@ -322,7 +322,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
             lane: reader.u16("lane")?,
             epoch: reader.u64("epoch")?,
             acked: reader.u64("acked position")?,
-            floor: reader.u64("floor")?,
+            floor: reader.u64("low-water mark")?,
         },
         END => {
             let keys = reader.u64("number of keys")?;
@@ -363,7 +363,7 @@ fn check_slot(key: &[u8], slot: Slot) -> Result<(), Malformed> {
     if slot_of(key) == slot {
         Ok(())
     } else {
-        Err(Malformed::new("snapshot: a key in another key's slot"))
+        Err(Malformed::new("snapshot: a key in the wrong slot"))
     }
 }
 

@@ -78,7 +78,7 @@ impl Building {
         match piece {
             Piece::Head { hash_seed, applied_index, clock_ms } => {
                 if hash_seed != self.machine.keyspace.hash_seed() {
-                    return Err(Malformed::new("snapshot: the hash seed is another cluster's"));
+                    return Err(Malformed::new("snapshot: hash seed of another cluster"));
                 }
                 self.machine.applied_index = applied_index;
                 self.machine.keyspace.begin_at(applied_index);
@@ -103,7 +103,7 @@ impl Building {
             }
             Piece::Checkpoint { index: 0, hash: word } => {
                 let ahead_ms = word.checked_sub(1);
-                let wrong = Malformed::new("snapshot: by how much its clock is ahead");
+                let wrong = Malformed::new("snapshot: clock offset");
                 self.machine.keyspace.ahead_ms = ahead_ms.ok_or(wrong)?;
             }
             Piece::Checkpoint { index, hash } => self.machine.checkpoints.push_back((index, hash)),
@@ -130,7 +130,7 @@ impl Building {
                 let streams = std::collections::BTreeMap::new();
                 let node = NodeSession { min_incarnation, incarnation, nonce, streams };
                 if !self.machine.sessions.restore_node(id, node) {
-                    return Err(Malformed::new("snapshot: a node twice"));
+                    return Err(Malformed::new("snapshot: duplicate node"));
                 }
                 (self.node, self.lane) = (Some(id), None);
             }
@@ -139,7 +139,7 @@ impl Building {
             }
             Piece::Record { seq, slot, reply } => return self.record(seq, slot, reply),
             Piece::Key(..) => {
-                unreachable!("keys are for whoever has a place for them")
+                unreachable!("the caller handles keys")
             }
             Piece::End { keys, hash } => {
                 self.machine.keyspace.restore_watches(std::mem::take(&mut self.watches));
@@ -151,7 +151,7 @@ impl Building {
 
     /// Checks the end piece against the restored state and the keys' digest and number.
     pub(super) fn check_end(&self, keys_digest: u64, keys: u64) -> Result<(), Malformed> {
-        let end = self.end.ok_or(Malformed::new("snapshot: it has no end"))?;
+        let end = self.end.ok_or(Malformed::new("snapshot: the end piece is missing"))?;
         if end != (keys, self.machine.snapshot_hash(keys_digest, keys)) {
             return Err(Malformed::new("snapshot: its hash is another"));
         }
@@ -160,9 +160,9 @@ impl Building {
 
     fn stream(&mut self, lane: u16, stream: Stream) -> Result<(), Malformed> {
         let node = self.node.and_then(|id| self.machine.sessions.node_mut(id));
-        let node = node.ok_or(Malformed::new("snapshot: a stream without its node"))?;
+        let node = node.ok_or(Malformed::new("snapshot: a session without its node"))?;
         if node.streams.insert(lane, stream).is_some() {
-            return Err(Malformed::new("snapshot: a stream twice"));
+            return Err(Malformed::new("snapshot: duplicate session"));
         }
         self.lane = Some(lane);
         Ok(())
@@ -171,9 +171,9 @@ impl Building {
     fn record(&mut self, seq: u64, slot: u16, reply: &[u8]) -> Result<(), Malformed> {
         let node = self.node.and_then(|id| self.machine.sessions.node_mut(id));
         let stream = self.lane.and_then(|lane| node?.streams.get_mut(&lane));
-        let stream = stream.ok_or(Malformed::new("snapshot: a record without a stream"))?;
+        let stream = stream.ok_or(Malformed::new("snapshot: a record without a session"))?;
         if seq <= stream.acked || stream.has_record(seq) {
-            return Err(Malformed::new("snapshot: a record acked or twice"));
+            return Err(Malformed::new("snapshot: an acked or duplicate record"));
         }
         stream.record(seq, slot, reply);
         Ok(())

@@ -1,15 +1,15 @@
-//! The lock queue (the *line*): transactions that hold key locks, and commands that wait for them.
+//! The lock queue: transactions that hold key locks, and commands that wait for them.
 //!
-//! Groups of commands take their places in log order. A waiting group may run as soon as no group
-//! ahead of it wants one of its keys. A transaction that holds locks keeps its place until it ends;
-//! other groups leave the queue when they are executed. So access to each key is first come, first
-//! served. The queue exists only while a cross-shard transaction holds locks in this shard, or
-//! scripts are deferred to the next entry.
+//! Groups of commands take their places in log order. A waiting group may run as soon as no earlier
+//! group needs one of its keys. A transaction that holds locks keeps its place until the
+//! transaction ends; other groups leave the queue when they are executed. So access to each key is
+//! first come, first served. The queue exists only while a cross-shard transaction holds locks in
+//! this shard, or scripts are deferred to the next entry.
 //!
 //! Keys are identified by slot and hash, whatever their database; a collision causes a needless
 //! wait.
 //!
-//! Invariants: `by_key` and `whole` index the places by the locks they want, `waiting` indexes the
+//! Invariants: `by_key` and `whole` index the places by the locks they need, `waiting` indexes the
 //! waiting places, and `named` the places of transactions; between entries `freed` is empty, and
 //! every waiter outside `put_off` has a lock conflict.
 
@@ -61,7 +61,7 @@ impl Wants {
     }
 }
 
-/// The numbers of the places that want one lock, in ascending order. Most locks have one.
+/// The numbers of the places that need one lock, in ascending order. Most locks have one.
 #[derive(Clone, Debug, Default)]
 struct Queue(SmallVec<[u64; 2]>);
 
@@ -81,7 +81,7 @@ impl Queue {
     }
 }
 
-/// The inputs of a command besides its keys: a command that is executed again at the same moment
+/// The inputs of a command besides its keys: a command that is executed again with the same context
 /// has the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
@@ -98,13 +98,13 @@ pub(crate) struct Moment {
 pub(crate) struct Held {
     /// The transaction's id.
     pub(crate) id: TransactionId,
-    /// The coordinator shard, which decides the transaction.
+    /// The primary shard, which decides the transaction.
     pub(crate) home: u32,
-    /// The moment at which the replies were computed.
+    /// The context in which the replies were computed.
     pub(crate) moment: Moment,
 }
 
-/// Why a group is in the lock queue.
+/// The reason why a group is in the lock queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// Waits for locks. If its transaction ends meanwhile, the group never runs.
@@ -118,7 +118,7 @@ pub(crate) enum State {
 pub(crate) struct Place {
     pub(crate) wants: Wants,
     pub(crate) state: State,
-    /// The joined commands, encoded as a chunk.
+    /// The joined commands, encoded as a batch.
     pub(crate) group: Vec<u8>,
 }
 
@@ -218,7 +218,7 @@ impl Line {
         None
     }
 
-    /// Whether a place ahead of `before` wants this key, or any transaction holds it.
+    /// Whether a place ahead of `before` needs this key, or any transaction holds it.
     pub(crate) fn is_taken(&self, key: LockedKey, before: u64) -> bool {
         let is_taken = |places: &Queue| places.0.iter().any(|it| *it < before || self.holds(*it));
         is_taken(&self.whole) || self.by_key.get(&key).is_some_and(is_taken)
@@ -253,7 +253,7 @@ impl Line {
     }
 
     /// When an epoch begins, removes the origin's waiting groups from earlier epochs whose
-    /// positions the origin no longer lists as unsettled.
+    /// positions the origin no longer lists as pending.
     pub(crate) fn keep_asked(&mut self, head: &ChunkHead) {
         let (Some(open), origin) = (&head.unsettled, head.origin) else { return };
         let own = self.waiting.range((origin, 0)..=(origin, u64::MAX));
@@ -339,11 +339,11 @@ impl Line {
                 1 => State::Waits(Some(TransactionId::read(reader)?)),
                 2 => State::Holds(Held {
                     id: TransactionId::read(reader)?,
-                    home: reader.u32("home of a transaction")?,
+                    home: reader.u32("primary shard of a transaction")?,
                     moment: Moment {
                         now_ms: reader.u64("time of a transaction")?,
                         seed: (reader.u64("entry")?, reader.u64("draws")?),
-                        ahead_ms: reader.u64("by how much the clock is ahead")?,
+                        ahead_ms: reader.u64("clock offset")?,
                     },
                 }),
                 _ => return Err(Malformed::new("state of a place")),

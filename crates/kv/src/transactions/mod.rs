@@ -1,11 +1,11 @@
 //! A shard's state for cross-shard transactions, which use two-phase commit (P16).
 //!
-//! One shard of a transaction is the coordinator (its *home*). All other shards prepare: they lock
-//! the transaction's keys and compute the replies, but change nothing yet. The coordinator then
-//! executes its own part and records the transaction as committed, which is the decision. Finally
-//! the other shards are told to commit their parts, or to abort.
+//! One shard of a transaction is the *primary*, whose log decides the transaction. All other shards
+//! prepare: they lock the transaction's keys and compute the replies, but change nothing yet. The
+//! primary then executes its own part and records the transaction as committed, which is the
+//! decision. Finally the other shards receive the request to commit their parts, or to abort.
 //!
-//! [`Line`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a coordinator.
+//! [`Line`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a primary.
 
 mod id;
 mod line;
@@ -30,8 +30,8 @@ pub struct OpenTransaction {
 /// A shard's role in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// A participant that holds locks. The shard with this number is the coordinator.
+    /// A participant that holds locks. The shard with this number is the primary.
     Held(u32),
-    /// The coordinator, which has committed; these shards may not know the decision yet.
+    /// The primary, which has committed; these shards may not know the decision yet.
     Committed(Vec<u32>),
 }

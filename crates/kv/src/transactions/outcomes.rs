@@ -1,4 +1,4 @@
-//! The commit and abort decisions of a coordinator shard.
+//! The commit and abort decisions of a transaction's primary shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,9 @@ use crate::args::{Malformed, Reader};
 
 /// The decisions that may still be queried.
 ///
-/// A commit is forgotten once all shards of the transaction know it. An abort is forgotten once the
-/// transaction's node can no longer request the commit: the node has settled all positions up to
-/// the transaction's number.
+/// A commit is forgotten once all shards of the transaction know the decision. An abort is
+/// forgotten once the transaction's node can no longer request the commit: the node has completed
+/// all positions up to the transaction's number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcomes {
     committed: BTreeMap<TransactionId, Committed>,

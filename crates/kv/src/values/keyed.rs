@@ -248,7 +248,7 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
             }
             self.grow();
         }
-        let Form::Tree(tree) = &mut self.form else { unreachable!("it has outgrown its string") };
+        let Form::Tree(tree) = &mut self.form else { unreachable!("the collection is a tree now") };
         let is_new = tree.put(&self.hasher, entry);
         self.is_changed |= is_new || WIDTH > 1;
         is_new

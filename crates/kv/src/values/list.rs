@@ -271,7 +271,7 @@ impl ListEdit {
         if let Form::Packed(packed) = &self.form {
             self.form = Form::Tree(ListTree::from_elements(packed::row(packed).from(0)));
         }
-        let Form::Tree(list) = &mut self.form else { unreachable!("it has just become one") };
+        let Form::Tree(list) = &mut self.form else { unreachable!("the list is a tree now") };
         list
     }
 }

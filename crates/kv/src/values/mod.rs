@@ -224,7 +224,7 @@ impl Large {
         }
     }
 
-    /// Its kind.
+    /// Returns the collection's kind.
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Hash(HashTree { expiries: None, .. }) => Kind::Hash,

@@ -238,7 +238,7 @@ mod tests {
         let same = || std::iter::once(largest);
         assert_eq!(sift(largest, same(), true, largest.len() * 3, |_| true), Ok(()));
         assert_eq!(sift(largest, same(), true, largest.len(), |_| true), Err(TooMany));
-        assert_eq!(sift(largest, same(), true, 10, |_| false), Ok(()), "it has ended before");
+        assert_eq!(sift(largest, same(), true, 10, |_| false), Ok(()), "the scan ends early");
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(crate) struct SortedSetEdit {
 pub(crate) trait Gathered {
     /// The hash of the member.
     fn hash(&self) -> u64;
-    /// Its score.
+    /// The member's score.
     fn score(&self) -> f64;
     /// The member.
     fn member(&self) -> &[u8];
@@ -190,7 +190,7 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// How many members have this score or a lower one.
+    /// Returns the number of members with this score or a lower one.
     pub(crate) fn position_behind(self, score: f64) -> usize {
         match self.form {
             Scored::Packed(_) => self.count_while(|at, _| at <= score),
@@ -253,9 +253,9 @@ fn text_of(member: Element<'_>) -> &[u8] {
 /// An iterator over scores and members, for either form.
 #[derive(Clone, Debug)]
 pub(crate) enum Scores<P, T> {
-    /// Of a packed string.
+    /// The entries of a packed string.
     Packed(P),
-    /// Of the tree by score.
+    /// The entries of the tree by score.
     Tree(T),
 }
 

@@ -56,7 +56,7 @@ type Groups = BTreeMap<Arc<[u8]>, Group>;
 /// A stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamTree {
-    /// Whether the head is present; it is the first row when a snapshot is loaded.
+    /// Whether the head is present; the head is the first row when a snapshot is loaded.
     has_head: bool,
     entries: Entries,
     groups: Arc<Groups>,

@@ -248,9 +248,9 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         (leaf, leaf.find(place).0)
     }
 
-    /// Edits the leaf that covers a place. `change` gets the leaf, the entry's index in the leaf,
-    /// and whether the entry exists. It returns the change in the number of entries: -1, 0, 1, or
-    /// more if only the last added entry overfills the leaf.
+    /// Edits the leaf that covers a place. `change` receives the leaf, the entry's index in the
+    /// leaf, and whether the entry exists. `change` returns the change in the number of entries:
+    /// -1, 0, 1, or more if only the last added entry overfills the leaf.
     pub(crate) fn edit<R>(
         &mut self,
         place: Place<'_>,
@@ -485,8 +485,8 @@ impl<const WIDTH: usize> Inner<WIDTH> {
         Upper { word, len, child: self.children.remove(number) }
     }
 
-    /// Removes a child that has become empty, and merges one that has become small with a
-    /// neighbour that has room.
+    /// Removes a child that has become empty, and merges one that has become small with a neighbour
+    /// that has free space.
     fn merge(&mut self, number: usize) {
         if self.lens[number] == 0 {
             self.remove(number);
@@ -521,7 +521,7 @@ impl<const WIDTH: usize> Inner<WIDTH> {
 }
 
 impl<const WIDTH: usize> Node<WIDTH> {
-    /// How full the node is; above [`FULL`] it must be split.
+    /// Returns the node's fill level; a node above [`FULL`] must be split.
     fn fill(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.fill(),

@@ -3,7 +3,7 @@ use super::*;
 /// An arena with these items, and their offsets.
 fn filled(items: &[(&[u8], &[u8], Option<u64>)]) -> (Arena, Vec<u32>) {
     let mut arena = Arena::default();
-    let push = |&(key, value, at): &_| arena.push(key, value, at).expect("it is small");
+    let push = |&(key, value, at): &_| arena.push(key, value, at).expect("the item is small");
     let offsets = items.iter().map(push).collect();
     (arena, offsets)
 }
@@ -50,8 +50,8 @@ fn a_shorter_value_overwrites_a_longer_one_does_not() {
         arena.overwrite(offsets[at], value, expires_at_ms, |old| old.value().len())
     };
     assert_eq!(overwrite(0, b"abc", None), (5, Some(2)));
-    assert_eq!(overwrite(0, b"abcd", None), (3, None), "its room is a hole already");
-    assert_eq!(overwrite(0, b"x", Some(5)), (3, None), "it has no field for that");
+    assert_eq!(overwrite(0, b"abcd", None), (3, None), "the freed bytes are a hole already");
+    assert_eq!(overwrite(0, b"x", Some(5)), (3, None), "the item has no expiry field");
     assert_eq!(overwrite(1, b"de", None), (2, Some(0)));
     assert_eq!(overwrite(1, b"fg", Some(7)), (2, Some(0)), "the field stays");
     assert_eq!(
@@ -129,7 +129,7 @@ fn a_chunk_may_go_behind_one_that_ends_in_a_hole() {
     arena.remove(offsets[14]);
     arena.remove(offsets[15]);
     assert_eq!((arena.chunks.len(), arena.holes, arena.used()), (1, 260, 14 * 260));
-    let short = arena.push(b"key", b"", None).expect("it is small");
+    let short = arena.push(b"key", b"", None).expect("the item is small");
     assert_eq!((arena.view(short).key(), arena.used()), (&b"key"[..], 14 * 260 + 5));
     arena.remove(short);
     assert_eq!((arena.holes, arena.used()), (260, 14 * 260));

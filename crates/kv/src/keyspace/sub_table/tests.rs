@@ -46,7 +46,7 @@ fn change(table: &mut SubTable, model: &mut Model, hasher: &KeyHasher, word: u64
             let of_old = |old: ItemView<'_>| (old.value().to_vec(), old.expires_at_ms());
             let (old, left) =
                 table.replace(hasher, bucket, &key, Flat::string(&value), expiry, of_old);
-            let before = model.insert(key.clone(), (value, expiry)).expect("it was there");
+            let before = model.insert(key.clone(), (value, expiry)).expect("the key exists");
             assert_eq!(old, before);
             if let Some(left) = left {
                 assert_eq!(contents([left.view()].into_iter()), Model::from([(key, before)]));
@@ -54,10 +54,10 @@ fn change(table: &mut SubTable, model: &mut Model, hasher: &KeyHasher, word: u64
         }
         (3, Some(bucket)) => {
             table.set_expiry(bucket, expiry);
-            model.get_mut(&key).expect("it is there").1 = expiry;
+            model.get_mut(&key).expect("the key exists").1 = expiry;
         }
         (4..6, Some(bucket)) => {
-            let longer = &mut model.get_mut(&key).expect("it is there").0;
+            let longer = &mut model.get_mut(&key).expect("the key exists").0;
             longer.extend_from_slice(&value);
             assert_eq!(table.append(bucket, &value), longer);
         }

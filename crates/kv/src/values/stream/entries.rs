@@ -26,7 +26,7 @@ pub(crate) struct Head {
     pub(crate) last_id: StreamId,
     /// The highest id that was deleted explicitly, rather than trimmed.
     pub(crate) max_deleted_id: StreamId,
-    /// How many entries were ever added.
+    /// The number of entries that were ever added.
     pub(crate) entries_added: u64,
 }
 
@@ -65,12 +65,12 @@ impl Entries {
         self.from(self.len().checked_sub(1)?).next().map(|(id, _)| id)
     }
 
-    /// How many entries have a lower id.
+    /// Returns the number of entries with a lower id.
     pub(crate) fn position(&self, id: StreamId) -> usize {
         self.records.position(id.ms, &write([id.seq]))
     }
 
-    /// How many entries have this id or a lower one.
+    /// Returns the number of entries with this id or a lower one.
     pub(crate) fn position_behind(&self, id: StreamId) -> usize {
         id.next().map_or(self.len(), |next| self.position(next))
     }

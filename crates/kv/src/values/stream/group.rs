@@ -38,9 +38,9 @@ pub(crate) struct Group {
 /// A consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Consumer<'a> {
-    /// Its name.
+    /// The consumer's name.
     pub(crate) name: &'a [u8],
-    /// Its number in the group.
+    /// The consumer's number in the group.
     pub(crate) number: u64,
     /// When the consumer last asked for entries.
     pub(crate) seen_ms: u64,
@@ -70,7 +70,7 @@ impl Delivery {
     }
 
     fn of(text: &[u8]) -> Self {
-        Self::read(text).expect("it was written as it is read")
+        Self::read(text).expect("a stored delivery is well-formed")
     }
 }
 
@@ -155,7 +155,7 @@ impl Group {
         })
     }
 
-    /// How many pending entries there are.
+    /// Returns the number of pending entries.
     pub(crate) fn pending_len(&self) -> usize {
         self.pending.len()
     }
@@ -181,7 +181,7 @@ impl Group {
         self.pending.get(id.ms, &write([id.seq])).map(Delivery::of)
     }
 
-    /// How many pending entries a consumer has.
+    /// Returns the number of a consumer's pending entries.
     pub(crate) fn owned_len(&self, consumer: u64) -> usize {
         let from = |consumer| self.owned.rank(Place::Key(consumer, Element::Text(b""))).0;
         from(consumer + 1) - from(consumer)

@@ -5,7 +5,7 @@
 
 use super::{Entries, Group, Head, StreamId};
 
-/// The inputs for computing how many entries were added up to a given id.
+/// The inputs for computing the number of entries that were added up to a given id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reads {
     head: Head,

@@ -64,7 +64,7 @@ fn loaded(stream: &StreamTree) -> StreamTree {
         stream.visit(again.rows_len(), &mut |word, row| {
             let mut first = row.iter().copied();
             assert_eq!(row_width(first.next().expect("a row has elements")), row.len());
-            again.push_loaded(word, row).expect("it follows");
+            again.push_loaded(word, row).expect("the rows are in order");
             left -= 1;
             left > 0
         });
@@ -149,7 +149,7 @@ fn a_stream_is_as_its_model() {
             for large in &mut garbage {
                 while !large.dismantle() {}
             }
-            let (Form::Tree(changed), _) = stream.close() else { unreachable!("it is a tree") };
+            let (Form::Tree(changed), _) = stream.close() else { unreachable!("always a tree") };
             if step % 500 == 0 {
                 assert_eq!(model_of(&changed), model);
                 let again = loaded(&changed);
