@@ -1,4 +1,4 @@
-//! What a driver asks of a node and tells it, beside events.
+//! The calls that a driver makes on a node, apart from events.
 
 use std::sync::Arc;
 
@@ -19,61 +19,61 @@ impl Node {
         Overview::of(self, now).report()
     }
 
-    /// The users, and what they may do.
+    /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.clients.access.users)
     }
 
-    /// The feature level of the cluster: commands of a higher one don't exist here. It is 0 before
-    /// the founding.
+    /// The cluster's feature level; 0 before the founding. Commands of a higher level are
+    /// unavailable.
     pub fn level(&self) -> u8 {
         self.cx.level
     }
 
-    /// An operator wants the next level. It counts for two seconds, and is to be repeated until the
-    /// level has risen.
+    /// Records an operator's request for the next feature level. The request lasts two seconds, so
+    /// the caller repeats it until the level has risen.
     pub fn wish_next_level(&mut self, now: Now) {
         self.cluster.wish_next_level(&mut self.cx, now);
     }
 
-    /// Whether a client has asked something that it has no answer to yet.
+    /// Whether any client request is still unanswered.
     pub fn owes_answers(&self) -> bool {
         self.clients.owes_answers()
     }
 
-    /// The node is to stop: it transfers its leaderships, takes no more, and asks its peers whether
-    /// it may go. It serves its clients and votes as before.
+    /// Begins a graceful stop: the node transfers its leaderships, accepts no new ones, and asks
+    /// its peers whether it may stop. It keeps serving clients and voting.
     pub fn begin_stop(&mut self, now: Now) {
         self.cluster.begin_stop(&mut self.cx, &mut self.shards, now);
     }
 
-    /// Whether a node that stops still leads a shard that another node is about to take over.
+    /// Whether a stopping node still leads a shard that another node is about to take over.
     pub fn is_transferring(&self) -> bool {
         self.cluster.is_transferring(&self.shards)
     }
 
-    /// The reason for which a node that stops should stay for now, if there is one.
+    /// The reason why a stopping node should keep running for now, if any.
     pub fn stop_waits_for(&self) -> Option<String> {
         self.cluster.stop_waits_for(&self.cx)
     }
 
-    /// Whether every data shard has a leader within reach.
+    /// Whether every data shard has a reachable leader.
     pub fn reaches_leaders(&self) -> bool {
         self.cx.data_shards.iter().all(|shard| self.shards.target_of(&self.cx, *shard).is_some())
     }
 
-    /// An operator's request, on meta's leader. Returns the moves that will follow, or the refusal.
+    /// Handles an operator's request on meta's leader. Returns the resulting moves, or the refusal.
     pub fn request(&mut self, request: Request, now: Now) -> Result<Vec<String>, String> {
         self.cluster.on_request(&self.cx, &self.shards, (request, false), now.time)
     }
 
-    /// Takes back the memory of an [`Output::Send`](crate::Output::Send) whose bytes have left, for
-    /// others to come. A driver that keeps it costs an allocation a reply, and nothing else.
+    /// Returns the buffer of a completed [`Output::Send`](crate::Output::Send) to the buffer pool.
+    /// A driver that skips this call only pays one allocation per reply.
     pub fn reuse(&mut self, bytes: Vec<u8>) {
         self.cx.pool.give_bytes(bytes);
     }
 
-    /// A turn of the driver that has ended took so many microseconds, all that it did included.
+    /// Records the total duration of the driver's last turn, microseconds.
     pub fn note_turn(&mut self, now: Now, micros: u64) {
         self.clients.turn_times.note(now.time, micros);
         self.clients.commands.end_turn(micros);
@@ -82,45 +82,44 @@ impl Node {
         clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.give(args));
     }
 
-    /// What the system says of the process now.
+    /// Records the operating system's current statistics of the process.
     pub fn note_process(&mut self, process: Process) {
         self.clients.process = process;
     }
 
-    /// The log takes so many bytes on disk, from the oldest entry above a snapshot on. To be told
-    /// now and then.
+    /// Records the log's size on disk, from the oldest entry above a snapshot on. The driver calls
+    /// this periodically.
     pub fn note_log_on_disk(&mut self, bytes: u64) {
         self.shards.snapshots.on_disk.note(bytes);
     }
 
-    /// How much memory the process may use from now on, bytes, if a client has changed that since
-    /// this was asked last; 0 if it is to be what it was at the start. What the driver tells next
-    /// is to go by it.
+    /// Returns the new memory limit in bytes, if a client has changed it since the last call; 0
+    /// means the limit at startup. The driver's next memory report must use the new limit.
     pub fn take_max_memory(&mut self) -> Option<u64> {
         self.shards.growth.max_memory_asked.take()
     }
 
-    /// What has to stay free of the disk so that snapshots can be made, with those of other nodes
-    /// whose data lies there too, bytes.
+    /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
+    /// file system.
     pub fn disk_bytes_kept(&self) -> u64 {
         self.shards.disk_bytes_kept(&self.cx)
     }
 
-    /// Asks for a durable snapshot of the shard that has the entry at `from` in it. Nothing is
-    /// remembered of the request: whoever asks does so again each turn until there is an answer.
+    /// Requests a durable snapshot of the shard that includes the entry at `from`. The node does
+    /// not store the request: the caller repeats it each turn until the answer is final.
     ///
-    /// Only what is applied here gets into it, hence only what is committed.
+    /// The snapshot contains only entries applied on this node, hence only committed ones.
     pub fn request_snapshot(&mut self, shard: ShardId, from: Index) -> SnapshotAnswer {
         self.shards.request_snapshot(&mut self.cx, shard, from)
     }
 
     /// Fixes the next snapshot of a shard at its applied index, and returns that index. The
-    /// snapshot is written in its turn, unless the disk fails or a leader's snapshot comes first.
+    /// snapshot is queued for writing, unless the disk fails or a leader's snapshot arrives first.
     pub fn cut_snapshot(&mut self, shard: ShardId) -> Result<Index, String> {
         self.shards.cut_snapshot(&mut self.cx, shard)
     }
 
-    /// Delays the clients' commands that read or write keys for so many microseconds, so that open
+    /// Delays client commands that read or write keys for `micros` microseconds, so that open
     /// transactions end and no new ones begin.
     pub fn pause_for_backup(&mut self, now: Now, micros: u64) {
         self.clients.pause.begin(now.time + micros, Paused::Data);

@@ -1,4 +1,4 @@
-//! What a node is started with, and whether its disk allows that.
+//! The startup parameters of a node, and their validation against the state on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +18,19 @@ use crate::node::Node;
 use crate::options::Options;
 use crate::shards::Shards;
 
-/// Whether a disk keeps what was synced, also when the power goes.
+/// Whether a disk keeps synced data through a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// It does, as far as its file system says.
+    /// The disk is durable, according to its file system.
     Yes,
-    /// It does not: it is memory, or syncs are left out.
+    /// The disk is not durable: it is memory, or syncs are skipped.
     No,
-    /// What is below can't be seen from here.
+    /// The underlying device can't be determined.
     Unknown,
 }
 
 impl Durability {
-    /// In `INFO`.
+    /// The name shown in `INFO`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Yes => "yes",
@@ -40,31 +40,31 @@ impl Durability {
     }
 }
 
-/// What a node is started with.
+/// The startup parameters of a node.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// The nodes and shards asked for. After the founding its addresses only help to find the other
+    /// The requested nodes and shards. After the founding its addresses only help to find the other
     /// nodes.
     pub layout: Layout,
     /// The node of the layout whose address this node has.
     pub me: NodeId,
-    /// What the log remembers of the node itself; `None` on a fresh disk.
+    /// The node state recovered from the log; `None` on a fresh disk.
     pub node_state: Option<Vec<u8>>,
-    /// What the log remembers of each shard.
+    /// The recovered state of each shard.
     pub shards: BTreeMap<ShardId, Recovered>,
-    /// What is left of the shards whose replica here may have forgotten a promise (P4).
+    /// The remaining state of shards whose local replica may have lost a vote or an ack (P4).
     pub lost: BTreeMap<ShardId, Recovered>,
-    /// Whether frames of the log were lost that may have held anything.
+    /// Whether the log has lost frames of unknown content.
     pub incomplete: bool,
     /// Every frame of the log up to this one was found durable; 0 on a fresh disk.
     pub durable_through: u64,
-    /// The shards among all of them whose snapshot can't be read: they need one from a peer.
+    /// The shards, lost or not, whose snapshot is unreadable: they need one from a peer.
     pub stateless: BTreeSet<ShardId>,
-    /// Random, used as the storage id if the disk is fresh, or has to become another one.
+    /// Random bytes, used as the storage id if the disk is fresh or needs a new identity.
     pub storage_id: [u8; 16],
     /// Random per boot.
     pub nonce: u64,
-    /// From a seed that is random and nobody knows.
+    /// Secrets derived from a random, private seed.
     pub secrets: Secrets,
     /// Seeds the jitter of elections and retries.
     pub seed: u64,
@@ -72,20 +72,20 @@ pub struct Boot {
     pub cluster_port: u16,
     /// The HTTP port that was opened, 0 if off.
     pub http_port: u16,
-    /// Whether the disk keeps what was synced.
+    /// Whether the disk keeps synced data.
     pub durable: Durability,
-    /// Limits and times.
+    /// Limits and timeouts.
     pub options: Options,
 }
 
 impl Boot {
-    /// Whether there is, or may have been, more in the log than its first checkpoint.
+    /// Whether the log holds, or may have held, more than its first checkpoint.
     fn has_past(&self) -> bool {
         self.incomplete || !self.shards.is_empty() || !self.lost.is_empty()
     }
 }
 
-/// Why a node does not start.
+/// The reason why a node does not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootError {
     /// The disk or the layout can't be used.
@@ -112,7 +112,7 @@ impl Node {
         let (unused, found) = (is_new || state.clears, boot.shards.keys().chain(boot.lost.keys()));
         state.clears = false;
         let removed = found.copied().filter(|_| unused).collect();
-        // Numbers count by the layout that the disk has agreed to, if it has.
+        // Once the disk has agreed to a layout, node numbers follow that layout.
         if state.proposed.is_none() {
             state.me = boot.me;
         }
@@ -125,7 +125,7 @@ impl Node {
         let writing = Writing::new(state.encode(), removed);
         let layout = state.layout_in_force(&boot.layout).clone();
         if !state.founded && layout.address(me) != Some(&state.address) {
-            let reason = format!("node {me} of the list asked for is not {}", state.address);
+            let reason = format!("node {me} of the requested list is not {}", state.address);
             return Err(BootError::Refused(reason));
         }
         let start = Start::of(&boot.options, &address);
@@ -145,20 +145,20 @@ impl Node {
     }
 }
 
-/// Whether a node may take another address: its cluster is founded, and it finds that by seeds or
-/// has a list of the same shape. With any other list the directory is most likely the wrong one.
+/// Whether a node may change its address: its cluster is founded, and the node uses seeds or a list
+/// of the same shape. With any other list the directory is most likely the wrong one.
 fn may_move(state: &NodeState, boot: &Boot) -> bool {
     let fits = |record: &FoundingRecord| record.layout.shards == boot.layout.shards;
     state.record().is_some_and(|record| boot.options.serve.is_some() || fits(record))
 }
 
-/// What the disk remembers of the node, if it may be this one.
+/// Returns the node state on disk, or an error if this node must not use that state.
 fn state_of(boot: &Boot, address: &str) -> Result<NodeState, String> {
     let mut state = match &boot.node_state {
         Some(bytes) => {
             NodeState::decode(bytes, boot.options.known_level).map_err(|error| error.to_string())?
         }
-        // A disk that has lost all is a blank one; the shards go with it.
+        // A disk without node state counts as blank; its shards are discarded.
         None => NodeState::new(StorageId(boot.storage_id), boot.me, address.to_owned()),
     };
     let is_new = boot.node_state.is_none();

@@ -1,19 +1,18 @@
-//! Memory that was used and is to be used again: of commands that are over, and of bytes that have
-//! left. A client's command is kept until it has its reply, and each reply leaves as bytes of its
-//! own.
+//! A pool of reusable buffers for commands and outgoing bytes. The node keeps a client's command
+//! until its reply arrives, and sends each reply in a buffer of its own.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 
-/// So many commands are kept, and so many short bytes.
+/// The maximum number of pooled commands, and of pooled short buffers.
 const KEPT_MAX: usize = 1_024;
-/// Bytes with more memory than this are long.
+/// The largest capacity of a short buffer, bytes.
 const SHORT_BYTES_MAX: usize = 1 << 10;
-/// So many long ones are kept: a few nodes and clients have so much in a turn.
+/// The maximum number of pooled long buffers: enough for a few peers and clients in a turn.
 const LONG_KEPT_MAX: usize = 8;
-/// None with more memory than this, bytes.
+/// The largest capacity of a pooled buffer, bytes.
 const LONG_BYTES_MAX: usize = 256 << 10;
 
-/// Memory for commands and bytes to come.
+/// Free buffers for future commands and outgoing bytes.
 #[derive(Debug, Default)]
 pub(crate) struct BufferPool {
     commands: Vec<ArgsBuf>,
@@ -22,19 +21,19 @@ pub(crate) struct BufferPool {
 }
 
 impl BufferPool {
-    /// Memory for a command, with a former one in it.
+    /// Returns a command buffer, which may still contain an earlier command.
     pub(crate) fn command(&mut self) -> ArgsBuf {
         self.commands.pop().unwrap_or_default()
     }
 
-    /// A copy of a command.
+    /// Copies a command into a pooled buffer.
     pub(crate) fn copy(&mut self, args: Args<'_>) -> ArgsBuf {
         let mut copy = self.command();
         copy.copy_from(args);
         copy
     }
 
-    /// A command is over.
+    /// Returns the buffer of a completed command to the pool.
     #[inline]
     pub(crate) fn give(&mut self, args: ArgsBuf) {
         if self.commands.len() < KEPT_MAX && args.capacity() <= SHORT_BYTES_MAX {
@@ -42,22 +41,22 @@ impl BufferPool {
         }
     }
 
-    /// No bytes, with memory for about so many.
+    /// Returns an empty buffer suited for about `length` bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> Vec<u8> {
         if length < SHORT_BYTES_MAX / 2 { self.short() } else { self.long() }
     }
 
-    /// No bytes, with memory for a few.
+    /// Returns an empty short buffer.
     pub(crate) fn short(&mut self) -> Vec<u8> {
         self.short.pop().unwrap_or_default()
     }
 
-    /// No bytes, with memory for many.
+    /// Returns an empty long buffer.
     fn long(&mut self) -> Vec<u8> {
         self.long.pop().unwrap_or_default()
     }
 
-    /// Bytes have left.
+    /// Returns a buffer to the pool after its bytes were sent.
     pub(crate) fn give_bytes(&mut self, mut bytes: Vec<u8>) {
         let (kept, most) = match bytes.capacity() {
             0 => return,
@@ -86,7 +85,7 @@ mod tests {
         (0..2 * KEPT_MAX).for_each(|_| spare.give(small.clone()));
         assert_eq!(spare.commands.len(), KEPT_MAX);
         let other = ArgsBuf::from_slices(&[b"SET", b"key", b"value"]);
-        assert_eq!(spare.copy(other.as_args()), other, "nothing of the former one is left");
+        assert_eq!(spare.copy(other.as_args()), other, "the previous command is gone");
         assert_eq!(spare.commands.len(), KEPT_MAX - 1);
     }
 
@@ -98,7 +97,7 @@ mod tests {
         }
         assert_eq!((spare.short.len(), spare.long.len()), (KEPT_MAX, LONG_KEPT_MAX));
         for bytes in [spare.short(), spare.long()] {
-            assert!(bytes.is_empty() && bytes.capacity() > 0, "there is memory, and nothing in it");
+            assert!(bytes.is_empty() && bytes.capacity() > 0, "empty, but with capacity");
         }
     }
 }

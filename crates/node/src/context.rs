@@ -1,9 +1,9 @@
-//! What all parts of a node share: who it is, what it knows of its cluster, its links to other
-//! nodes, and what it wants done.
+//! The state that all parts of a node share: its identity, its view of the cluster, its links to
+//! other nodes, and its pending outputs.
 //!
-//! The parts stand one above the other: clients, cluster, shards, and this one below them all. Each
-//! is lent those below it for a call and knows none above it. What concerns a part above is left
-//! here as news, which the node passes on when the call is over.
+//! The parts are layered: clients, cluster, shards, and the context at the bottom. Each part
+//! borrows the lower ones for a call and knows none above it. A part leaves notifications for
+//! higher parts here, and the node dispatches them after the call.
 
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
@@ -20,11 +20,11 @@ use crate::transport::links::Links;
 use crate::transport::peers::Peers;
 use crate::{Boot, Durability};
 
-/// What all parts of a node share.
+/// The state that all parts of a node share.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) options: Options,
-    /// The layout in force: the record's, once there is one.
+    /// The layout in force: the founding record's, once that exists.
     pub(crate) layout: Layout,
     pub(crate) me: NodeId,
     /// The address of this node in this boot, `host:port`.
@@ -38,43 +38,43 @@ pub(crate) struct Context {
     pub(crate) durable_disk: Durability,
     /// Whether this boot's incarnation is durable; before that nothing is sent.
     pub(crate) booted: bool,
-    /// Set by a fatal notice: the node takes no part any more.
+    /// Set by a fatal notice: the node no longer participates.
     pub(crate) stopped: bool,
-    /// The node was told to stop: it takes no leaderships.
+    /// Whether the node is stopping, and so accepts no leaderships.
     pub(crate) is_stopping: bool,
-    /// The node leaves and has no replicas any more: it refuses its clients' commands.
+    /// Whether the node is leaving and has no replicas left, and so refuses client commands.
     pub(crate) is_draining: bool,
-    /// The clocks of the last turn's end.
+    /// The time at the end of the last turn.
     pub(crate) last_now: Now,
 
-    /// What the cluster was founded with, once it is.
+    /// The founding record; `None` before the founding.
     pub(crate) record: Option<FoundingRecord>,
-    /// Which shard has which slots, likewise.
+    /// The slot map; `None` before the founding.
     pub(crate) map: Option<SlotMap>,
-    /// All shards but meta, likewise.
+    /// All shards but meta; empty before the founding.
     pub(crate) data_shards: Vec<ShardId>,
     /// The newest committed cluster map that is known here.
     pub(crate) cluster_map: Option<ClusterMap>,
-    /// Its nodes and placements; empty before the founding.
+    /// The cluster map's nodes and placements; empty before the founding.
     pub(crate) members: Membership,
-    /// Its feature level; 0 before the founding.
+    /// The cluster map's feature level; 0 before the founding.
     pub(crate) level: u8,
 
     pub(crate) links: Links,
     pub(crate) peers: Peers,
-    /// What peers are told of this node.
+    /// The leader announcement that this node sends to its peers.
     pub(crate) claims: Claims,
     pub(crate) next_dial: u64,
     /// The source of nonces.
     pub(crate) secrets: Secrets,
-    /// What is to be written to the log.
+    /// The pending writes to the log.
     pub(crate) writing: Writing,
     /// Every frame up to this one was found durable at this boot.
     pub(crate) recovered_through: u64,
     /// Every frame up to this one is durable.
     pub(crate) durable_through: u64,
 
-    /// Memory of commands that are over, and of bytes that have left.
+    /// Reusable buffers for commands and outgoing bytes.
     pub(crate) pool: BufferPool,
     /// The state of the jitter's generator.
     random: u64,
@@ -82,20 +82,20 @@ pub(crate) struct Context {
     pub(crate) news: News,
 }
 
-/// What has happened in one part and concerns one above it.
+/// Notifications that one part of the node leaves for a higher part.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Something has changed that may let the cluster map or its level change.
+    /// Whether the cluster map or its feature level may need an update.
     pub(crate) map_may_change: bool,
-    /// The membership has changed, and was this before.
+    /// The previous membership, if the membership has changed.
     pub(crate) members_before: Option<Membership>,
-    /// A shard takes nothing of this boot, since it knows a later one of this node.
+    /// A shard that rejects this boot's requests, since it knows a later incarnation of this node.
     pub(crate) fenced: Option<(ShardId, u64)>,
-    /// Clients that wait for keys of a shard have something there.
+    /// Wakeups for blocked clients whose keys now have data.
     pub(crate) rung: Vec<(ShardId, Since)>,
-    /// What has happened to keys that are led here, if somebody listens.
+    /// Keyspace events of the shards led here, if any client subscribes to them.
     pub(crate) key_events: Vec<KeyEvent>,
-    /// Links that are to be closed, and why.
+    /// The links to close, with the reasons.
     pub(crate) refused_links: Vec<(ConnId, &'static str)>,
 }
 
@@ -107,7 +107,7 @@ impl News {
 }
 
 impl Context {
-    /// That of a node that starts, at a place in this layout.
+    /// Creates the context of a starting node, which is `me` in `layout`.
     pub(crate) fn new(
         boot: &Boot,
         (layout, me, address): (Layout, NodeId, String),
@@ -151,14 +151,14 @@ impl Context {
         }
     }
 
-    /// Asks the driver to tell the operator something; a fatal notice ends the node.
+    /// Asks the driver to report a notice to the operator; a fatal notice stops the node.
     pub(crate) fn notice(&mut self, notice: Notice) {
         self.stopped |= matches!(notice, Notice::Fatal(_) | Notice::Restart(_));
         self.outputs.push(Output::Notice(notice));
     }
 
-    /// The feature level for what clients ask: before the founding nobody is told that a command
-    /// needs another level, but that the cluster is not founded yet.
+    /// The feature level for client commands. Before the founding it is the highest known level, so
+    /// that the error names the missing founding and not the level.
     pub(crate) fn level_for_clients(&self) -> u8 {
         if self.cluster_map.is_some() { self.level } else { self.options.known_level }
     }
@@ -183,17 +183,17 @@ impl Context {
         }
     }
 
-    /// The log that a leader keeps for followers that lag and get no snapshot, bytes.
+    /// The log bytes that a leader keeps for lagging followers that get no snapshot.
     pub(crate) fn held_bytes_per_shard(&self) -> usize {
         self.options.catch_up_bytes as usize / self.data_shards.len().max(1)
     }
 
-    /// Until when a request that comes now is held.
+    /// The time at which a request that arrives now times out.
     pub(crate) fn hold_until(&self) -> Time {
         self.last_now.time + self.options.hold_ms * 1_000
     }
 
-    /// Uniform below `bound`: splitmix64 over this boot's seed.
+    /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.
     pub(crate) fn jitter(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;

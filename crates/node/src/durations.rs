@@ -1,12 +1,12 @@
-//! How often something took how long, in the buckets that monitors read.
+//! A histogram of durations, for monitoring.
 
-/// The upper bounds of the buckets, microseconds. One more bucket has what took longer.
+/// The upper bounds of the buckets, microseconds. One more bucket holds longer durations.
 const BOUNDS_MICROS: [u64; 17] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 5_000_000, 10_000_000,
 ];
 
-/// Times, counted by buckets, and their sum.
+/// The number of durations in each bucket, and their sum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
     counts: [u64; BOUNDS_MICROS.len() + 1],
@@ -14,25 +14,25 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// So many times it took so long.
+    /// Records `times` durations of `micros` microseconds each.
     pub fn add(&mut self, micros: u64, times: u64) {
         self.counts[BOUNDS_MICROS.partition_point(|bound| *bound < micros)] += times;
         self.sum_micros = self.sum_micros.saturating_add(micros.saturating_mul(times));
     }
 
-    /// Each bucket's upper bound, microseconds, and how many times are in it and in no lower one;
-    /// the last bucket has no bound.
+    /// Each bucket's upper bound, microseconds, and its count, which is not cumulative. The last
+    /// bucket has no bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
         let bounds = BOUNDS_MICROS.into_iter().map(Some).chain([None]);
         bounds.zip(self.counts)
     }
 
-    /// How many times were counted.
+    /// The number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All times together, microseconds.
+    /// The sum of all durations, microseconds.
     pub fn sum_micros(&self) -> u64 {
         self.sum_micros
     }

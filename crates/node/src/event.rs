@@ -1,8 +1,8 @@
-//! What crosses the border of a node: events in, outputs out.
+//! The interface between a node and its driver: events in, outputs out.
 //!
-//! A driver owns sockets, files, clocks and threads, and nothing else. One turn of it is: give
-//! every event that is at hand to [`crate::Node::handle`], then call [`crate::Node::end_turn`] and
-//! carry out the outputs in their order.
+//! A driver owns sockets, files, clocks and threads, and nothing else. In each turn the driver
+//! passes every available event to [`crate::Node::handle`], then calls [`crate::Node::end_turn`]
+//! and executes the outputs in order.
 
 use flotilla_raft::{Entry, Index, SnapshotMeta, Time, Write};
 use flotilla_shard::{NodeId, ShardId, Slot};
@@ -28,7 +28,7 @@ impl ConnId {
     pub(crate) const NOBODY: Self = Self(u64::MAX);
 }
 
-/// Which port a connection came in by.
+/// The port on which a connection was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Face {
     /// The one required port: the whole keyspace, and, by a preface, links between nodes.
@@ -37,161 +37,161 @@ pub enum Face {
     Cluster,
 }
 
-/// What happens to a node.
+/// An input to a node.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// Somebody connected.
+    /// The driver accepted a connection.
     Accepted {
-        /// The driver's number for it.
+        /// The connection id, chosen by the driver.
         conn: ConnId,
-        /// By which port.
+        /// The port that accepted the connection.
         face: Face,
-        /// Where from, `ip:port`.
+        /// The remote address, `ip:port`.
         remote: String,
         /// The address that was dialled, `ip:port`.
         local: String,
     },
     /// An [`Output::Dial`] succeeded or failed. After a failure `conn` is gone.
     Dialed {
-        /// The node's number for it.
+        /// The connection id, chosen by the node.
         conn: ConnId,
-        /// Whether it is connected.
+        /// Whether the connection was established.
         connected: bool,
     },
     /// Bytes arrived.
     Received {
-        /// On which connection.
+        /// The connection.
         conn: ConnId,
-        /// In order, of any length.
+        /// The next bytes, of any length.
         bytes: &'a [u8],
     },
-    /// A connection ended, by the other side or by an error (not told after [`Output::Close`]).
+    /// The other side or an error ended a connection. Not reported after [`Output::Close`].
     Closed {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// A client has asked something, sends no more, and may still listen: it is to be closed once
-    /// it has its replies.
+    /// A client has sent requests and half-closed its connection. The node closes the connection
+    /// after the last reply.
     Ended {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// A client does not take its replies as fast as they come, or does again: while it does not,
-    /// no command of it is begun.
+    /// A client reads its replies too slowly, or has caught up. The node starts no command of a
+    /// congested client.
     Congested {
-        /// Which.
+        /// The connection.
         conn: ConnId,
-        /// Whether much is waiting to leave.
+        /// Whether many bytes wait to be sent.
         congested: bool,
     },
-    /// A client has left so many replies unread that it gets no more: it is to be closed, once it
-    /// has those that are due and was told why.
+    /// A client has too many unread replies. The node sends the replies that are due and an error,
+    /// then closes the connection.
     Overrun {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// The deadline has come. Early or late does no harm.
+    /// The deadline has arrived. An early or late event is harmless.
     Wake,
     /// The [`WriteBatch`] of this sequence, and so all before it, is durable.
     Written {
-        /// Which.
+        /// The batch's sequence number.
         sequence: u64,
-        /// Every frame of the log up to this one is durable; only compared with what recovery
-        /// found, and what peers saw.
+        /// Every frame of the log up to this one is durable. Only compared with the positions that
+        /// recovery found and that peers observed.
         durable_through: u64,
     },
-    /// After [`Output::SnapshotBegin`] upon an earlier snapshot: what is kept of that.
+    /// Answers an incremental [`Output::SnapshotBegin`] with the reused slots.
     SnapshotKept {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// The index that the new snapshot stands for.
+        /// The new snapshot's index.
         index: Index,
-        /// The slots that are to be left out, as ranges, ascending, both ends included.
+        /// The slots that the node must skip, as ascending inclusive ranges.
         slots: Vec<(Slot, Slot)>,
     },
-    /// Payloads of these entries of a running shard can't be read on disk any more: what is still
-    /// in memory comes back as [`Output::Repair`].
+    /// The payloads of these entries of a running shard have become unreadable on disk. The node
+    /// returns those still in memory as [`Output::Repair`].
     Damaged {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Which entries.
+        /// The indexes of the damaged entries.
         indexes: Vec<Index>,
     },
-    /// The newest snapshot of a running shard can't be read on disk any more: another is made.
+    /// The newest snapshot of a running shard has become unreadable: the node creates another.
     SnapshotDamaged {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// The index it stands for.
+        /// The snapshot's index.
         index: Index,
     },
     /// One [`Output::SnapshotAppend`] is in the file (perhaps not yet durable).
     SnapshotAppended {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
     /// After [`Output::SnapshotFinish`]: the file is complete, durable and has its final name.
     SnapshotStored {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// The index it stands for.
+        /// The snapshot's index.
         index: Index,
     },
-    /// In the place of [`Event::SnapshotAppended`] or [`Event::SnapshotStored`]: there was no room
-    /// for it, and nothing is left of the file.
+    /// Instead of [`Event::SnapshotAppended`] or [`Event::SnapshotStored`]: the disk was full, and
+    /// the file is removed.
     SnapshotFailed {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// The log takes no more writes of clients, since the disk is full, or does again.
+    /// The log has stopped accepting client writes because the disk is full, or has resumed.
     Room {
-        /// Whether there is no room.
+        /// Whether the disk is full.
         lacks: bool,
     },
-    /// The disk was measured; to be told several times a second while anything is written.
+    /// A disk space measurement. The driver reports several per second while anything is written.
     Disk(DiskSpace),
-    /// The memory was measured; likewise.
+    /// A memory measurement, reported as often as the disk space.
     Memory(MemoryUse),
-    /// The answer to [`Output::SnapshotRead`]; these come in the order of the reads.
+    /// The answer to [`Output::SnapshotRead`]. Answers arrive in the order of the reads.
     SnapshotChunk {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Of the snapshot at this index.
+        /// The snapshot's index.
         index: Index,
-        /// Which chunk, from 0.
+        /// The chunk's number, from 0.
         number: u32,
-        /// The chunk, none after the last; an error names the file and what is wrong.
+        /// The chunk, none after the last; an error names the file and the problem.
         result: Result<ReadChunk, String>,
     },
 }
 
-/// What is known of a connection when it is accepted.
+/// The properties of an accepted connection.
 #[derive(Clone, Debug)]
 pub struct Connected {
-    /// What `CLIENT ID` says; unique on this node in this boot.
+    /// The result of `CLIENT ID`; unique on this node in this boot.
     pub id: u64,
-    /// By which port it came.
+    /// The port that accepted the connection.
     pub face: Face,
-    /// Where from, `ip:port`.
+    /// The remote address, `ip:port`.
     pub remote: String,
     /// The address that was dialled, `ip:port`.
     pub local: String,
 }
 
-/// What there is of a disk, and what the log may need of it.
+/// The size and free space of a disk, and the space that the log and snapshots use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// The same for all nodes whose data is on this file system; 0 if that is not known.
+    /// The file system's id, equal for all nodes whose data is on it; 0 if unknown.
     pub place: u64,
-    /// Size of the file system, bytes; 0 if that is not known.
+    /// Size of the file system, bytes; 0 if unknown.
     pub total_bytes: u64,
-    /// What can be had of it, bytes: with files that only wait to be removed or used again, and
-    /// with what the snapshots that are being written have taken.
+    /// Available space, bytes. Includes files that wait for removal or reuse, and the snapshots
+    /// being written.
     pub free_bytes: u64,
-    /// Whether no segment could be made although one is needed.
+    /// Whether a needed segment could not be created.
     pub is_full: bool,
     /// Entries of the log above their shards' snapshots, bytes.
     pub log_bytes: u64,
-    /// What can be written to segments that are there, bytes.
+    /// Unused space in existing segments, bytes.
     pub ready_bytes: u64,
     /// Size of the largest shard's snapshot, bytes.
     pub snapshot_bytes: u64,
@@ -201,146 +201,146 @@ pub struct DiskSpace {
     pub segment_bytes: u64,
 }
 
-/// What a node takes of memory, and may take.
+/// A node's memory use and limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// In use by the process, bytes: tables, log, snapshots in the making, clients and all else.
+    /// Bytes in use by the process: tables, log, unfinished snapshots, clients and all else.
     pub used_bytes: u64,
-    /// Beyond this many, commands that need memory are refused.
+    /// The limit above which commands that need memory are refused, bytes.
     pub max_bytes: u64,
 }
 
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// The first and the last slot of which it has keys, if it has keys.
+    /// The first and the last slot of the chunk's keys, if it has keys.
     pub slots: Option<(Slot, Slot)>,
-    /// What it holds.
+    /// The chunk's bytes.
     pub content: Vec<u8>,
 }
 
-/// What was read of a snapshot.
+/// The result of reading a snapshot chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadChunk {
-    /// The digest of the whole: two files of one digest have the same chunks.
+    /// The digest of the whole snapshot: two files with the same digest have the same chunks.
     pub digest: u64,
-    /// How many chunks there are.
+    /// The number of chunks in the snapshot.
     pub chunks: u32,
     /// The chunk.
     pub chunk: Option<SnapshotChunk>,
 }
 
-/// What a node wants done. Carried out in order.
+/// An action that a node requests. The driver executes outputs in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Send these bytes after all sent before on this connection.
+    /// Send these bytes after all earlier bytes on this connection.
     Send {
-        /// Where.
+        /// The connection.
         conn: ConnId,
-        /// What.
+        /// The bytes to send.
         bytes: Vec<u8>,
     },
-    /// Close once everything sent before has left (or at once if it cannot leave).
+    /// Close once all earlier bytes are sent, or at once if they cannot be sent.
     Close {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
     /// Stop reading from a connection: its queues are full.
     Pause {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// Read from it again.
+    /// Resume reading from a connection.
     Resume {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
     /// Connect; answered by [`Event::Dialed`].
     Dial {
-        /// The number for it.
+        /// The id of the new connection.
         conn: ConnId,
         /// `host:port`; the driver resolves a name anew for each connection.
         address: String,
     },
-    /// Put these payloads in the place of damaged ones, in any later frame of the log; no answer.
+    /// Write these payloads to any later frame of the log, to replace damaged ones; no answer.
     Repair {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
         /// Whole entries that the log on disk has, perhaps not all of them damaged.
         entries: Vec<Entry>,
     },
     /// Begin a snapshot file for this shard. At most one file per shard is being written.
     SnapshotBegin {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// What it will stand for.
+        /// The snapshot's index, term and configuration.
         meta: Box<SnapshotMeta>,
-        /// What need not be written again, if the former snapshot is there; answered by
-        /// [`Event::SnapshotKept`].
+        /// The slots that need not be written again if the previous snapshot still exists; answered
+        /// by [`Event::SnapshotKept`].
         upon: Option<Unchanged>,
     },
-    /// Append a chunk to the file begun; answered by [`Event::SnapshotAppended`], or by
-    /// [`Event::SnapshotFailed`] for want of room.
+    /// Append a chunk to the open snapshot file; answered by [`Event::SnapshotAppended`], or by
+    /// [`Event::SnapshotFailed`] if the disk is full.
     SnapshotAppend {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
         /// At most 1 MiB.
         chunk: SnapshotChunk,
     },
     /// Complete the file: sync, rename, sync the directory; answered by [`Event::SnapshotStored`],
-    /// or by [`Event::SnapshotFailed`] for want of room.
+    /// or by [`Event::SnapshotFailed`] if the disk is full.
     SnapshotFinish {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// Forget the file begun; no answer.
+    /// Discard the open snapshot file; no answer.
     SnapshotAbort {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
     /// Read a chunk of the newest durable snapshot; answered by [`Event::SnapshotChunk`].
     SnapshotRead {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// The index the snapshot must stand for.
+        /// The index that the snapshot must have.
         index: Index,
-        /// Which chunk, from 0.
+        /// The chunk's number, from 0.
         number: u32,
     },
-    /// Something for the console and the log.
+    /// Report a notice on the console and in the log.
     Notice(Notice),
 }
 
-/// What has not changed since an earlier snapshot.
+/// The slots that have not changed since an earlier snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unchanged {
     /// The index of that snapshot.
     pub since: Index,
-    /// Slots, as ranges, ascending, both ends included.
+    /// The slots, as ascending inclusive ranges.
     pub slots: Vec<(Slot, Slot)>,
 }
 
-// There is one for every reply, and a larger one would take a call to be moved.
+// Every reply is an `Output`, and moving a larger one would need a function call.
 const _: () = assert!(size_of::<Output>() <= 64);
 
-/// What turns want on disk, as one frame of the lane's log; answered by [`Event::Written`]. Never
-/// more than one is open.
+/// The writes of one or more turns, as one frame of the lane's log; answered by [`Event::Written`].
+/// At most one batch is in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBatch {
     /// Numbered from 1 without gaps in this boot.
     pub sequence: u64,
-    /// What the node itself remembers (storage id, founding record, incarnation); opaque; replaces
-    /// what was stored before.
+    /// The node's own state (storage id, founding record, incarnation). Opaque; replaces the stored
+    /// state.
     pub node_state: Option<Vec<u8>>,
-    /// Shards of which nothing is to be known any more, before anything else of this batch.
+    /// The shards whose data the log must drop, before the rest of this batch.
     pub removed: Vec<ShardId>,
-    /// Lost shards, what is left of which belongs to a new replica from this batch on.
+    /// Lost shards whose remaining data belongs to a new replica from this batch on.
     pub renewed: Vec<ShardId>,
     /// The writes of the shards' cores, in order within a shard.
     pub writes: Vec<(ShardId, Write)>,
 }
 
-/// Something an operator wants to know.
+/// A message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// Not founded yet: these nodes have not answered.
@@ -355,52 +355,52 @@ pub enum Notice {
     },
     /// The cluster has reached a feature level.
     Level {
-        /// Which.
+        /// The new level.
         level: u8,
     },
-    /// This node began or stopped to lead a shard.
+    /// This node became or ceased to be the leader of a shard.
     Leading {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// In which term.
+        /// The term.
         term: u64,
-        /// Whether it leads now.
+        /// Whether this node leads now.
         leads: bool,
     },
-    /// This node asks the one that a shard prefers to lead it again.
+    /// This node transfers a shard's leadership back to the preferred leader.
     GoesHome {
-        /// Which.
+        /// The shard.
         shard: ShardId,
     },
-    /// Tables are being loaded, which goes on; told about once a second.
+    /// Tables are still loading; reported about once a second.
     Loading {
-        /// How far all of them together are.
+        /// The progress of all tables together.
         percent: u8,
     },
-    /// News in words.
+    /// An informational message.
     Info(String),
-    /// A warning in words.
+    /// A warning.
     Warning(String),
     /// The shard's state machine is halted on this node (P13).
     Halted {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// At which entry.
+        /// The index of the entry that could not be applied.
         index: Index,
-        /// What went wrong.
+        /// The error message.
         reason: String,
     },
-    /// The node's disk is durably another one now (P4): the driver ends this node and starts it
-    /// again from its disk.
+    /// The node's disk has durably taken a new identity (P4): the driver stops this node and
+    /// restarts it from its disk.
     Restart(String),
     /// The node must not run (P4, a lost disk, another cluster's data): the driver prints this and
     /// exits with an error.
     Fatal(String),
     /// The link to a node came up or broke.
     Link {
-        /// Which.
+        /// The peer.
         node: NodeId,
-        /// Whether it is up.
+        /// Whether the link is up.
         up: bool,
     },
 }

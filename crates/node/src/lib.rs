@@ -1,37 +1,37 @@
-//! One whole machine, still pure: many Rafts, routing, waiting clients, retries.
+//! A whole node as a pure state machine: many Raft groups, routing, waiting clients, retries.
 //!
-//! A [`Node`] is one lane: its shards, their tables, its clients and its links to other nodes. It
-//! touches nothing of the world. A driver gives it [`Event`]s and carries out its [`Output`]s;
-//! there are two drivers, one real and one simulated, and they run the same code, this one.
+//! A [`Node`] is one lane: its shards, their tables, its clients and its links to other nodes. A
+//! node does no IO. A driver passes it [`Event`]s and executes its [`Output`]s. The real driver and
+//! the simulated driver both run this same code.
 //!
 //! # The parts
-//! | part | what it has | may call |
+//! | part | contents | may call |
 //! |---|---|---|
-//! | [`clients`](crate::client) | connections, their commands and what is open of them, transactions | `cluster`, `shards` |
-//! | `cluster` | founding, addresses, joins, stops, the planner, new replicas, the feature level | `shards` |
-//! | `shards` | replicas, what they hold as leaders, snapshots, room on disk and in memory | |
-//! | `context`, `transport` | what all share: options, links to other nodes, outputs | |
+//! | [`clients`](crate::client) | connections, open commands, transactions | `cluster`, `shards` |
+//! | `cluster` | founding, addresses, joins, stops, planner, new replicas, feature level | `shards` |
+//! | `shards` | replicas, leader state, snapshots, disk and memory limits | |
+//! | `context`, `transport` | shared state: options, links to other nodes, outputs | |
 //!
-//! A part is lent those below it for a call. What concerns one above it is returned, or left as
-//! news for [`Node`], which knows them all (`node`, `link_events`).
+//! A part borrows the lower parts for a call. Results for a higher part are returned, or left as
+//! notifications for [`Node`], which knows all parts (`node`, `link_events`).
 //!
-//! # The way of a write
-//! bytes of a client → its front end (`clients/connection`) → requests of shards
-//! (`clients/dispatch`) → the shard's stream (`clients/requests`) → here or by a peer's frame to
-//! the leader (`shards/forwarded`) → its gate and one Raft entry for all that wait
-//! (`shards/leader`) → applied by each replica (`shards/replica`) → the answer back to the stream,
-//! by its number → the client's place in the row (`clients/answers`).
+//! # The path of a write
+//! a client's bytes → its front end (`clients/connection`) → per-shard requests
+//! (`clients/dispatch`) → the shard's request queue (`clients/requests`) → the leader, locally or
+//! over a link (`shards/forwarded`) → the epoch gate and one Raft entry for all waiting batches
+//! (`shards/leader`) → applied by each replica (`shards/replica`) → the reply to the request queue,
+//! by sequence number → the client's reply slot (`clients/answers`).
 //!
 //! # Invariants
-//! - A write's request stays in its stream until its answer came, or its client was told that
-//!   nobody knows; a retry has the same number, so it is applied once (P7).
+//! - A write stays in its request queue until its reply arrives, or until its client is told that
+//!   the outcome is unknown. A retry has the same number, so the write is applied once (P7).
 //! - Commands of one connection take effect in their order, per shard (P8).
-//! - A read is answered from a state that has every write acknowledged before it was asked (P6).
-//! - Nothing is sent before this boot's incarnation is durable; nothing that depends on a write is
-//!   sent before that write is (the cores see to it, P5).
+//! - A read sees every write that was acknowledged before the read was sent (P6).
+//! - Nothing is sent before this boot's incarnation is durable. No message that depends on a write
+//!   is sent before that write is durable (the Raft cores ensure this, P5).
 //!
 //! # Left out
-//! More lanes than one, and moves of slots: the first map of slots counts, and whole replicas move.
+//! Several lanes per node, and slot migration: the first slot map stays, and whole replicas move.
 
 mod api;
 mod boot;
@@ -52,15 +52,15 @@ mod small_map;
 mod status;
 mod transport;
 
-/// What must hold of any bytes from other nodes, for the fuzz targets.
+/// Properties that hold for any bytes from other nodes, for the fuzz targets.
 #[cfg(fuzzing)]
 pub mod laws {
-    /// However the bytes of frames are cut, they make up the same packets.
+    /// Checks that frames yield the same packets however their bytes are split.
     pub fn frames(input: &[u8]) {
         crate::transport::codec::laws::frames(input);
     }
 
-    /// A packet that is understood is written again with the same bytes.
+    /// Checks that a decoded packet encodes to the same bytes.
     pub fn packets(input: &[u8]) {
         crate::transport::codec::laws::packets(input);
     }

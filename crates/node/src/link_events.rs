@@ -1,4 +1,4 @@
-//! Connections as events: which are clients and which are links, packets, and the end of a link.
+//! Connection events: telling clients from links, dispatching packets, and closing links.
 
 use flotilla_raft::{Input, ReplicaId};
 use flotilla_shard::{Membership, NodeId, Request};
@@ -14,7 +14,7 @@ use crate::transport::codec::{
 use crate::transport::links::{Link, Newcomer};
 use crate::transport::peers::Peer;
 
-/// Bytes that a link may send before its hello is there.
+/// The maximum number of bytes that a link may send before its hello is complete.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 
 impl Node {
@@ -74,11 +74,11 @@ impl Node {
         let Some(link) = self.cx.links.get_mut(conn) else { return };
         link.unproven += if link.hello.is_none() { bytes.len() } else { 0 };
         if link.unproven > HELLO_BYTES_MAX {
-            self.drop_link(conn, "it sends much and says no hello", now);
+            self.drop_link(conn, "the peer sent too many bytes without a hello", now);
             return;
         }
         link.reader.feed(bytes);
-        // A long packet takes its time, and who sends it is there.
+        // A long packet arrives slowly, but each part shows that its sender is alive.
         if let Some(peer) = link.node.and_then(|node| self.cx.peers.map.get_mut(&node))
             && peer.link == Some(conn)
         {
@@ -87,11 +87,11 @@ impl Node {
         self.read_packets(conn, now);
         self.hear_in_part(conn, now);
         if self.cluster.is_long_stranger(&self.cx, conn) {
-            self.drop_link(conn, "it sends much and is no node of this cluster", now);
+            self.drop_link(conn, "a node outside this cluster sent too many bytes", now);
         }
     }
 
-    /// Heartbeats wait behind a packet that takes long to come: its parts stand for them.
+    /// Counts the parts of a slowly arriving packet as heartbeats, since those wait behind it.
     fn hear_in_part(&mut self, conn: ConnId, now: Now) {
         let link = self.cx.links.get(conn).filter(|link| link.reader.unfinished() > 0);
         let Some(node) = link.and_then(|link| link.node) else { return };
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Dials the peers whose turn it is.
+    /// Dials the peers that are due.
     pub(crate) fn dial_peers(&mut self, now: Now) {
         if !self.cx.booted {
             return;
@@ -158,7 +158,7 @@ impl Node {
         }
         let Some(link) = cx.links.get(conn) else { return Ok(()) };
         let Some(hello) = &link.hello else {
-            return Err("it did not begin with a hello".to_string());
+            return Err("the peer did not begin with a hello".to_string());
         };
         let words = |error: LinkError| error.to_string();
         if packet.kind == PacketKind::Founding {
@@ -171,8 +171,8 @@ impl Node {
             return Ok(());
         }
         if !is_member {
-            // It will be admitted once both ends know that they are founded; what it says until
-            // then is repeated by whoever needs it.
+            // The peer is admitted once both ends know that they are founded. Its packets until
+            // then are dropped; their senders retry.
             return Ok(());
         }
         let (node, body) = (hello.from, &packet.body);
@@ -219,7 +219,7 @@ impl Node {
         Ok(())
     }
 
-    /// A control message; `sender` is its node if the link is one between members.
+    /// Handles a control message; `sender` is its node if the link connects two members.
     fn on_control(&mut self, conn: ConnId, sender: Option<NodeId>, message: Control, now: Now) {
         let Self { cx, shards, cluster, .. } = self;
         match (message, sender) {
@@ -260,8 +260,8 @@ impl Node {
         }
     }
 
-    /// Makes the peers those of the membership: nodes that have joined are dialled, and the links
-    /// with nodes that have left are closed. A node that has left itself keeps no peer.
+    /// Updates the peers to match the membership: dials nodes that have joined, and closes the
+    /// links to nodes that have left. If this node has left, it keeps no peer.
     pub(crate) fn follow_members(&mut self, now: Now) {
         let has_left = !self.cx.members.node_ids().any(|node| node == self.cx.me);
         let others = self.cx.members.node_ids().filter(|node| *node != self.cx.me && !has_left);
@@ -289,7 +289,7 @@ impl Node {
         }
     }
 
-    /// The cluster map has brought another membership.
+    /// Handles a membership change in the cluster map.
     fn on_members_changed(&mut self, before: &Membership, now: Now) {
         self.follow_members(now);
         self.shards.follow_preferred_leaders(&self.cx, before, now.time);
@@ -314,7 +314,7 @@ impl Node {
         self.cluster.tell_addresses(&mut self.cx, node);
         self.cluster.tell_stop(&mut self.cx, node);
         self.cx.news.map_may_change = true;
-        // Its disk may be an older copy, whose terms count on from lower ones.
+        // The peer's disk may be an older copy, whose terms continue from lower ones.
         let members = &self.cx.members;
         let alone = members.votes_of(node).filter(|shard| members.has_one_replica(*shard));
         alone.for_each(|shard| self.shards.leaders.begin_anew(shard));
@@ -323,7 +323,7 @@ impl Node {
         self.cluster.revive_if_sure(&mut self.cx, &mut self.shards, now);
     }
 
-    /// What a broken link means to everything that used it.
+    /// Notifies everything that used a broken link.
     fn link_lost(&mut self, node: NodeId, now: Now) {
         self.cx.notice(Notice::Link { node, up: false });
         self.cx.news.map_may_change = true;
@@ -336,7 +336,7 @@ impl Node {
         self.clients.on_peer_lost(node, now.time);
     }
 
-    /// Closes a link for a reason that the operator may want to know.
+    /// Closes a link and warns the operator with the reason.
     pub(crate) fn drop_link(&mut self, conn: ConnId, reason: &str, now: Now) {
         if let Some(link) = self.cx.links.get(conn) {
             let who =
@@ -345,7 +345,7 @@ impl Node {
             if link.node.is_some_and(|node| self.cx.peers.link(node) == Some(conn)) {
                 self.cx.notice(Notice::Warning(text));
             } else {
-                // Who is refused dials again several times a second, and is told of once.
+                // A refused node redials several times a second, so the warning is given once.
                 self.cluster.founding.warn(text);
                 self.after_founding(now);
             }
@@ -378,7 +378,7 @@ impl Node {
         }
     }
 
-    /// Does what follows from news that parts have left for those above them.
+    /// Dispatches the notifications that parts have left for higher parts.
     #[inline]
     pub(crate) fn pass_news_on(&mut self, now: Now) {
         if self.cx.news.concerns_cluster() || self.cluster.founding.has_outputs() {
@@ -400,7 +400,7 @@ impl Node {
         self.after_founding(now);
     }
 
-    /// Carries out what the founding wants done.
+    /// Executes the outputs of the founding protocol.
     fn after_founding(&mut self, now: Now) {
         loop {
             let outputs = self.cluster.founding.take_outputs();

@@ -1,7 +1,7 @@
-//! What is to be written to the log, until the driver says that it is durable.
+//! The pending writes to the log, until the driver reports them durable.
 //!
-//! Invariants: one write is open at a time; what the cores want is written in their order; what the
-//! node itself remembers is in the next write, and so before or with all that follows from it.
+//! Invariants: at most one write is in flight; the Raft cores' writes keep their order; a changed
+//! node state is in the next write, and so is durable before or with all that depends on it.
 
 use flotilla_raft::{Write, WriteSeq};
 use flotilla_shard::ShardId;
@@ -9,12 +9,12 @@ use smallvec::SmallVec;
 
 use crate::event::WriteBatch;
 
-/// The writes of a node.
+/// The queued and in-flight writes of a node.
 #[derive(Debug)]
 pub(crate) struct Writing {
-    /// What the cores want, in order within a shard.
+    /// The Raft cores' queued writes, in order within a shard.
     pub(crate) waiting: Vec<(ShardId, Write)>,
-    /// Shards to be forgotten, and lost ones that begin anew, with the next write.
+    /// The shards that the next write removes; `renewed` has the lost shards that it restarts.
     removed: Vec<ShardId>,
     pub(crate) renewed: Vec<ShardId>,
     state: Option<Vec<u8>>,
@@ -26,34 +26,34 @@ pub(crate) struct Writing {
 #[derive(Debug)]
 pub(crate) struct OpenWrite {
     sequence: u64,
-    /// Whether it had what the node itself remembers.
+    /// Whether the write includes the node state.
     pub(crate) node_state: bool,
-    /// The shards that it forgets.
+    /// The shards that the write removes.
     removed: Vec<ShardId>,
     /// The cores' writes.
     pub(crate) seqs: SmallVec<[(ShardId, WriteSeq); 3]>,
 }
 
 impl Writing {
-    /// A node starts, and remembers this.
+    /// Creates the queue of a starting node, whose first write stores `state`.
     pub(crate) fn new(state: Vec<u8>, removed: Vec<ShardId>) -> Self {
         let (waiting, renewed) = (Vec::new(), Vec::new());
         Self { waiting, removed, renewed, state: Some(state), open: None, last: 0 }
     }
 
-    /// What the founding has for the disk is part of the next write.
+    /// Adds the node state of the founding protocol to the next write.
     pub(crate) fn log_state(&mut self, state: Vec<u8>) {
         self.state = Some(state);
     }
 
-    /// The next write makes the log forget a shard, whose core is gone.
+    /// Makes the next write remove a shard from the log. The shard's Raft core is gone.
     pub(crate) fn remove(&mut self, shard: ShardId) {
         self.waiting.retain(|(of, _)| *of != shard);
         self.renewed.retain(|of| *of != shard);
         self.removed.push(shard);
     }
 
-    /// Whether the log has yet to forget a shard.
+    /// Whether the removal of a shard from the log is still pending.
     pub(crate) fn is_removing(&self, shard: ShardId) -> bool {
         self.removed
             .iter()
@@ -61,7 +61,7 @@ impl Writing {
             .any(|it| *it == shard)
     }
 
-    /// The driver says that the open write is durable: gives what was in it.
+    /// Completes the in-flight write, which the driver has reported durable, and returns it.
     pub(crate) fn end(&mut self, sequence: u64) -> Option<OpenWrite> {
         let open = self.open.take()?;
         assert_eq!(open.sequence, sequence, "writes are reported in order");
@@ -74,9 +74,9 @@ impl Writing {
             && (!self.waiting.is_empty() || self.state.is_some() || !self.removed.is_empty())
     }
 
-    /// One frame of the log: all that waits, or what fills it. A frame is whole in one segment, so
-    /// one without limit would need a file of its own; while that is made still more would gather,
-    /// and need a larger one.
+    /// Begins the next write: one frame of the log with the queued writes, up to `bytes_max`. A
+    /// frame must fit in one segment, so an unbounded frame would need a file of its own. While
+    /// that file is created more writes would queue up, and need a still larger one.
     pub(crate) fn begin(&mut self, bytes_max: usize) -> WriteBatch {
         self.last += 1;
         let (sequence, node_state) = (self.last, self.state.take());
@@ -90,7 +90,7 @@ impl Writing {
         WriteBatch { sequence, node_state, removed, renewed, writes }
     }
 
-    /// The write that fills the frame is the last in it.
+    /// The number of queued writes in the next frame. The write that fills the frame is the last.
     fn how_many_fit(&self, bytes_max: usize) -> usize {
         let mut bytes = 0;
         let fills = |(_, write): &(ShardId, Write)| {
@@ -109,15 +109,15 @@ mod tests {
     use crate::event::Event;
     use crate::single_node::{CLIENT, Host};
 
-    /// What a follower was sent while a long frame waited for its file made the next one longer,
-    /// and so on.
+    /// Regression: while a long frame waited for its file, the entries that a follower received
+    /// made the next frame longer still.
     #[test]
     fn what_fills_a_frame_leaves_the_rest_to_the_next() {
         let mut host = Host::start(None, BTreeMap::new());
         host.node.cx.options.max_write_bytes = 1;
         let bytes = b"SET a 1\r\nSET b 2\r\nSET c 3\r\nSET d 4\r\n";
         host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
-        let write = host.node.end_turn(host.now, &mut Vec::new()).expect("there is something");
+        let write = host.node.end_turn(host.now, &mut Vec::new()).expect("a write is due");
         assert_eq!((write.writes.len(), host.node.unwritten().len()), (1, 1), "one of two shards");
         host.carry_out_all(Vec::new(), Some(write));
         host.wait(10_000);

@@ -1,12 +1,12 @@
 //! The node itself: events in, outputs out, and the order of a turn.
 //!
-//! A turn is: events are taken (links, clients, writes that became durable), then
-//! [`Node::end_turn`] goes round until nothing more follows from anything, and hands out: replies
-//! to clients, one row of packets per peer, then one write, unless one is open. What is due by the
-//! clock is run at [`Event::Wake`].
+//! In a turn the node handles events (links, clients, writes that became durable). Then
+//! [`Node::end_turn`] loops until no work is left, and emits replies to clients, one batch of
+//! packets per peer, and one write, unless a write is in flight. Timers run at [`Event::Wake`].
 //!
-//! A node has three parts above what they share. [`Clients`] may call [`Cluster`] and [`Shards`],
-//! and [`Cluster`] may call [`Shards`]; none calls upwards. Only the node knows them all.
+//! A node has three parts on top of a shared context. [`Clients`] may call [`Cluster`] and
+//! [`Shards`], and [`Cluster`] may call [`Shards`]; none calls upwards. Only the node knows them
+//! all.
 
 use flotilla_raft::{Input, Time};
 use flotilla_shard::{FoundingRecord, Layout, META, NodeId, ShardId};
@@ -22,10 +22,10 @@ use crate::shards::Shards;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
 use crate::transport::peers::Peers;
 
-/// Rounds of one turn; what is left then is for the next, so that sockets get their turn.
+/// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
 const ROUNDS_MAX: usize = 32;
 
-/// A node: one lane's machine.
+/// A node: the state machine of one lane.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) cx: Context,
@@ -35,7 +35,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Takes one event.
+    /// Handles one event.
     pub fn handle(&mut self, now: Now, event: Event<'_>) {
         if self.cx.stopped {
             return;
@@ -75,9 +75,9 @@ impl Node {
         }
     }
 
-    /// Ends the turn: everything that it decided is appended to `outputs`. Gives what is to be made
-    /// durable, once what is for other nodes has left.
-    #[must_use = "the node waits for it to be durable"]
+    /// Ends the turn and appends its outputs to `outputs`. Returns the batch that the driver must
+    /// make durable after sending the messages to other nodes.
+    #[must_use = "the node waits for this batch to be durable"]
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
         self.cx.last_now = now;
@@ -117,7 +117,7 @@ impl Node {
         write
     }
 
-    /// When [`Event::Wake`] is wanted next.
+    /// The time at which the node next needs an [`Event::Wake`].
     pub fn deadline(&self) -> Time {
         let Self { cx, shards, cluster, clients } = self;
         if cx.stopped {
@@ -157,8 +157,8 @@ impl Node {
             .min(shards.catch_up.deadline(cx.last_now.time))
     }
 
-    /// The cluster is founded, or was: the replicas of this node come to life (P10: the record
-    /// creates them).
+    /// Starts this node's replicas once the cluster is founded, also after a restart (P10: the
+    /// founding record creates them).
     pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
         self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
         self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
@@ -175,7 +175,7 @@ impl Node {
         cluster.revive_if_sure(cx, shards, now);
     }
 
-    /// From now on the record's layout counts: a stranger by another one says hello anew.
+    /// Adopts the founding record's layout. Peers linked under another layout say hello again.
     fn adopt_layout(&mut self, layout: &Layout, now: Now) {
         let same = *layout == self.cx.layout;
         for conn in self.cx.links.ids(same) {
@@ -187,7 +187,7 @@ impl Node {
         }
     }
 
-    /// Everything that is due by the clock.
+    /// Runs all timers that are due.
     fn run_timers(&mut self, now: Now) {
         let Self { cx, shards, .. } = self;
         let is_due = |it: &crate::shards::replicas::Glance| it.due <= now.time;
@@ -218,13 +218,13 @@ impl Node {
         self.pass_news_on(now);
     }
 
-    /// Goes round until nothing more follows: clients' commands, streams, proposals, reads,
-    /// answers.
+    /// Loops over client commands, request queues, proposals, reads and replies until no work is
+    /// left or the turn's budget is used.
     fn settle(&mut self, now: Now) {
         let mut served = 0;
         for _ in 0..ROUNDS_MAX {
             let Self { cx, shards, cluster, clients } = self;
-            // The first one is who found a stream full first the last time.
+            // Begin with the first client that found a request queue full last time.
             while let Some(conn) = clients.ready.next(clients.first_held) {
                 clients.drain(cx, shards, cluster, conn, now);
                 if clients.long_requests.has_any() {
@@ -253,7 +253,7 @@ impl Node {
         }
     }
 
-    /// Whether another round would do something at once.
+    /// Whether another pass has work to do now.
     fn has_work(&self) -> bool {
         !self.clients.ready.is_empty()
             || self.clients.sleepers.has_replies()
@@ -261,17 +261,17 @@ impl Node {
             || self.shards.has_local_work(&self.cx)
     }
 
-    /// Sends what waits in the clients' streams to the leaders of their shards.
+    /// Sends the waiting requests in the request queues to the leaders of their shards.
     fn flush_streams(&mut self, now: Now) {
         let mut place = 0;
         while let Some(silent) =
             self.clients.flush_streams(&mut self.cx, &mut self.shards, &mut place, now)
         {
-            self.drop_link(silent, "it has not answered for a second", now);
+            self.drop_link(silent, "the peer has not answered for a second", now);
         }
     }
 
-    /// Hands the answers of this node's replicas to its own clients and to peers.
+    /// Delivers the replies of this node's replicas to its own clients and to peers.
     fn hand_replies_out(&mut self, now: Now) {
         let Self { cx, shards, clients, .. } = self;
         let mut replies = std::mem::take(&mut shards.replies);
@@ -286,14 +286,14 @@ impl Node {
             }
         }
         replies.clear();
-        // Answers that these have caused meanwhile are kept; usually there are none.
+        // Keep any replies that the delivery has produced; usually there are none.
         if shards.replies.items.is_empty() {
             shards.replies = replies;
         }
         self.pass_news_on(now);
     }
 
-    /// What waits to be written, up to a bound; while a write is open the next one gathers.
+    /// Returns the next write batch, up to a size limit. Writes queue up while one is in flight.
     fn take_write(&mut self, now: Now) -> Option<WriteBatch> {
         if !self.cx.writing.is_due() {
             return None;
@@ -303,7 +303,7 @@ impl Node {
         Some(self.cx.writing.begin(self.cx.options.max_write_bytes))
     }
 
-    /// The driver says that the open write is durable.
+    /// Handles the driver's report that the in-flight write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
         let Some(written) = self.cx.writing.end(sequence) else { return };
         if written.node_state {

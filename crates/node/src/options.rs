@@ -1,88 +1,88 @@
-//! The limits and times of a node, with their defaults.
+//! The limits and timeouts of a node, with their defaults.
 
 use flotilla_access::{LinkSecrets, PasswordHash};
 use flotilla_shard::Site;
 
-/// The file in a data directory by which an operator says [`Options::former_disk_is_lost`].
+/// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
 pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
 
-/// A turn whose answers have so many bytes begins no further round: a heartbeat would wait for it.
+/// The reply bytes after which a turn begins no further pass, so that heartbeats are not delayed.
 pub(crate) const SERVED_BYTES_PER_TURN: usize = 16 << 20;
 
-/// Every limit has a name; a full queue is an error the client sees, never growth.
+/// A node's settings. Every limit has a name; a full queue returns an error and never grows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A follower waits between one and two of these for its leader, milliseconds.
+    /// A follower waits between one and two times this long for its leader, milliseconds.
     pub election_timeout_ms: u64,
-    /// An idle leader speaks this often, milliseconds.
+    /// The interval between an idle leader's heartbeats, milliseconds.
     pub heartbeat_ms: u64,
-    /// Followers that a quorum can do without are sent entries only so often, microseconds, at most
-    /// a heartbeat's time; 0 to send everybody everything at once.
+    /// The interval at which followers not needed for a quorum get entries, microseconds; at most
+    /// the heartbeat interval. 0 sends all entries to all followers at once.
     pub reserve_micros: u64,
-    /// Who leads a shard that prefers another node hands it over after so long, milliseconds;
-    /// longer where it comes back. 0 for never.
+    /// The delay before a leader transfers a shard to its preferred leader, milliseconds. The delay
+    /// grows if the leadership comes back. 0 for never.
     pub home_ms: u64,
-    /// A shard that nobody writes to gets an entry this often, milliseconds: without one, a
-    /// snapshot that can't be read any more is not replaced. 0 for never.
+    /// The interval between no-op entries in an idle shard, milliseconds: without a new entry an
+    /// unreadable snapshot is not replaced. 0 for never.
     pub idle_entry_ms: u64,
-    /// How long a request is held through elections before it gets an error, milliseconds. Clients
-    /// that give up earlier may send it again, and have it done twice.
+    /// The request timeout, milliseconds: a request waits this long through elections before it
+    /// fails. A client that gives up earlier and retries may execute its command twice.
     pub hold_ms: u64,
-    /// Log bytes of all shards together after which snapshots are due (at least; half of the data
-    /// where that is more): of entries, or on disk.
+    /// The log size of all shards together at which snapshots are due, bytes of entries or on disk.
+    /// Half of the data size applies if that is more.
     pub snapshot_log_bytes: u64,
-    /// The rate at which a node writes snapshots of its own, bytes of content per second. It is
-    /// higher where the log would else be twice as long as what makes them due.
+    /// The rate at which a node writes its own snapshots, bytes of content per second. The node
+    /// writes faster if the log would otherwise reach twice the snapshot threshold.
     pub snapshot_write_bytes_per_second: u64,
-    /// A part of a snapshot that a later one may take over ends with the first slot that brings it
-    /// to so many bytes.
+    /// The size of a snapshot part that a later snapshot may reuse, bytes. A part ends with the
+    /// first slot that reaches this size.
     pub snapshot_part_bytes: usize,
-    /// The rate at which a node sends snapshots to other nodes, all together, bytes per second. If
-    /// the log has grown to what makes snapshots due, they are sent as fast as can be.
+    /// The total rate at which a node sends snapshots to other nodes, bytes per second. The rate is
+    /// unlimited once the log has reached the snapshot threshold.
     pub snapshot_bytes_per_second: u64,
     /// The log of all shards together may grow by this much for replicas that get a snapshot, or by
     /// half of the data if that is more, bytes.
     pub catch_up_bytes: u64,
-    /// Entries that a leader sends in one message stop at so many bytes; a larger one goes alone.
+    /// The size limit of the entries in one message, bytes; a larger entry is sent alone.
     pub max_append_bytes: usize,
-    /// A chunk of a stream is ended at about so many bytes; a command above it goes alone.
+    /// The approximate size limit of a request batch, bytes; a larger command is sent alone.
     pub max_chunk_bytes: usize,
-    /// An entry takes no further chunk from this size on, bytes.
+    /// An entry accepts no further batch from this size on, bytes.
     pub max_entry_bytes: usize,
-    /// With so many bytes of entries a write of the log is full: what else there is to write waits
-    /// for the next one.
+    /// The bytes of entries that fill one write of the log; further entries wait for the next
+    /// write.
     pub max_write_bytes: usize,
     /// The largest value, bytes.
     pub max_value_bytes: usize,
     /// The largest request, bytes.
     pub max_request_bytes: usize,
-    /// Commands unsettled per shard and origin; beyond, clients wait.
+    /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
     pub max_unsettled_commands: usize,
-    /// Bytes of requests unsettled per shard and origin; beyond, clients wait.
+    /// The maximum bytes of uncompleted requests per shard and origin; beyond, clients wait.
     pub max_unsettled_bytes: usize,
-    /// Bytes of requests that a client may send ahead while it waits for replies, or does not read
-    /// them; beyond, it is not read from.
+    /// The bytes of requests that a client may send ahead while it waits for replies or does not
+    /// read them; beyond, the node stops reading from the client.
     pub max_unread_bytes: usize,
     /// Replies that one client may have outstanding before its further requests wait.
     pub max_client_pipeline: usize,
-    /// The disk that this node had before is lost for good: a blank one takes its place also while
-    /// shards that would need the former have no leader (P4).
+    /// Whether this node's previous disk is lost for good. A blank disk then replaces it even while
+    /// shards that need the previous disk have no leader (P4).
     pub former_disk_is_lost: bool,
-    /// The password of the user `default` until somebody sets another one; none if it needs none.
+    /// The initial password of the user `default`; `None` if that user needs no password.
     pub password: Option<PasswordHash>,
-    /// The highest feature level that the program knows; tests have it know less, or pretend more.
+    /// The highest feature level that the program knows; tests set a lower or higher one.
     pub known_level: u8,
     /// The secrets that authenticate links; none if links need no proof.
     pub link_secrets: LinkSecrets,
     /// Whether nodes may join from other machines: links are authenticated, or by `--insecure`.
     pub takes_remote_joins: bool,
-    /// Where this node runs.
+    /// The site where this node runs.
     pub site: Site,
     /// Set for a node that finds its cluster by seeds.
     pub serve: Option<Serve>,
 }
 
-/// How a node finds its cluster by seeds, founds it, or joins it.
+/// The settings with which a node finds, founds or joins its cluster through seeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Serve {
     /// The addresses of the seeds.

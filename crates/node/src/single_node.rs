@@ -1,6 +1,5 @@
-//! A node of its own, for tests: a cluster of one with a disk in memory, and time that passes when
-//! the test says so. What the node asks of the disk is done at once, but reads of snapshots, which
-//! wait for the test.
+//! A test harness: a one-node cluster with an in-memory disk and a clock that the test advances.
+//! Disk operations complete at once, except snapshot reads, which wait for the test.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,10 +16,10 @@ use crate::{Boot, Durability, Secrets, Status};
 
 pub(crate) const CLIENT: ConnId = ConnId(1);
 pub(crate) const PEER: NodeId = NodeId(2);
-/// What the wall clock shows at the start.
+/// The wall clock at the start.
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// What a disk holds of a shard.
+/// A shard's data on the disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kept {
     hard_state: HardState,
@@ -30,7 +29,7 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// What its snapshot holds.
+    /// The index of the shard's snapshot.
     pub(crate) fn snapshot_index(&self) -> Index {
         self.snapshot.index
     }
@@ -40,28 +39,28 @@ impl Kept {
 pub(crate) struct Host {
     pub(crate) node: Node,
     pub(crate) now: Now,
-    /// By how much the wall clock is wrong.
+    /// The error of the wall clock, milliseconds.
     pub(crate) wall_ahead_ms: i64,
     pub(crate) state: Option<Vec<u8>>,
     pub(crate) disk: BTreeMap<ShardId, Kept>,
-    /// Snapshots in the making.
+    /// The snapshots being written.
     making: BTreeMap<ShardId, (SnapshotMeta, Vec<SnapshotChunk>)>,
     /// Reads that wait for the test, in their order.
     pub(crate) reads: VecDeque<(ShardId, Index, u32)>,
-    /// Connections that the node began, and those that it closed.
+    /// The connections that the node dialled, and those that it closed.
     pub(crate) dialed: Vec<ConnId>,
     pub(crate) closed: Vec<ConnId>,
-    /// Bytes sent to others than the client.
+    /// The number of bytes sent on connections other than the clients'.
     pub(crate) sent: BTreeMap<ConnId, usize>,
-    /// What the client was sent.
+    /// The bytes sent to the default client.
     answer: String,
-    /// What other clients were sent.
+    /// The bytes sent to other clients.
     answers: BTreeMap<ConnId, String>,
-    /// How much of what is loaded the operator was told.
+    /// The loading percentages reported to the operator.
     pub(crate) told: Vec<u8>,
-    /// Whether something is wrong of which the operator is to hear.
+    /// Whether warnings are expected; otherwise a warning panics.
     pub(crate) may_warn: bool,
-    /// What the operator was warned of.
+    /// The warnings reported to the operator.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -79,7 +78,7 @@ impl Host {
         Self::start_at(now, FEATURE_LEVEL, shards, state, disk)
     }
 
-    /// A node whose program knows this feature level and the one below.
+    /// Starts a node whose program knows this feature level and the one below.
     pub(crate) fn knowing(known_level: u8) -> Self {
         let now = Now { time: Time(1), wall_ms: WALL_MS };
         Self::start_at(now, known_level, 2, None, BTreeMap::new())
@@ -141,7 +140,7 @@ impl Host {
         host
     }
 
-    /// A node with a peer that does not answer, and the connection that it has begun with it.
+    /// Starts a node with a peer that does not answer. Also returns the connection being dialled.
     pub(crate) fn with_peer() -> (Self, ConnId) {
         let mut host = Self::start(None, BTreeMap::new());
         host.may_warn = true;
@@ -151,12 +150,12 @@ impl Host {
         (host, conn)
     }
 
-    /// The node has lost its power and comes back.
+    /// Restarts the node as after a power loss.
     pub(crate) fn restart(self) -> Self {
         self.restart_knowing(FEATURE_LEVEL)
     }
 
-    /// The same with a program that knows this feature level and the one below.
+    /// Restarts the node with a program that knows this feature level and the one below.
     pub(crate) fn restart_knowing(self, known_level: u8) -> Self {
         Self::start_at(self.now, known_level, 2, self.state, self.disk)
     }
@@ -168,7 +167,7 @@ impl Host {
         self.turn();
     }
 
-    /// Time passes, in steps that are shorter than any limit.
+    /// Advances the time in steps that are shorter than any timeout.
     pub(crate) fn wait(&mut self, micros: u64) {
         for _ in 0..micros.div_ceil(10_000) {
             self.now.time = self.now.time + 10_000;
@@ -176,7 +175,7 @@ impl Host {
         }
     }
 
-    /// Runs turns until nothing follows. What is asked of the disk is done at once, but reads.
+    /// Runs turns until no work is left. Disk operations complete at once, except reads.
     fn turn(&mut self) {
         loop {
             let mut outputs = Vec::new();
@@ -193,7 +192,7 @@ impl Host {
         }
     }
 
-    /// What a turn has decided; true if an event came of it.
+    /// Executes the outputs and the write of a turn. Returns whether an event resulted.
     pub(crate) fn carry_out_all(
         &mut self,
         outputs: Vec<Output>,
@@ -231,7 +230,7 @@ impl Host {
                 if upon.is_none() {
                     return false;
                 }
-                // Nothing of the one before is kept.
+                // Reuse nothing of the previous snapshot.
                 Event::SnapshotKept { shard, index, slots: Vec::new() }
             }
             Output::SnapshotAppend { shard, chunk } => {
@@ -240,7 +239,7 @@ impl Host {
             }
             Output::SnapshotFinish { shard } => {
                 let (snapshot, chunks) = self.making.remove(&shard).expect("begun");
-                let kept = self.disk.get_mut(&shard).expect("it has a log");
+                let kept = self.disk.get_mut(&shard).expect("the shard has a log");
                 let index = snapshot.index;
                 kept.entries.retain(|entry| entry.index > index);
                 (kept.snapshot, kept.chunks) = (snapshot, chunks);
@@ -259,7 +258,7 @@ impl Host {
         true
     }
 
-    /// Of this no event comes.
+    /// Records an output that causes no event.
     fn take_note(&mut self, output: Output) {
         match output {
             Output::Send { conn: CLIENT, bytes } => {
@@ -279,19 +278,19 @@ impl Host {
         }
     }
 
-    /// The oldest read fails.
+    /// Fails the oldest read.
     pub(crate) fn fail_read(&mut self) {
-        let (shard, index, number) = self.reads.pop_front().expect("something is asked for");
+        let (shard, index, number) = self.reads.pop_front().expect("a read is pending");
         let result = Err("it can't be read".to_owned());
         self.tell(Event::SnapshotChunk { shard, index, number, result });
     }
 
     /// Answers the oldest read.
     pub(crate) fn read(&mut self) {
-        let (shard, index, number) = self.reads.pop_front().expect("something is asked for");
+        let (shard, index, number) = self.reads.pop_front().expect("a read is pending");
         let kept = &self.disk[&shard];
         assert_eq!(kept.snapshot.index, index);
-        let chunks = u32::try_from(kept.chunks.len()).expect("few");
+        let chunks = u32::try_from(kept.chunks.len()).expect("few chunks");
         let chunk = kept.chunks.get(number as usize).cloned();
         let result = Ok(ReadChunk { digest: 0, chunks, chunk });
         self.tell(Event::SnapshotChunk { shard, index, number, result });
@@ -301,7 +300,7 @@ impl Host {
         self.ask_words(&command.split(' ').collect::<Vec<_>>());
     }
 
-    /// The same for words that may have spaces.
+    /// Sends a command whose arguments may contain spaces.
     pub(crate) fn ask_words(&mut self, words: &[&str]) {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let mut bytes = Vec::new();
@@ -309,7 +308,7 @@ impl Host {
         self.tell(Event::Received { conn: CLIENT, bytes: &bytes });
     }
 
-    /// The same for another client, which connects for that if it has not.
+    /// Sends a command as another client, which connects first if necessary.
     pub(crate) fn ask_as(&mut self, conn: ConnId, command: &str) {
         if self.answers.insert(conn, String::new()).is_none() {
             let (remote, local) = ("127.0.0.1:6".to_owned(), "127.0.0.1:7001".to_owned());
@@ -321,7 +320,7 @@ impl Host {
         self.tell(Event::Received { conn, bytes: &bytes });
     }
 
-    /// What another client was sent since it asked last.
+    /// Returns the bytes sent to another client since its last command.
     pub(crate) fn take_answer_of(&mut self, conn: ConnId) -> String {
         self.answers.insert(conn, String::new()).unwrap_or_default()
     }

@@ -1,12 +1,12 @@
-//! A map with few keys: a sorted row.
+//! A map for few keys, stored as a sorted vector.
 //!
-//! A node has few peers and mostly few shards, and goes over them several times a turn. In a row
-//! that costs a few instructions each, and finding one costs fewer than in a tree. What a row costs
-//! instead is the moving of others when one is added or removed, which is rare here.
+//! A node has few peers and usually few shards, and iterates over them several times a turn. A
+//! vector needs a few instructions per element, and a lookup is cheaper than in a tree. Insertion
+//! and removal move the other elements, but both are rare here.
 
 use std::ops::Range;
 
-/// Values by their keys, in the order of these.
+/// A map that is sorted by key.
 #[derive(Clone, Debug)]
 pub(crate) struct SmallMap<K, V>(Vec<(K, V)>);
 
@@ -31,12 +31,12 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
         Some(&mut self.0[place].1)
     }
 
-    /// The value of `key`; `make` makes it if there is none.
+    /// Returns the value of `key`; inserts the result of `make` if there is none.
     #[inline]
     pub(crate) fn get_or_insert(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let place = self.place(&key).unwrap_or_else(|place| {
             if self.0.is_empty() {
-                // Most stay alone.
+                // Most maps never get a second key.
                 self.0.reserve_exact(1);
             }
             self.0.insert(place, (key, make()));
@@ -45,7 +45,7 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
         &mut self.0[place].1
     }
 
-    /// Gives `key` a value; gives back the former one.
+    /// Sets the value of `key` and returns the previous one.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.place(&key) {
             Ok(place) => Some(std::mem::replace(&mut self.0[place].1, value)),
@@ -56,28 +56,28 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Forgets `key`; gives back its value.
+    /// Removes `key` and returns its value.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let place = self.place(key).ok()?;
         Some(self.0.remove(place).1)
     }
 
-    /// How many there are.
+    /// The number of keys.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether the map is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// All of them, in order.
+    /// The keys and values, in key order.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
-    /// All of them, in order.
+    /// The keys and mutable values, in key order.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.0.iter_mut().map(|(key, value)| (&*key, value))
     }
@@ -97,18 +97,18 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
         self.iter_mut().map(|(_, value)| value)
     }
 
-    /// The values of some places, in order.
+    /// The values in a range of positions, in order.
     pub(crate) fn values_at(&self, places: Range<usize>) -> impl Iterator<Item = &V> {
         self.0[places].iter().map(|(_, value)| value)
     }
 
-    /// The value at a place.
+    /// The value at a position.
     #[inline]
     pub(crate) fn at_mut(&mut self, place: usize) -> &mut V {
         &mut self.0[place].1
     }
 
-    /// Where a key is, or belongs.
+    /// The position of `key`, or as an error the position at which to insert it.
     #[inline]
     pub(crate) fn place(&self, key: &K) -> Result<usize, usize> {
         self.0.binary_search_by_key(key, |(key, _)| *key)

@@ -1,4 +1,4 @@
-//! A peer that has vanished without a word: nothing arrives from it, and no connection breaks.
+//! Tests with a peer that has vanished silently: nothing arrives, and no connection breaks.
 
 use flotilla_shard::ShardId;
 
@@ -11,7 +11,7 @@ use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS}
 fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {
     let (mut host, conn) = Host::with_peer();
     host.wait(DIAL_MICROS_MAX / 2);
-    assert_eq!(host.closed, [], "it may take its time");
+    assert_eq!(host.closed, [], "the dial has not timed out yet");
     host.wait(DIAL_MICROS_MAX / 2 + REDIAL_MICROS_MAX);
     assert_eq!(host.closed, [conn]);
     let open = host.dialed.iter().filter_map(|conn| host.node.cx.links.get(*conn));
@@ -24,13 +24,13 @@ fn a_link_on_which_no_answer_comes_is_closed_before_more_is_sent() {
     let (mut host, conn) = with_leader();
     host.ask("SET key value");
     host.wait(SILENT_MICROS / 2);
-    assert!(host.sent.get(&conn).is_some_and(|bytes| *bytes > 0), "it is asked");
-    assert_eq!(host.closed, [], "it may answer yet");
+    assert!(host.sent.get(&conn).is_some_and(|bytes| *bytes > 0), "the request is sent");
+    assert_eq!(host.closed, [], "the peer may still answer");
     host.wait(SILENT_MICROS);
     assert_eq!(host.closed, [conn]);
 }
 
-/// Clients may send to a node whose own tables are not there yet.
+/// Clients may send to a node whose own tables are not loaded yet.
 #[test]
 fn a_node_serves_as_long_as_who_leads_is_within_reach() {
     let (mut host, conn) = with_leader();
@@ -39,7 +39,7 @@ fn a_node_serves_as_long_as_who_leads_is_within_reach() {
     assert!(!host.status().serves);
 }
 
-/// A reply of 60 MiB took more than a second, and the link was closed amid it, again and again.
+/// Regression: a reply of 60 MiB took over a second, and the link was closed at every attempt.
 #[test]
 fn an_answer_that_takes_long_to_come_is_waited_for() {
     let (mut host, conn) = with_leader();
@@ -56,7 +56,7 @@ fn an_answer_that_takes_long_to_come_is_waited_for() {
     assert_eq!(host.closed, [conn], "nothing more comes");
 }
 
-/// A value of many megabytes held up the heartbeats behind it, and the lead was lost by that.
+/// Regression: a value of many megabytes delayed the heartbeats behind it, which cost leadership.
 #[test]
 fn a_packet_that_takes_long_to_come_ends_no_lead() {
     let (mut host, conn) = with_leader();
@@ -67,14 +67,14 @@ fn a_packet_that_takes_long_to_come_ends_no_lead() {
     for piece in writer.take()[..500].chunks(100) {
         host.wait(SILENT_MICROS / 2);
         host.tell(Event::Received { conn, bytes: piece });
-        assert_eq!(told_at(&host), Some(host.now.time), "the cores have heard of it");
+        assert_eq!(told_at(&host), Some(host.now.time), "the cores were notified");
     }
 }
 
 /// A node with a peer that is linked and leads all shards.
 fn with_leader() -> (Host, ConnId) {
     let (mut host, conn) = Host::with_peer();
-    let peer = host.node.cx.peers.map.get_mut(&PEER).expect("it was put there");
+    let peer = host.node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
     (peer.link, peer.dialing, peer.heard_at) = (Some(conn), None, host.now.time);
     for shard in [ShardId(1), ShardId(2)] {
         host.node.shards.leaders.learn(shard, 99, PEER);

@@ -1,9 +1,9 @@
-//! A disk without room: what this node leads is handed over, or takes no writes until there is
-//! room. Reads go on, and so does all that can't be refused, in the reserve that the log keeps.
+//! A full disk: this node transfers its leaderships, or rejects writes until space is free. Reads
+//! continue, and work that can't be refused uses the log's reserved space.
 //!
-//! A write is refused before it is taken, so it is provably not applied, and its client is told so.
-//! Whoever follows goes on as well: its log waits for room when the reserve is used up, and
-//! acknowledges nothing meanwhile, as if its disk were slow.
+//! A leader rejects a write before staging it, so the write is provably not applied, and its client
+//! is told so. A follower continues too: once the reserve is used up, its log waits for free space
+//! and acknowledges nothing, as if its disk were slow.
 
 use flotilla_raft::{Input, RequestId, Time};
 use flotilla_shard::ShardId;
@@ -13,25 +13,25 @@ use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
 use crate::transport::codec::SnapshotOutcome;
 
-/// While the disk is full, what is led here is offered to others this often, microseconds.
+/// The interval between leadership transfer attempts while the disk is full, microseconds.
 const OFFER_EVERY_MICROS: u64 = 10_000_000;
-/// A snapshot for which there was no room is tried again so much later, microseconds.
+/// The delay before retrying a snapshot that failed on a full disk, microseconds.
 const SNAPSHOT_RETRY_MICROS: u64 = 5_000_000;
 
-/// What a leader does about its disk.
+/// A leader's reaction to a full disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Shortage {
-    /// There is room.
+    /// The disk has free space.
     #[default]
     None,
-    /// There is none, and somebody else is asked to lead; writes wait for the outcome.
+    /// The disk is full and a leadership transfer is in progress; writes wait for the outcome.
     HandsOver(RequestId),
-    /// There is none, and no write is taken.
+    /// The disk is full, and the leader rejects writes.
     Refuses,
 }
 
 impl Shards {
-    /// The disk has no room for more, or has again.
+    /// Handles the report that the disk is full, or has free space again.
     pub(crate) fn on_room(&mut self, cx: &mut Context, lacks: bool, now: Now) {
         if lacks == self.lacks_room {
             return;
@@ -39,9 +39,9 @@ impl Shards {
         self.lacks_room = lacks;
         self.offer_at = if lacks { now.time + OFFER_EVERY_MICROS } else { Time::NEVER };
         cx.notice(Notice::Warning(if lacks {
-            "the disk is full: what is led here is handed over, or takes no writes".to_owned()
+            "the disk is full: transferring leadership, or rejecting writes (MISCONF)".to_owned()
         } else {
-            "there is room on the disk again: writes are taken".to_owned()
+            "the disk has free space again: writes are accepted".to_owned()
         }));
         for shard in self.shards_with_lead() {
             if lacks {
@@ -52,8 +52,8 @@ impl Shards {
         }
     }
 
-    /// Offers again what could not be handed over: somebody may have caught up meanwhile. If all
-    /// disks are full the lead moves for nothing, so it is not done often.
+    /// Retries the leadership transfers, since a follower may have caught up. Retries are rare,
+    /// because a transfer is useless if all disks are full.
     pub(crate) fn offer_leads(&mut self, cx: &mut Context, now: Now) {
         if now.time < self.offer_at {
             return;
@@ -64,8 +64,8 @@ impl Shards {
         }
     }
 
-    /// Asks the best follower to lead of those that are fit to. Until it does, or does not, writes
-    /// `wait` or are refused.
+    /// Transfers leadership to the best eligible follower. Until the outcome is known, writes
+    /// `wait` or are rejected.
     fn offer_lead(&mut self, cx: &mut Context, shard: ShardId, wait: bool, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let peers = &cx.peers.map;
@@ -84,7 +84,7 @@ impl Shards {
         }
     }
 
-    /// Something that was asked of the core is refused: perhaps to hand over the lead.
+    /// Handles a request that the Raft core refused, which may be the leadership transfer.
     pub(crate) fn on_request_refused(&mut self, shard: ShardId, id: RequestId) {
         let lead = self.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut());
         if let Some(lead) = lead.filter(|lead| lead.shortage == Shortage::HandsOver(id)) {
@@ -98,8 +98,8 @@ impl Shards {
         led.map(|replica| replica.shard).collect()
     }
 
-    /// A chunk of a snapshot file, or its end, found no room; the file is gone. This stands in the
-    /// place of the answer that was due.
+    /// Handles a snapshot append or finish that failed on a full disk; the file is gone. This event
+    /// replaces the answer that was due.
     pub(crate) fn on_snapshot_failed(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         if self.snapshots.is_stale_append(shard) {
             return;
@@ -107,7 +107,7 @@ impl Shards {
         if let Some(receiving) = self.snapshots.receiving.get(&shard) {
             let conn = receiving.conn;
             let reply = receiving.reply(shard, receiving.number, SnapshotOutcome::Refused);
-            // What was asked for after it fails as well; this is the first answer of these.
+            // All later operations on the file fail as well; this is the first of their answers.
             self.snapshots.give_up_receiving(shard);
             self.snapshots.is_stale_append(shard);
             cx.outputs.push(Output::SnapshotAbort { shard });
@@ -118,7 +118,7 @@ impl Shards {
             return;
         };
         if making.finishing && making.appends_open > 0 {
-            // The end of the file fails as well, and that answer is still to come.
+            // Finishing the file fails as well, and that answer is still to come.
             making.appends_open -= 1;
             return;
         }
@@ -133,11 +133,11 @@ impl Shards {
                 machine.cancel_snapshot();
             }
         }
-        // Who has asked for it asks again, if it is wanted still.
+        // A requester that still needs the snapshot asks again.
         if self.log_size(cx).is_some() && !self.snapshots.due.contains(&shard) {
             self.snapshots.due.push_front(shard);
         }
-        // One that keeps what it may of the former one needs less room now, and makes less.
+        // Alternate full and incremental snapshots: the latter need less space, but free less.
         self.snapshots.lacked_room = !self.snapshots.lacked_room;
         self.snapshots.not_before = now.time + SNAPSHOT_RETRY_MICROS;
     }

@@ -1,4 +1,4 @@
-//! Requests that other nodes have forwarded to the leaders here, and the answers to them.
+//! Requests that other nodes have forwarded to the local leaders, and the replies to them.
 
 use flotilla_kv::args::Args;
 use flotilla_kv::command::resolve;
@@ -14,28 +14,28 @@ use crate::transport::codec::{
 };
 use crate::transport::peers::Peer;
 
-/// A reply longer than this does not travel between nodes, bytes.
+/// The size limit of a reply between nodes, bytes.
 const REPLY_BYTES_MAX: usize = 96 << 20;
 
-/// A chunk of writes as it is sent.
+/// An encoded batch of writes.
 #[derive(Debug)]
 pub(crate) struct CutChunk {
-    /// The stream's epoch.
+    /// The request queue's epoch.
     pub(crate) epoch: u64,
-    /// Whether the epoch begins with it.
+    /// Whether the batch is the first of its epoch.
     pub(crate) begins: bool,
-    /// Its first write.
+    /// The sequence number of the first write.
     pub(crate) first_seq: u64,
-    /// How many writes.
+    /// The number of writes.
     pub(crate) commands: usize,
     /// Whether the batch releases locks, and so may use the reserve of a full disk (P16).
     pub(crate) is_urgent: bool,
-    /// Its encoding.
+    /// The encoded batch.
     pub(crate) bytes: Vec<u8>,
 }
 
 impl Shards {
-    /// Term and node of the leader that a shard's requests can go to now.
+    /// The term and node of the shard's leader, if that leader is reachable now.
     pub(crate) fn target_of(&self, cx: &Context, shard: ShardId) -> Option<(u64, NodeId)> {
         let (term, node) = self.leaders.get(shard);
         let node = node?;
@@ -47,13 +47,13 @@ impl Shards {
         reachable.then_some((term, node))
     }
 
-    /// What this node's replica of a shard can say for reads that are here (P6).
+    /// The confirming term that the local replica of a shard sends with forwarded reads (P6).
     pub(crate) fn word_of(&self, shard: ShardId) -> Option<Word> {
         let raft = &self.replicas.get(shard)?.raft;
         Some(Word { replica: raft.id(), term: raft.term() })
     }
 
-    /// Requests that a peer has forwarded. An error means that the peer's bytes make no sense.
+    /// Handles the requests that a peer has forwarded. Returns an error if they are malformed.
     pub(crate) fn on_requests(
         &mut self,
         cx: &mut Context,
@@ -102,7 +102,7 @@ impl Shards {
         Ok(())
     }
 
-    /// A chunk of a stream, for this node to propose.
+    /// Stages a forwarded write batch for this node to propose, or rejects it.
     fn on_writes(
         &mut self,
         cx: &mut Context,
@@ -110,7 +110,7 @@ impl Shards {
         bytes: &[u8],
         from: Origin,
     ) -> Result<(), LinkError> {
-        let wrong = LinkError::Value { field: "chunk of a stream" };
+        let wrong = LinkError::Value { field: "batch of a request queue" };
         let chunk = Chunk::parse(bytes).map_err(|_| wrong)?;
         let head = chunk.head();
         let Some(first) = chunk.commands().next().filter(|_| head.origin == from) else {
@@ -135,7 +135,7 @@ impl Shards {
         Ok(())
     }
 
-    /// A read, for this node to serve.
+    /// Queues a forwarded read for this node to serve, or rejects it.
     fn on_read(&mut self, cx: &mut Context, shard: ShardId, read: LeaderRead) {
         if cx.level < FEATURE_LEVEL && is_of_later_level(cx, read.args.as_args()) {
             refuse(shard, read.origin, read.epoch, u64::MAX, &mut self.replies);
@@ -199,20 +199,20 @@ impl Shards {
         outbox.close_long_rows(false);
     }
 
-    /// Whether another round of the turn would do something.
+    /// Whether another pass of the turn has work to do.
     pub(crate) fn has_local_work(&self, cx: &Context) -> bool {
         let replicas = self.replicas.glance();
         replicas.has_work || replicas.has_rings || self.next_entry_at(cx) <= cx.last_now.time
     }
 }
 
-/// Whether a command asks the home shard for a transaction's outcome.
+/// Whether a command asks the deciding shard for a transaction's outcome.
 fn is_resolve(args: Args<'_>) -> bool {
     resolve(args).is_ok_and(|spec| spec.name == "flotilla|resolve")
 }
 
-/// Whether a command is of a later feature level than the cluster's, as far as that is known
-/// here. The node that has forwarded it knows better, or is wrong: it is to ask again.
+/// Whether a command needs a higher feature level than the cluster's, as known here. The forwarding
+/// node has a newer cluster map, or is wrong; it must retry.
 fn is_of_later_level(cx: &Context, args: Args<'_>) -> bool {
     resolve(args).is_ok_and(|spec| spec.level_of(args) > cx.level)
 }
@@ -228,7 +228,7 @@ mod tests {
     use crate::single_node::{Host, PEER};
     use crate::transport::codec::{FORMAT, Hello, Levels, OLDEST_FORMAT, Purpose, RequestEncoder};
 
-    /// A peer that knows more of the cluster map than this node, or is wrong.
+    /// A peer whose cluster map is newer than this node's, or that is wrong.
     fn peer() -> Peer {
         let hello = Hello {
             format: FORMAT,
@@ -256,19 +256,19 @@ mod tests {
         peer
     }
 
-    /// The peer forwards a write in an epoch of its own; how many entries its shard has then.
+    /// Forwards a write from the peer in a new epoch. Returns the shard's last log index.
     fn forward(host: &mut Host, epoch: u64, words: &[&[u8]]) -> u64 {
         let key = slot_of(words[1]);
-        let shard = host.node.cx.map.as_ref().and_then(|map| map.owner(key)).expect("it is served");
+        let shard = host.node.cx.map.as_ref().and_then(|map| map.owner(key)).expect("an owner");
         let origin =
-            host.node.cx.peers.map.get(&PEER).and_then(Peer::origin).expect("it is linked");
+            host.node.cx.peers.map.get(&PEER).and_then(Peer::origin).expect("the peer is linked");
         let (acked, floor, unsettled) = (epoch - 1, epoch, Some(Vec::new()));
         let mut chunk = ChunkWriter::begin(&ChunkHead { origin, epoch, acked, floor, unsettled });
         chunk.push(epoch, key.0, 0, false, ArgsBuf::from_slices(words).as_args());
         let mut body = Vec::new();
         RequestEncoder::new(&mut body).push(Request::Writes { shard, chunk: &chunk.finish() });
         let Node { cx, shards, .. } = &mut host.node;
-        shards.on_requests(cx, PEER, &body).expect("it can be read");
+        shards.on_requests(cx, PEER, &body).expect("the packet is valid");
         host.wait(10_000);
         host.node.shards.replicas.get(shard).map_or(0, |replica| replica.raft.last_index().0)
     }

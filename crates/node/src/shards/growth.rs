@@ -1,20 +1,21 @@
-//! Room for growth: commands that may take disk or memory are refused while there is still enough
-//! of both for deletes, and for the snapshots that turn deletes into room.
+//! Disk and memory limits: commands that may need more of either are refused while enough is left
+//! for deletes, and for the snapshots that turn deletes into free space.
 //!
-//! Each node measures itself and tells all others with its claims (P10). Whoever begins a client's
-//! command refuses it before it enters a stream, if a replica of its shard has no room for it: so
-//! it was not applied. The command table says which commands can grow (Redis's `denyoom`).
+//! Each node measures itself and reports to all others in its leader announcements (P10). If a
+//! replica of the shard lacks capacity, the origin refuses the command before it enters a request
+//! queue, so the command is not applied. The command table marks the commands that can grow the
+//! data (Redis's `denyoom`).
 //!
-//! - **Disk.** What one snapshot of everything needs at most is kept free: the next snapshot of a
-//!   shard is written while the former one is there, and the log goes when all have theirs. A node
-//!   whose disk is short while a majority of a shard's voters has plenty bars nobody: something
-//!   else fills that disk, or it is too small, and the shard does without it
-//!   ([`super::disk_full`]).
-//! - **Memory.** One node that has used what it may bars its shards: it would be killed, and then
-//!   the next one.
+//! - **Disk.** A node reserves the most that snapshots of all its shards can need: a shard's next
+//!   snapshot is written while the previous one exists, and the log is freed once all shards have
+//!   theirs. A node with a full disk blocks no writes while a majority of the shard's voters has
+//!   ample space: something else fills that disk, or it is too small, and the shard continues
+//!   without that node ([`super::disk_full`]).
+//! - **Memory.** A single node at its memory limit blocks the growth of its shards: otherwise that
+//!   node would be killed, and then the next one.
 //!
-//! The log is what can be had back without deleting anything: the less room there is, the shorter
-//! it is when snapshots are made ([`Growth::log_room`]).
+//! The log can be freed without deleting data. So the less capacity is left, the shorter the log at
+//! which snapshots are due ([`Growth::log_room`]).
 
 use flotilla_kv::command::Spec;
 use flotilla_raft::{ReplicaId, Time};
@@ -27,22 +28,22 @@ use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{Room, Rooms};
 
-/// So many segments can be begun between the end of growth and the reserve for a snapshot: for what
-/// was under way, and for deletes.
+/// The number of segments reserved for in-flight writes and for deletes, in addition to the reserve
+/// for snapshots.
 const SEGMENTS_KEPT: u64 = 2;
-/// What is written takes room twice, in the log and in what it adds to; and more comes while the
-/// snapshots are made that free the log.
+/// The ratio of remaining capacity to the log size that makes snapshots due. A write takes space in
+/// the log and in the table, and more writes arrive while the snapshots are created.
 const GROWTH_TIMES: u64 = 4;
-/// But no more than one of so many parts of the disk.
+/// The reserve for deletes is at most the disk size divided by this number.
 const DELETES_PART: u64 = 32;
-/// The operator is warned when a tenth of the disk, or of the memory, is all that is left.
+/// The operator is warned when only a tenth of the disk or of the memory is left.
 const WARN_PART: u64 = 10;
-/// What a full disk leads is offered to others this often, microseconds.
+/// The interval between leadership transfers from a node with a full disk, microseconds.
 const HAND_OVER_EVERY_MICROS: u64 = 10_000_000;
-/// What a snapshot has beside its table, at least, bytes.
+/// The minimum overhead of a snapshot beyond its table, bytes.
 const SNAPSHOT_BYTES_MIN: u64 = 256 << 10;
 
-/// Why a command that can grow is refused.
+/// The reason for refusing a command that can grow the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shortage {
     Disk(NodeId),
@@ -53,12 +54,12 @@ enum Shortage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Grows,
-    /// It does, and a node whose disk has no room for that stays behind.
+    /// The shard grows, and a node with a full disk falls behind.
     GrowsWithout,
     Short(Shortage),
 }
 
-/// Whether a shard may grow, by the room of its voters' nodes as far as it is known.
+/// Decides whether a shard may grow, from the known capacity of its voters' nodes.
 fn verdict(members: impl Iterator<Item = (NodeId, Option<Rooms>)>) -> Verdict {
     let (mut voters, mut ample, mut full) = (0, 0, None);
     for (node, rooms) in members {
@@ -79,31 +80,31 @@ fn verdict(members: impl Iterator<Item = (NodeId, Option<Rooms>)>) -> Verdict {
     }
 }
 
-/// What is known of the room for growth.
+/// This node's disk and memory capacity, and the shards that can't grow.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// This node's disk, as measured last.
+    /// The last measurement of this node's disk.
     disk: Option<DiskSpace>,
-    /// Its memory.
+    /// The last measurement of this node's memory.
     pub(crate) memory: Option<MemoryUse>,
-    /// The most memory that was used at a measurement, bytes.
+    /// The highest measured memory use, bytes.
     pub(crate) memory_peak: u64,
-    /// What a client wants the most to be, until the driver has taken note.
+    /// The memory limit that a client has set, until the driver fetches it.
     pub(crate) max_memory_asked: Option<u64>,
-    /// What it tells the others.
+    /// The capacity levels that this node reports to its peers.
     pub(crate) own: Rooms,
-    /// The worst that the operator was told since there was plenty.
+    /// The worst levels reported to the operator since both were last ample.
     told: Rooms,
     /// Shards that can't grow.
     short: SmallMap<ShardId, Shortage>,
-    /// A log that is so long, bytes, is worth a snapshot; `None` while there is no limit.
+    /// The log size that justifies a snapshot, bytes; `None` while there is no limit.
     pub(crate) log_room: Option<u64>,
-    /// When what is led here may be handed over next.
+    /// The earliest time of the next leadership transfer.
     hand_over_at: Time,
 }
 
 impl Growth {
-    /// Whether a command has to be looked at by [`Growth::refusal`].
+    /// Whether any shard can't grow, so that commands must be checked by [`Growth::refusal`].
     #[inline]
     pub(crate) fn is_short(&self) -> bool {
         !self.short.is_empty()
@@ -130,30 +131,30 @@ impl Growth {
         })
     }
 
-    /// What snapshots have on disk that tables of so many bytes don't, since it was deleted.
+    /// The bytes of deleted data that snapshots still hold, given the total size of the `tables`.
     pub(crate) fn stale_bytes(&self, tables: u64) -> u64 {
         self.disk.as_ref().map_or(0, |disk| disk.all_snapshots_bytes.saturating_sub(tables))
     }
 
-    /// Whether the disk is so short that snapshots are to free all they can.
+    /// Whether the disk is so full that snapshots must free as much space as possible.
     pub(crate) fn wants_room(&self) -> bool {
         self.own.disk == Room::Full
     }
 
-    /// Which file system the data is on; 0 if that is not known.
+    /// The id of the file system that holds the data; 0 if unknown.
     pub(crate) fn place(&self) -> u64 {
         self.disk.as_ref().map_or(0, |disk| disk.place)
     }
 
-    /// The disk as measured last.
+    /// The last measurement of the disk.
     pub(crate) fn disk(&self) -> Option<&DiskSpace> {
         self.disk.as_ref()
     }
 }
 
 impl Room {
-    /// How much there is, if so many bytes are left before growth ends, and the operator is warned
-    /// at `warn`. What has got worse is better again only when it is so by a quarter of that.
+    /// The level when `left` bytes remain for growth and the warning threshold is `warn`. With
+    /// hysteresis: `Full` ends above `warn / 32`, and `Ample` returns a quarter above `warn`.
     fn of(before: Self, left: u64, warn: u64) -> Self {
         let (enough, plenty) = match before {
             Self::Full => (warn / 32, warn + warn / 4),
@@ -169,7 +170,7 @@ impl Room {
 }
 
 impl Shards {
-    /// The disk was measured.
+    /// Handles a disk space measurement.
     pub(crate) fn on_disk_space(&mut self, cx: &mut Context, disk: DiskSpace, now: Now) {
         let (left, before) = (self.left_of(cx, &disk), self.growth.own.disk);
         self.growth.own.disk = if disk.is_full {
@@ -181,7 +182,7 @@ impl Shards {
         self.on_room_for_growth(cx, now);
     }
 
-    /// The memory was measured.
+    /// Handles a memory measurement.
     pub(crate) fn on_memory_use(&mut self, cx: &mut Context, memory: MemoryUse, now: Now) {
         let left = memory.max_bytes.saturating_sub(memory.used_bytes);
         let before = self.growth.own.memory;
@@ -191,23 +192,23 @@ impl Shards {
         self.on_room_for_growth(cx, now);
     }
 
-    /// What has to stay free of the disk so that snapshots can be made, with those of other nodes
-    /// whose data lies there too, bytes.
+    /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
+    /// file system.
     pub(crate) fn disk_bytes_kept(&self, cx: &Context) -> u64 {
         let Some(disk) = self.growth.disk() else { return 0 };
         neighbours(cx, disk.place) * self.kept_for(disk)
     }
 
-    /// What this node's snapshots need, also when all segments that are ready are full. One after
-    /// the other is written beside the one before it. All together they grow by what the log has
-    /// above them, at most; and none is larger than its table.
+    /// The disk space that this node's snapshots need, even once all ready segments are full.
+    /// Snapshots are written one at a time, each beside its predecessor. Together they grow by at
+    /// most the log above them, and none is larger than its table.
     fn kept_for(&self, disk: &DiskSpace) -> u64 {
         let tables = self.replicas.values().map(Replica::known_bytes).sum::<Option<u64>>();
         let tables = tables.map_or(u64::MAX, |bytes| bytes + bytes / 8 + SNAPSHOT_BYTES_MIN);
         disk.ready_bytes + tables.min(disk.log_bytes + disk.snapshot_bytes)
     }
 
-    /// What is left of the disk before growth ends, bytes.
+    /// The disk space left for growth, bytes.
     fn left_of(&self, cx: &Context, disk: &DiskSpace) -> u64 {
         let for_deletes = (SEGMENTS_KEPT * disk.segment_bytes).min(disk.total_bytes / DELETES_PART);
         let kept = self.kept_for(disk) + for_deletes;
@@ -224,7 +225,7 @@ impl Shards {
         self.look_for_growth(cx, now);
     }
 
-    /// Tells the operator what has got worse, and when all is well again.
+    /// Warns the operator when a level gets worse, and reports when both are ample again.
     fn tell_room(&mut self, cx: &mut Context) {
         let Growth { own, told, .. } = &mut self.growth;
         let (own, before) = (*own, *told);
@@ -249,15 +250,15 @@ impl Shards {
         }
     }
 
-    /// What there is little of here, in words.
+    /// Describes this node's disk and memory shortages.
     pub(crate) fn shortages(&self, cx: &Context, rooms: Rooms) -> Vec<String> {
         let mib = |bytes: u64| bytes >> 20;
         let mut texts = Vec::new();
         if let Some(disk) = self.growth.disk().filter(|_| rooms.disk != Room::Ample) {
             let (free, kept) = (mib(disk.free_bytes), mib(self.disk_bytes_kept(cx)));
             let what = match rooms.disk {
-                Room::Full => "writes that need room are refused (MISCONF), deletes work",
-                _ => "writes that need room will be refused soon",
+                Room::Full => "writes that need space are refused (MISCONF), deletes work",
+                _ => "writes that need space will be refused soon",
             };
             texts.push(format!(
                 "the disk is nearly full: {free} MiB are free, of which {kept} are kept for \
@@ -275,7 +276,7 @@ impl Shards {
         texts
     }
 
-    /// Which shards can't grow, after news of this node's room, or another's.
+    /// Recomputes the shards that can't grow, after a capacity update of this node or a peer.
     pub(crate) fn look_for_growth(&mut self, cx: &mut Context, now: Now) {
         if cx.record.is_none() {
             return;
@@ -302,8 +303,8 @@ impl Shards {
         }
     }
 
-    /// The data that this node can take in addition, bytes: it stays below 80 % of its memory, and
-    /// keeps three times its data and 512 MiB of its disk.
+    /// The additional data that this node can hold, bytes. The node stays below 80 % of its memory,
+    /// and reserves three times its data plus 512 MiB on its disk.
     pub(crate) fn room_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
         let memory = memory.map(|it| (it.max_bytes / 5 * 4).saturating_sub(it.used_bytes));
@@ -316,7 +317,7 @@ impl Shards {
         if is_short { 0 } else { memory.into_iter().chain(disk).min().unwrap_or(u64::MAX) }
     }
 
-    /// The room that a node has told of; `None` of one out of reach.
+    /// The capacity levels that a node has reported; `None` if the node is unreachable.
     fn rooms_of(&self, cx: &Context, node: NodeId) -> Option<Rooms> {
         if node == cx.me {
             return Some(self.growth.own);
@@ -324,7 +325,7 @@ impl Shards {
         cx.peers.map.get(&node).filter(|peer| peer.link.is_some()).map(|peer| peer.rooms)
     }
 
-    /// A shard goes on growing without this node, which had better not lead it.
+    /// Transfers the leadership of a shard that keeps growing without this node.
     fn hand_over_growth(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         let Some(replica) = self.replicas.get(shard) else { return };
         let has_room = |id: &ReplicaId| {
@@ -337,7 +338,7 @@ impl Shards {
     }
 }
 
-/// How many nodes have their data on the file system `place`, this one included.
+/// The number of nodes with data on the file system `place`, including this node.
 fn neighbours(cx: &Context, place: u64) -> u64 {
     let there = |peer: &&crate::transport::peers::Peer| place != 0 && peer.place == place;
     1 + cx.peers.map.values().filter(there).count() as u64

@@ -1,19 +1,19 @@
-//! Who leads which shard, as far as this node knows: from its own replicas, and from what others
-//! claim of themselves (P10).
+//! The leader of each shard, as this node knows from its own replicas and from the leader
+//! announcements of its peers (P10).
 //!
-//! Both may be late. What a peer claims travels on its link, what its Raft messages and snapshots
-//! say on another connection too, so that a claim may be older than what is known already. Terms
-//! tell which is newer: a node that leads a shard in one term never led it in a later one before.
+//! Both sources may be stale. Announcements travel on the peer's link, while snapshots use another
+//! connection, so an announcement may be older than the known leader. The higher term is the newer
+//! one, since a node's terms never decrease.
 
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::small_map::SmallMap;
 use crate::transport::codec::Claims;
 
-/// The leaders known.
+/// The known leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
-    /// Term and node; the term stays when the node goes.
+    /// Each shard's term and leader. The term stays when the leader is forgotten.
     known: SmallMap<ShardId, (u64, Option<NodeId>)>,
 }
 
@@ -23,7 +23,7 @@ impl Leaders {
         self.known.get(&shard).copied().unwrap_or((0, None))
     }
 
-    /// `node` leads `shard` in `term`, unless something newer is known.
+    /// Records that `node` leads `shard` in `term`, unless a newer leader is known.
     pub(crate) fn learn(&mut self, shard: ShardId, term: u64, node: NodeId) {
         let known = self.known.get_or_insert(shard, || (term, None));
         if term > known.0 || (term == known.0 && known.1.is_none()) {
@@ -31,8 +31,8 @@ impl Leaders {
         }
     }
 
-    /// `node` does not lead `shard`, if it did. The same term may be learned again: whoever forgot
-    /// for the sake of a claim that was older than what it knew hears the newer one next.
+    /// Forgets `node` as the leader of `shard`. The same term may be learned again: if a stale
+    /// announcement caused this call, the newer announcement follows.
     pub(crate) fn forget(&mut self, shard: ShardId, node: NodeId) {
         if let Some(known) = self.known.get_mut(&shard)
             && known.1 == Some(node)
@@ -41,15 +41,15 @@ impl Leaders {
         }
     }
 
-    /// Whoever is heard of next leads `shard`, in whatever term.
+    /// Resets the term of `shard`, so that the next reported leader is accepted in any term.
     pub(crate) fn begin_anew(&mut self, shard: ShardId) {
         if let Some(known) = self.known.get_mut(&shard) {
             *known = (0, None);
         }
     }
 
-    /// Which shards a peer leads: what it does not name it does not lead. What it names in an older
-    /// term than is known it has led, and the claim is the older news.
+    /// Applies a peer's leader announcement: the peer leads no shard that it omits. An announced
+    /// term older than the known one is stale and changes nothing.
     pub(crate) fn on_claims(&mut self, node: NodeId, claims: &Claims) {
         for (shard, known) in self.known.iter_mut() {
             let named = || claims.leads.iter().any(|(claimed, _)| claimed == shard);
@@ -107,16 +107,16 @@ mod tests {
         assert_eq!(leaders.get(SHARD), (4, None));
     }
 
-    /// A snapshot has a connection of its own, and may overtake claims that wait on the link.
+    /// A snapshot has its own connection, and may overtake announcements that wait on the link.
     #[test]
     fn claims_that_were_overtaken_do_not_bar_the_leader() {
         let mut leaders = Leaders::default();
         leaders.on_claims(NODE, &claims(&[6]));
         leaders.learn(SHARD, 7, NODE);
         leaders.on_claims(NODE, &claims(&[6]));
-        assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "it has led term 6 before");
+        assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "the announcement is stale");
         leaders.on_claims(NODE, &claims(&[]));
         leaders.on_claims(NODE, &claims(&[7]));
-        assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "between the terms it did not lead");
+        assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "term 7 is learned again");
     }
 }

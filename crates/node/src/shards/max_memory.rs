@@ -1,14 +1,14 @@
-//! How much memory a node may use: what `--max-memory` and `CONFIG SET maxmemory` take.
+//! A node's memory limit, as set by `--max-memory` and `CONFIG SET maxmemory`.
 
 use crate::context::Context;
 use crate::event::{MemoryUse, Now};
 use crate::shards::Shards;
 
-/// With less memory a node would refuse nearly everything, bytes.
+/// The lowest memory limit, bytes. With less, a node would refuse nearly everything.
 const LEAST_BYTES: u64 = 32 << 20;
 
-/// A number of bytes with the units of Redis's `maxmemory`: `k` is 1000 and `kb` 1024. An error
-/// says in words why a node can't do with it.
+/// Parses a number of bytes with the units of Redis's `maxmemory`: `k` is 1000 and `kb` 1024. An
+/// error says why the value is invalid.
 pub fn memory_bytes(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
@@ -20,19 +20,19 @@ pub fn memory_bytes(text: &str) -> Result<u64, String> {
         "mb" => 1 << 20,
         "g" => 1_000_000_000,
         "gb" => 1 << 30,
-        other => return Err(format!("'{other}' is no unit: take kb, mb or gb")),
+        other => return Err(format!("'{other}' is not a unit: use kb, mb or gb")),
     };
     let number: u64 = digits.parse().map_err(|_| "not a number of bytes".to_owned())?;
     match number.checked_mul(unit) {
         Some(bytes) if bytes >= LEAST_BYTES => Ok(bytes),
         Some(_) => Err(format!("a node needs {} MiB at least", LEAST_BYTES >> 20)),
-        None => Err("no machine has so much".to_owned()),
+        None => Err("the number is too large".to_owned()),
     }
 }
 
 impl Shards {
-    /// A client has changed how much memory may be used: that counts at once. What a node began
-    /// with, which is 0 here, only its driver knows.
+    /// Applies a client's new memory limit at once. 0 means the limit at startup, which only the
+    /// driver knows.
     pub(crate) fn change_max_memory(&mut self, cx: &mut Context, max_bytes: u64, now: Now) {
         self.growth.max_memory_asked = Some(max_bytes);
         if let Some(memory) = self.growth.memory

@@ -1,5 +1,4 @@
-//! The shards of which this node has replicas: cores, tables, what the node holds as their leader,
-//! and snapshots.
+//! The shards with a replica on this node: Raft cores, tables, leader state, and snapshots.
 
 pub(crate) mod disk_full;
 pub(crate) mod forwarded;
@@ -41,20 +40,20 @@ use crate::shards::snapshots::Snapshots;
 use crate::shards::snapshots::catch_up::CatchUp;
 use crate::shards::snapshots::load::Loading;
 
-/// Keys freed in a turn, of each table that has some to free.
+/// The number of keys freed per turn from each table's deferred-free queue.
 const FREED_PER_TURN: usize = 256;
 
-/// The replicas of a node, and what it knows of the other replicas of all shards.
+/// The replicas of a node, and the node's view of the other replicas of all shards.
 #[derive(Debug)]
 pub(crate) struct Shards {
     pub(crate) replicas: Replicas,
-    /// The shards' state as recovered, until the replicas are made.
+    /// The shards' recovered state, until the replicas are created.
     recovered: BTreeMap<ShardId, Recovered>,
-    /// Those of them that may have forgotten a promise: what is left of them.
+    /// The recovered shards that may have lost a vote or an ack.
     lost: BTreeSet<ShardId>,
-    /// Those of them whose snapshot can't be read.
+    /// The recovered shards whose snapshot is unreadable.
     stateless: BTreeSet<ShardId>,
-    /// Entries of theirs that the log has lost since.
+    /// The entries of recovered shards that the log has lost since recovery.
     pub(crate) holes: BTreeMap<ShardId, Vec<Index>>,
     /// The shards whose replica was deleted, and whose data the log still has.
     retired: BTreeSet<ShardId>,
@@ -66,42 +65,42 @@ pub(crate) struct Shards {
     pub(crate) leaders: Leaders,
     /// The wall clocks of other nodes.
     pub(crate) clock: Clock,
-    /// What is led here in the place of others.
+    /// The pending leadership transfers to preferred leaders.
     pub(crate) away: Away,
-    /// When shards that nobody writes to are looked for.
+    /// The time of the next check for idle shards.
     pub(crate) stir_at: Time,
-    /// When this node proposed an entry last.
+    /// The time of this node's last proposal.
     pub(crate) proposed_at: Time,
-    /// How long entries of leaders here took until they were applied.
+    /// The times from proposal to application of the local leaders' entries.
     pub(crate) commit_times: Durations,
-    /// How often replicas here have become leaders.
+    /// The number of times that a local replica became leader.
     pub(crate) elections_won: u64,
-    /// What replicas here answer, until it is handed to clients or peers.
+    /// The replies of local replicas, until they are delivered to clients or peers.
     pub(crate) replies: Replies,
 
     /// Bytes of entries that may still be applied in this turn as soon as they are committed.
     pub(crate) apply_room: usize,
-    /// The shard whose turn it is to apply what earlier turns have left.
+    /// The shard whose backlog of committed entries is applied next.
     pub(crate) next_backlog: ShardId,
     /// Whether tables have more to free.
     pub(crate) freeing: bool,
-    /// Memory for what cores want, as much as steps within steps need.
+    /// A pool of effect vectors for the Raft cores, enough for nested steps.
     pub(crate) spare_effects: Vec<Vec<Effect>>,
 
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
     pub(crate) loading: Loading,
 
-    /// The room for growth here and elsewhere.
+    /// The disk and memory capacity of this node and its peers.
     pub(crate) growth: Growth,
-    /// Whether the log takes no writes of clients, since the disk is full.
+    /// Whether the log rejects client writes, since the disk is full.
     pub(crate) lacks_room: bool,
-    /// When what is led here is offered to others, since it can't grow.
+    /// The time of the next leadership transfer attempt while the disk is full.
     pub(crate) offer_at: Time,
 }
 
 impl Shards {
-    /// No replica has come to life yet; `is_known` says whether what the log has of them counts.
+    /// Creates the state before any replica starts. Without `is_known`, recovered data is ignored.
     pub(crate) fn new(boot: Boot, is_known: bool, now: Now) -> Self {
         let (mut recovered, mut lost) = (BTreeMap::new(), BTreeSet::new());
         let stir_at = next_look(&boot.options, now);
@@ -140,7 +139,7 @@ impl Shards {
         }
     }
 
-    /// A replica comes to life, with what the log has of it.
+    /// Starts a replica with its recovered state.
     pub(crate) fn revive_replica(
         &mut self,
         cx: &mut Context,
@@ -214,7 +213,7 @@ impl Shards {
         led.map(|replica| replica.shard).filter(|shard| *shard != META).collect()
     }
 
-    /// Frees a slice of what is no longer part of any table (P15).
+    /// Frees a slice of the memory that tables no longer use (P15).
     pub(crate) fn free_memory(&mut self) {
         self.freeing = !self.garbage.is_empty();
         if self.garbage.last_mut().is_some_and(|table| table.free(FREED_PER_TURN)) {

@@ -1,4 +1,4 @@
-//! What replicas are told of other nodes, and other nodes of the replicas here.
+//! The exchange between local replicas and peers: link status, Raft messages, announcements.
 
 use flotilla_raft::{Input, ReplicaId};
 use flotilla_shard::{NodeId, ShardId};
@@ -11,7 +11,7 @@ use crate::shards::snapshots::create::take_no_entries;
 use crate::transport::codec::{Claims, RaftPacket, Room};
 
 impl Shards {
-    /// Tells the cores of all replicas something about those on a node.
+    /// Passes an input about the replicas on `node` to the Raft cores of all local replicas.
     pub(crate) fn tell_rafts_of_peer(
         &mut self,
         cx: &mut Context,
@@ -25,7 +25,7 @@ impl Shards {
         }
     }
 
-    /// Tells the core of one replica.
+    /// Passes an input about the replicas on `node` to one shard's Raft core.
     pub(crate) fn tell_raft_of_peer(
         &mut self,
         cx: &mut Context,
@@ -39,7 +39,7 @@ impl Shards {
         }
     }
 
-    /// What the replicas on a node have to say to those here.
+    /// Delivers the Raft messages from the replicas on `node` to the local replicas.
     pub(crate) fn on_messages(
         &mut self,
         cx: &mut Context,
@@ -58,7 +58,7 @@ impl Shards {
         }
     }
 
-    /// A peer's list of what it leads, unless a later one was there before it.
+    /// Applies a peer's leader announcement, unless a newer one has already arrived.
     pub(crate) fn on_claims(&mut self, cx: &mut Context, node: NodeId, claims: &Claims, now: Now) {
         let Some(peer) = cx.peers.map.get_mut(&node) else { return };
         if claims.generation >= peer.claims_heard {
@@ -70,7 +70,7 @@ impl Shards {
         }
     }
 
-    /// Sends every peer what the turn has for it.
+    /// Sends every peer its packets of this turn.
     pub(crate) fn flush_peers(&mut self, cx: &mut Context, now: Now) {
         let lead = |replica: &Replica| Some((replica.shard, replica.lead.as_ref()?.term));
         let leads = || self.replicas.values().filter_map(lead);

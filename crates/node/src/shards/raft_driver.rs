@@ -1,4 +1,4 @@
-//! Driving the cores: inputs in, effects carried out, reads of the turn.
+//! Drives the Raft cores: passes inputs, executes effects, and serves the turn's reads.
 
 use flotilla_kv::entry::Origin;
 use flotilla_raft::{Effect, Index, Input, Note, Refusal};
@@ -14,12 +14,12 @@ use crate::shards::leader::bells::ring;
 use crate::shards::leader::clock::Reading;
 use crate::shards::replica::{Halt, Replica, State};
 
-/// Bytes of entries that are applied in a turn: as they are committed, and as many again that were
-/// left by the turns before.
+/// The bytes of entries applied per turn as they are committed. The same amount again is applied
+/// from the backlog of earlier turns.
 pub(crate) const APPLIED_PER_TURN: usize = 1 << 20;
 
 impl Shards {
-    /// Gives one input to a core and carries out all that follows.
+    /// Passes one input to a Raft core and executes all resulting effects.
     pub(crate) fn step(&mut self, cx: &mut Context, shard: ShardId, input: Input, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if replica.is_halted() {
@@ -33,7 +33,7 @@ impl Shards {
         self.carry_out_all(cx, shard, effects, now);
     }
 
-    /// Carries out effects, and those that follow from them.
+    /// Executes effects, and the effects that these cause.
     pub(crate) fn carry_out_all(
         &mut self,
         cx: &mut Context,
@@ -75,7 +75,7 @@ impl Shards {
             Effect::Apply { entries } => {
                 let behind = replica.has_backlog();
                 replica.on_committed(entries);
-                // What did not fit into the turn is first to be applied in the next one.
+                // Entries beyond this turn's budget are applied first in the next turn.
                 if !behind {
                     let mut room = self.apply_room;
                     self.apply_some(cx, shard, &mut room, more, now);
@@ -105,12 +105,11 @@ impl Shards {
                 }
             }
             Effect::Repair { entries } => self.repair(cx, shard, entries),
-            // Where this replica does not lead, the lead has ended with a note of its own, which
-            // gives up everything; all other refusals answer transfers, and changes of membership,
-            // which are asked for again.
+            // A loss of leadership has its own note, which rejects all queued requests. All other
+            // refusals answer leadership transfers and membership changes, which are retried.
             Effect::Refuse { id, .. } => self.on_request_refused(shard, id),
             Effect::Completed { .. } => {}
-            // This node sets no limit to the window, so nothing ever left it.
+            // This node does not limit the log's in-memory window, so no entry was evicted.
             Effect::Load { from, .. } => {
                 let entries = Vec::new();
                 replica.raft.step(now.time, Input::Loaded { from, entries }, more);
@@ -125,8 +124,8 @@ impl Shards {
         }
     }
 
-    /// Applies a slice of what earlier turns have left, of one shard after the other: what does not
-    /// get its turn now is first the next time.
+    /// Applies a slice of the backlog of earlier turns, shard by shard. The first shard that gets
+    /// no budget now goes first next time.
     pub(crate) fn apply_backlog(&mut self, cx: &mut Context, now: Now) {
         if !self.replicas.glance().has_backlog {
             return;
@@ -162,7 +161,7 @@ impl Shards {
         self.on_applied(cx, shard, applied, more, now);
     }
 
-    /// Reports what was applied, or halts the shard here (P13).
+    /// Reports the applied index to Raft, or halts the shard on this node (P13).
     fn on_applied(
         &mut self,
         cx: &mut Context,
@@ -221,7 +220,7 @@ impl Shards {
                 self.leaders.forget(shard, cx.me);
                 cx.notice(Notice::Leading { shard, term: term.0, leads: false });
             }
-            // It is followed by a transfer, which ends with a note of its own.
+            // A leadership transfer follows, which ends with its own note.
             Note::Stalled { .. } => {}
             Note::LeaderChanged { term, leader } => {
                 let leader = leader.and_then(|id| replica.node_of(id));
@@ -239,7 +238,7 @@ impl Shards {
         Some(replica.lead.as_ref()?.clock.read(replica.machine()?, median_ms, now))
     }
 
-    /// Begins a round for the reads of this turn that wait for nothing else.
+    /// Confirms this turn's unblocked reads, by their confirming terms or a new quorum round.
     pub(crate) fn ask_for_reads(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         let lead = self.replicas.get(shard).and_then(|replica| replica.lead.as_ref());
         if !lead.is_some_and(Lead::has_asked) {

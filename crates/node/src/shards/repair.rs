@@ -1,11 +1,11 @@
-//! What is damaged on this node's disk and comes back from its peers (P3).
+//! Repairs damaged data on this node's disk from its peers (P3).
 //!
-//! The core knows which payloads are lost and asks round for them; this is what its host adds: the
-//! repaired payloads go to the log, a state that can't be read is fetched anew, and a snapshot is
-//! made early where somebody needs one.
+//! The Raft core knows which payloads are lost and requests them from peers. This module does the
+//! rest: it writes the repaired payloads to the log, refetches an unreadable state, and creates a
+//! snapshot early if a peer needs one.
 //!
-//! A medium on which something can't be read now may give it later, when the same has befallen the
-//! peers: so a replica without a state goes on trying its own file too.
+//! An unreadable file may become readable later, and the peers may have the same fault. So a
+//! replica without a state also keeps retrying its own file.
 
 use flotilla_raft::{Entry, Index, Input, ReplicaId, Time};
 use flotilla_shard::ShardId;
@@ -14,12 +14,12 @@ use crate::context::Context;
 use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
 
-/// The first attempt comes so long after what failed, and each pause is twice the one before.
+/// The delay before the first retry, microseconds. Each further delay doubles.
 const FIRST_PAUSE_MICROS: u64 = 1_000_000;
-/// No pause is longer.
+/// The longest delay between retries, microseconds.
 const LONGEST_PAUSE_MICROS: u64 = 8_000_000;
 
-/// When something that failed is tried again.
+/// The time of the next retry, with exponential backoff.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     pub(crate) at: Time,
@@ -33,7 +33,7 @@ impl Default for Attempt {
 }
 
 impl Attempt {
-    /// It has failed again.
+    /// Schedules the next retry after a failure.
     pub(crate) fn put_off(&mut self, now: Time) {
         self.at = now + self.pause;
         self.pause = LONGEST_PAUSE_MICROS.min(self.pause * 2);
@@ -41,13 +41,13 @@ impl Attempt {
 }
 
 impl Shards {
-    /// Payloads have been found at a peer, or are still in memory: the log gets them.
+    /// Writes payloads to the log that were found at a peer or are still in memory.
     pub(crate) fn repair(&mut self, cx: &mut Context, shard: ShardId, entries: Vec<Entry>) {
         self.repaired += entries.len() as u64;
         cx.outputs.push(Output::Repair { shard, entries });
     }
 
-    /// The log has lost payloads. A replica that is not here yet hears of it when it comes.
+    /// Handles payloads that the log has lost. A replica that has not started is told at its start.
     pub(crate) fn on_damaged(
         &mut self,
         cx: &mut Context,
@@ -62,7 +62,7 @@ impl Shards {
         }
     }
 
-    /// The snapshot that a replica begins with can't be read.
+    /// Handles a replica whose initial snapshot is unreadable.
     pub(crate) fn lose_state(&mut self, cx: &mut Context, shard: ShardId, reason: &str, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         replica.lose_state(now.time);
@@ -77,7 +77,7 @@ impl Shards {
         self.step(cx, shard, Input::StateLost, now);
     }
 
-    /// Reads what could not be read again, if it is time.
+    /// Retries loading the unreadable snapshots whose retry is due.
     pub(crate) fn look_for_states(&mut self, cx: &mut Context, now: Now) {
         let mut tried = false;
         for replica in self.replicas.values_mut() {
@@ -91,7 +91,7 @@ impl Shards {
         }
     }
 
-    /// A table is complete. If it stands for a state that was lost, the core goes on from there.
+    /// Handles a completely loaded table. If the table restores a lost state, the core resumes.
     pub(crate) fn on_loaded(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         cx.news.map_may_change = true;
         let Some(replica) = self.replicas.get(shard) else { return };
@@ -104,9 +104,9 @@ impl Shards {
         }
     }
 
-    /// The snapshot on disk can't be read any more, while what it stands for is in memory: another
-    /// takes its place as soon as there is more to say than that one said. Who leads sees to that;
-    /// others get an entry in time ([`crate::shards::leader::idle_entry`]).
+    /// Handles a snapshot that has become unreadable while its state is in memory. A new snapshot
+    /// replaces it as soon as the applied index is higher. A leader proposes an entry for that; a
+    /// follower gets one eventually ([`crate::shards::leader::idle_entry`]).
     pub(crate) fn on_snapshot_damaged(&mut self, shard: ShardId, index: Index) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if replica.snapshot.index != index {
@@ -118,8 +118,8 @@ impl Shards {
         }
     }
 
-    /// Somebody's state is lost, and this node's newest snapshot is too old for it: a new one is
-    /// made, and sent when it is asked for again.
+    /// Schedules a snapshot for a peer that has lost its state and needs a newer one than this node
+    /// has. The snapshot is sent when the core requests it again.
     pub(crate) fn make_snapshot_for(
         &mut self,
         cx: &mut Context,
@@ -133,7 +133,7 @@ impl Shards {
         self.step(cx, shard, Input::SnapshotSent { to, delivered: None }, now);
     }
 
-    /// Shards whose snapshot on disk is damaged get another one at once, not at the next round.
+    /// Schedules new snapshots at once, not in the next round, for shards with a damaged one.
     pub(crate) fn plan_replacements(&mut self) {
         if !self.replicas.glance().lacks_snapshot {
             return;
@@ -154,7 +154,7 @@ mod tests {
     use super::FIRST_PAUSE_MICROS;
     use crate::single_node::Host;
 
-    /// Peers that might have the state have met the same, or, as here, there are none.
+    /// The peers that might have the state have the same fault, or, as here, do not exist.
     #[test]
     fn a_state_that_could_not_be_read_is_looked_for_again() {
         let mut host = Host::start(None, BTreeMap::new());

@@ -1,9 +1,9 @@
-//! One shard on this node: its Raft, its machine, and what waits on them while it leads.
+//! One shard on this node: its Raft core, its state machine, and its leader state.
 //!
-//! Invariants: a replica that does not lead holds no request of anybody; reads are served only at
-//! an index that is applied; while the machine is being loaded from a snapshot, committed entries
-//! wait and nothing is served, but Raft goes on voting and acknowledging (P11); a halted machine
-//! stops its Raft too (P13).
+//! Invariants: a replica that does not lead holds no requests; reads are served only at an index
+//! that is applied; while the machine is being loaded from a snapshot, committed entries wait and
+//! nothing is served, but Raft keeps voting and acknowledging (P11); a halted machine stops its
+//! Raft too (P13).
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -19,32 +19,32 @@ use crate::shards::leader::Lead;
 use crate::shards::repair::Attempt;
 use crate::shards::replies::{Answer, Replies};
 
-/// What an entry costs besides its payload, in bytes of payload.
+/// The fixed cost of applying an entry, in bytes of payload.
 const ENTRY_COST_BYTES: usize = 64;
-/// So many entries are looked at together before they are applied.
+/// The number of entries prefetched together before they are applied.
 const LOOK_AHEAD: usize = 16;
 
-/// One replica of the shard and where it is.
+/// One replica of the shard and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// Its id.
+    /// The replica's id.
     pub(crate) replica: ReplicaId,
-    /// Its node.
+    /// The replica's node.
     pub(crate) node: NodeId,
-    /// Whether it votes.
+    /// Whether the replica votes.
     pub(crate) voter: bool,
 }
 
-/// The node that a replica was made for after the founding: its id says so ([`later_id`]).
+/// The node encoded in the id of a replica created after the founding ([`later_id`]).
 pub(crate) fn node_in(replica: ReplicaId) -> Option<NodeId> {
     let is_later = replica.0 >> TERM_SHIFT > 0;
     let node = NodeId((replica.0 & NODE_MASK) as u32);
     (is_later && node.position().is_some()).then_some(node)
 }
 
-/// The `serial`th id that the leader of `term` gives to a replica on `node`. No other leader gives
-/// it, nor did the founding, and it is above all that were given in earlier terms. `None` beyond
-/// 2^32 terms or 2^16 nodes or replicas.
+/// The `serial`th id that the leader of `term` assigns to a replica on `node`. Neither another
+/// leader nor the founding assigns the same id, and it is above all ids of earlier terms. `None`
+/// beyond 2^32 terms or 2^16 nodes or replicas.
 pub(crate) fn later_id(term: Term, serial: u64, node: NodeId) -> Option<ReplicaId> {
     let fits = term.0 > 0 && u32::try_from(term.0).is_ok() && serial <= NODE_MASK;
     let fits = fits && u64::from(node.0) <= NODE_MASK;
@@ -56,68 +56,68 @@ const TERM_SHIFT: u32 = 32;
 const SERIAL_SHIFT: u32 = 16;
 const NODE_MASK: u64 = 0xffff;
 
-/// What a replica's table is up to.
+/// The state of a replica's table.
 #[derive(Debug)]
 pub(crate) enum State {
-    /// It applies and serves.
+    /// The table applies entries and serves reads.
     Serving(Box<Machine>),
-    /// It is being read from the snapshot at `meta`; `next` is the chunk to be loaded next.
+    /// The table is being loaded from the snapshot `meta`.
     Loading {
-        /// How many bytes the table before it had, if there was one.
+        /// The size of the previous table, if there was one, bytes.
         bytes_before: Option<u64>,
-        /// The table in the making.
+        /// The partly loaded table.
         restorer: Box<Restorer>,
-        /// What it will stand for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
         /// The chunk to be loaded next.
         next: u32,
-        /// How many there are; 0 if that is not known yet.
+        /// The number of chunks; 0 if not known yet.
         chunks: u32,
-        /// How many are asked for.
+        /// The number of chunks requested so far.
         asked: u32,
     },
     /// An entry could not be applied (P13).
     Halted,
 }
 
-/// Why a replica halted.
+/// The reason why a replica halted.
 #[derive(Debug)]
 pub(crate) struct Halt {
-    /// At which entry.
+    /// The index of the entry that could not be applied.
     pub(crate) index: Index,
-    /// In words.
+    /// The error message.
     pub(crate) reason: String,
 }
 
 /// One shard on this node.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    /// Which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
-    /// This replica.
+    /// This replica's id.
     pub(crate) id: ReplicaId,
     /// The replicas that the shard was founded with.
     pub(crate) members: Vec<Member>,
-    /// Its consensus.
+    /// The Raft core.
     pub(crate) raft: Raft,
-    /// Its table.
+    /// The table.
     pub(crate) state: State,
-    /// Tables that others have taken the place of, empty, and not all freed yet.
+    /// Replaced tables, cleared but not yet completely freed.
     former: Vec<Machine>,
-    /// What it holds while it leads.
+    /// The leader state, while this replica leads.
     pub(crate) lead: Option<Lead>,
-    /// While it leads: the learners whose nodes have said that they could vote.
+    /// While this replica leads: the learners whose nodes have reported them ready to vote.
     pub(crate) ready_learners: Vec<ReplicaId>,
     /// The newest durable snapshot here.
     pub(crate) snapshot: SnapshotMeta,
-    /// That snapshot can't be read on disk any more.
+    /// Whether that snapshot has become unreadable on disk.
     pub(crate) snapshot_damaged: bool,
-    /// When a lost state is looked for on this disk again.
+    /// The next retry of loading a lost state from this disk.
     pub(crate) next_attempt: Attempt,
     /// The last entry applied.
     pub(crate) applied: Index,
-    /// The end of the log that was found at the start: until it is applied, the table is older than
-    /// it was.
+    /// The last log index at startup. Until that entry is applied, the table is older than before
+    /// the restart.
     found_until: Index,
     /// The last index before `applied` at which a transaction may have been open.
     transaction_at: Index,
@@ -127,14 +127,14 @@ pub(crate) struct Replica {
     queue: VecDeque<Entry>,
     answers: Answers,
     hash_seed: u64,
-    /// Keys that reads have looked up in the tables before the present one, and those found.
+    /// The key lookups of reads in previous tables: all, and the hits.
     former_lookups: (u64, u64),
-    /// Keys that were removed while it led since they had expired.
+    /// The number of expired keys removed while this replica led.
     pub(crate) expired: u64,
 }
 
 impl Replica {
-    /// A replica with the state found on disk; loading if it begins with a snapshot.
+    /// Creates a replica from its recovered state. With a snapshot, the replica starts loading.
     pub(crate) fn new(
         shard: ShardId,
         id: ReplicaId,
@@ -174,7 +174,7 @@ impl Replica {
         }
     }
 
-    /// How many keys reads have looked up here since this boot, and how many of them were there.
+    /// The number of key lookups by reads since this boot, and the number of hits.
     pub(crate) fn lookups(&self) -> (u64, u64) {
         let (all, found) = self.machine().map_or((0, 0), Machine::lookups);
         (self.former_lookups.0 + all, self.former_lookups.1 + found)
@@ -202,7 +202,7 @@ impl Replica {
         if is_open { self.applied } else { self.transaction_at }
     }
 
-    /// Ends a cut whose snapshot will not be written.
+    /// Cancels a backup's pending snapshot, which will not be written.
     pub(crate) fn cancel_cut(&mut self) {
         if self.cut.take().is_some()
             && let Some(machine) = self.machine_mut()
@@ -211,12 +211,12 @@ impl Replica {
         }
     }
 
-    /// Whether it has memory to free.
+    /// Whether the replica has memory to free.
     pub(crate) fn has_garbage(&self) -> bool {
         !self.former.is_empty() || self.machine().is_some_and(Machine::has_garbage)
     }
 
-    /// Frees about so many keys of what is no longer part of its table; says whether all are.
+    /// Frees about `at_most` keys that the table no longer uses. Returns whether none are left.
     pub(crate) fn free(&mut self, at_most: usize) -> bool {
         if let Some(former) = self.former.last_mut() {
             if former.free(at_most) {
@@ -227,7 +227,7 @@ impl Replica {
         self.machine_mut().is_none_or(|machine| machine.free(at_most))
     }
 
-    /// Whether it takes no part any more.
+    /// Whether the replica has halted and no longer participates.
     pub(crate) fn is_halted(&self) -> bool {
         matches!(self.state, State::Halted)
     }
@@ -238,19 +238,19 @@ impl Replica {
         founder.map(|member| member.node).or_else(|| node_in(replica))
     }
 
-    /// The members of this shard on `node`: one, or more while one takes the place of another.
+    /// The members of this shard on `node`: one, or more while one replaces another.
     pub(crate) fn on_node(&self, node: NodeId) -> Vec<ReplicaId> {
         let members = self.raft.configuration().members().into_iter();
         members.filter(|id| self.node_of(*id) == Some(node)).collect()
     }
 
-    /// Whether it has seen itself become a member, and its table is loaded and has all that is
-    /// committed.
+    /// Whether the replica knows that it is a member, and has loaded its table and applied all
+    /// committed entries.
     pub(crate) fn could_vote(&self) -> bool {
         self.raft.configuration().is_member(self.id) && self.is_loaded() && !self.has_backlog()
     }
 
-    /// A node has said whether its replica could vote. The core promotes no other learner.
+    /// Records whether a learner is ready to vote. The Raft core promotes only ready learners.
     pub(crate) fn note_ready(&mut self, id: ReplicaId, is_ready: bool) {
         let learners = &self.raft.configuration().learners;
         self.ready_learners.retain(|known| *known != id && learners.contains(known));
@@ -260,7 +260,7 @@ impl Replica {
         self.raft.set_promotable(Some(self.ready_learners.clone()));
     }
 
-    /// Its tables, emptied, to be freed in slices.
+    /// Returns the replica's tables, cleared, to be freed in slices.
     pub(crate) fn into_tables(mut self) -> Vec<Machine> {
         if let State::Serving(mut machine) = self.state {
             machine.clear();
@@ -269,7 +269,7 @@ impl Replica {
         self.former
     }
 
-    /// The replica that is to lead if it can: that of the node which the map names first.
+    /// The preferred leader: the voter on the first node of the shard's placement.
     pub(crate) fn home(&self, members: &Membership) -> Option<ReplicaId> {
         let node = *members.placement(self.shard)?.wanted().first()?;
         let voters = &self.raft.configuration().voters;
@@ -282,8 +282,8 @@ impl Replica {
         voters.filter_map(|id| self.node_of(*id))
     }
 
-    /// Bytes of its table. While a snapshot is loaded, the larger of the former table and the part
-    /// that is loaded: so a new replica takes more of the log as its load proceeds.
+    /// The table's size, bytes. While a snapshot is loading, the larger of the previous table and
+    /// the loaded part: so a new replica accepts more of the log as its load proceeds.
     pub(crate) fn known_bytes(&self) -> Option<u64> {
         match &self.state {
             State::Serving(machine) => Some(machine.bytes()),
@@ -294,20 +294,20 @@ impl Replica {
         }
     }
 
-    /// Whether it leads and may propose: its term's first entry is applied, so the stamp of the
-    /// last entry is known (P9) and every earlier record of a session too.
+    /// Whether the replica leads and may propose: its term's first entry is applied, so the last
+    /// entry's timestamp (P9) and all earlier session records are known.
     pub(crate) fn is_open(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.open) && self.machine().is_some()
     }
 
-    /// Takes committed entries; [`Replica::apply_some`] applies them.
+    /// Queues committed entries; [`Replica::apply_some`] applies them.
     pub(crate) fn on_committed(&mut self, entries: Vec<Entry>) {
         self.queue.extend(entries);
     }
 
-    /// Applies what is committed as far as `room` goes, bytes of payload, so that a long log does
-    /// not hold up the turn; nothing while the table is being loaded. Gives the index applied
-    /// last, to be reported to Raft. `is_there` says whether somebody is there to be answered.
+    /// Applies committed entries within the budget `room`, bytes of payload, so that a long log
+    /// does not stall the turn; none while the table is loading. Returns the last applied index, to
+    /// be reported to Raft. `is_there` says whether an origin can receive replies.
     pub(crate) fn apply_some(
         &mut self,
         me: NodeId,
@@ -336,22 +336,22 @@ impl Replica {
         Ok(applied)
     }
 
-    /// Has the machine look at the next entries; one alone sees to itself.
+    /// Prefetches the data of the next entries. A single entry does its own prefetching.
     fn look_ahead(&self) {
         let State::Serving(machine) = &self.state else { return };
         if self.queue.len() > 1 {
             let entries = self.queue.iter().take(LOOK_AHEAD);
             let normal = entries.filter(|entry| entry.kind == EntryKind::Normal);
             let payloads = || normal.clone().map(|entry| entry.payload.bytes());
-            // The payloads themselves first: what is read of one does not wait for another.
+            // Touch the payloads first, so that their cache misses overlap.
             let ends = |bytes: &[u8]| bytes.first().copied().zip(bytes.last().copied());
             black_box(payloads().filter_map(ends).fold(0, |sum, (a, b)| sum ^ a ^ b));
-            // What is wrong with an entry is told when it is applied.
+            // A broken entry is reported when it is applied.
             let _ = catch_unwind(AssertUnwindSafe(|| machine.look_ahead(payloads())));
         }
     }
 
-    /// Whether its table has everything up to `index`: a snapshot of that says nothing new.
+    /// Whether the table includes all entries up to `index`, so that a snapshot there is useless.
     pub(crate) fn has_state_at(&self, index: Index) -> bool {
         index <= self.applied && !self.raft.lacks_state()
     }
@@ -361,9 +361,8 @@ impl Replica {
         !self.queue.is_empty() && self.machine().is_some()
     }
 
-    /// One entry, behind an unwind boundary (P13). Its answers go to their origins: from the
-    /// leader, and from the origin's own replica to itself. To boots that are over, as in a log
-    /// that is replayed, goes nothing.
+    /// Applies one entry, behind an unwind boundary (P13). The leader and the origin's own replica
+    /// produce the replies for an origin. Past incarnations, as in a replayed log, get no replies.
     fn apply(
         &mut self,
         entry: &Entry,
@@ -372,7 +371,7 @@ impl Replica {
     ) -> Result<(), Halt> {
         assert_eq!(entry.index, self.applied.next(), "entries are applied in order, without gaps");
         self.applied = entry.index;
-        // A core's own entries carry nothing for the machine, which counts them all the same.
+        // Raft's own entries have no payload for the machine, which still counts them.
         let payload = match entry.kind {
             EntryKind::Normal => entry.payload.bytes(),
             EntryKind::Empty | EntryKind::Configuration => &[],
@@ -408,7 +407,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes the answers of an entry to those who are told.
+    /// Queues the replies of the last applied entry for their origins.
     fn hand_out(&self, replies: &mut Replies) {
         let start = replies.store(self.answers.bytes()).start;
         for answer in &self.answers {
@@ -428,10 +427,10 @@ impl Replica {
         }
     }
 
-    /// The table is to be replaced by the snapshot `meta`, which is durable here.
+    /// Begins to replace the table with the snapshot `meta`, which is durable here.
     pub(crate) fn restore(&mut self, meta: SnapshotMeta) {
         self.queue.clear();
-        // A leader may be given the state that it lost; the first entry of its term is in there.
+        // A leader may receive the state that it lost, including the first entry of its term.
         if let Some(lead) = &mut self.lead {
             lead.open |= meta.term >= lead.term;
         }
@@ -445,16 +444,16 @@ impl Replica {
         let former =
             std::mem::replace(&mut self.state, loading(self.hash_seed, bytes_before, meta));
         if let State::Serving(mut machine) = former {
-            // It is freed while the new one is loaded: there may be no room for both.
+            // Free the old table while the new one loads: memory may not suffice for both.
             machine.clear();
             self.former.push(*machine);
         }
     }
 
-    /// What was being loaded can't be read: nothing is loaded until another snapshot comes, or
-    /// until the next attempt.
+    /// Handles an unreadable snapshot: loading stops until another snapshot arrives or the next
+    /// retry is due.
     pub(crate) fn lose_state(&mut self, now: Time) {
-        // Should it be readable after all, another one is better.
+        // Replace the snapshot even if a retry can read it.
         self.snapshot_damaged = true;
         self.next_attempt.put_off(now);
         self.queue.clear();
@@ -465,7 +464,7 @@ impl Replica {
         }
     }
 
-    /// What could not be read is to be read again.
+    /// Restarts loading the snapshot that was unreadable.
     pub(crate) fn attempt_again(&mut self) {
         self.next_attempt.at = Time::NEVER;
         if let State::Loading { next, asked, .. } = &mut self.state {
@@ -473,19 +472,19 @@ impl Replica {
         }
     }
 
-    /// Whether its snapshot is to be loaded and nothing was asked for.
+    /// Whether the snapshot must be loaded and no chunk has been requested.
     pub(crate) fn must_read(&self) -> bool {
         matches!(self.state, State::Loading { next: 0, asked: 0, .. })
     }
 
-    /// Whether chunks of its snapshot are on their way.
+    /// Whether reads of the snapshot's chunks are in flight.
     pub(crate) fn is_reading(&self) -> bool {
         matches!(self.state, State::Loading { asked: 1.., .. })
     }
 
-    /// The next chunk to ask for, with the index of its snapshot: at first only the first one,
-    /// which says how many there are; then so many ahead of the one to be loaded next, and what is
-    /// right behind the last one, which is nothing and says so.
+    /// Returns the snapshot index and number of the next chunk to request. The first chunk is read
+    /// alone, since it gives the chunk count. Then reads run up to `ahead` chunks ahead of loading,
+    /// and one past the last chunk, which marks the end.
     pub(crate) fn ask_chunk(&mut self, ahead: u32) -> Option<(Index, u32)> {
         let State::Loading { meta, next, chunks, asked, .. } = &mut self.state else { return None };
         let number = *asked;
@@ -494,7 +493,7 @@ impl Replica {
         wanted.then_some((meta.index, number))
     }
 
-    /// Whether what it had is being brought back, so that it will serve without help of others.
+    /// Whether the replica is restoring its state from its own disk, without help from peers.
     pub(crate) fn is_loading(&self) -> bool {
         match &self.state {
             State::Loading { .. } => !self.raft.lacks_state(),
@@ -503,17 +502,17 @@ impl Replica {
         }
     }
 
-    /// Whether its table is there, with all that was found at the start.
+    /// Whether the table is loaded, including all entries found at startup.
     pub(crate) fn is_loaded(&self) -> bool {
         self.machine().is_some() && !self.is_loading()
     }
 
-    /// The end of what was found at the start; its last entries may have been replaced by fewer.
+    /// The last index found at startup, or the log's last index if the log was truncated below it.
     fn found_until(&self) -> Index {
         self.found_until.min(self.raft.last_index())
     }
 
-    /// How much of what was found on disk is in the table, if not all.
+    /// The loaded percentage of the data found on disk; `None` unless loading is incomplete.
     pub(crate) fn loaded_percent(&self) -> Option<u8> {
         let (done, of) = match &self.state {
             State::Loading { .. } if self.raft.lacks_state() => return None,
@@ -530,8 +529,8 @@ impl Replica {
         (loading || done < of).then(|| percent.expect("a part of a whole is at most 100 %"))
     }
 
-    /// A chunk of the snapshot being loaded, which has so many. Gives the next one to be loaded, or
-    /// `None` when the table is complete.
+    /// Loads chunk `number` of a snapshot with `of` chunks. Returns the number of the next chunk,
+    /// or `None` when the table is complete.
     pub(crate) fn load(
         &mut self,
         index: Index,
@@ -557,7 +556,7 @@ impl Replica {
         Ok(None)
     }
 
-    /// Whether it is loading the snapshot at `index` and waits for chunk `number`.
+    /// Whether the replica is loading the snapshot at `index` and waits for chunk `number`.
     pub(crate) fn awaits_chunk(&self, index: Index, number: u32) -> bool {
         matches!(&self.state, State::Loading { meta, next, .. }
             if meta.index == index && *next == number)
@@ -574,7 +573,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
         .downcast_ref::<String>()
         .cloned()
         .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-        .unwrap_or_else(|| "a panic without words".to_string())
+        .unwrap_or_else(|| "a panic without a message".to_string())
 }
 
 #[cfg(test)]
@@ -588,11 +587,11 @@ mod tests {
     use super::*;
     use crate::single_node::Host;
 
-    /// A look ahead at an entry that no leader would make ended the process.
+    /// Regression: prefetching an entry that no leader would create ended the process.
     #[test]
     fn a_broken_entry_halts_its_shard_when_it_is_applied() {
         let mut host = Host::start(None, BTreeMap::new());
-        let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("it was founded");
+        let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("shard 1 exists");
         let State::Serving(machine) = &replica.state else { panic!("nothing is to be loaded") };
         let (stamp_ms, first) = (machine.clock_ms(), replica.applied.next());
         let tick = EntryWriter::new(TABLE_VERSION, stamp_ms, None);
@@ -605,7 +604,7 @@ mod tests {
         replica.on_committed(vec![entry(first, tick), entry(first.next(), broken)]);
         let (mut room, mut replies) = (usize::MAX, Replies::default());
         let halted = replica.apply_some(NodeId(1), &mut room, |_| true, &mut replies);
-        assert_eq!(halted.expect_err("no leader makes that").index, first.next());
+        assert_eq!(halted.expect_err("the entry is broken").index, first.next());
         assert!(replica.is_halted());
     }
 }

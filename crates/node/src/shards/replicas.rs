@@ -1,10 +1,10 @@
-//! The replicas of a node, and what every turn wants to know of all of them.
+//! The replicas of a node, with cached summaries of their state.
 //!
-//! Is there anything to apply, to propose or to free, and when is the next one due? A turn asks
-//! that again and again, and most replicas have slept since the last one. So the answers are kept,
-//! and only who was lent out to be changed is asked anew.
+//! A turn checks many times whether any replica has something to apply, propose or free, and when
+//! the next deadline is. Most replicas have been idle since the last turn. So the summaries are
+//! cached, and only those of mutably borrowed replicas are recomputed.
 //!
-//! Invariant: what is kept of a replica is what [`Glance::of`] says of it now.
+//! Invariant: a replica's cached summary equals the current result of [`Glance::of`].
 
 use std::cell::Cell;
 
@@ -20,64 +20,64 @@ use crate::small_map::SmallMap;
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
     all: SmallMap<ShardId, Seen>,
-    /// Those of each [`BLOCK`] places together, unless one may have changed: of a thousand few do
-    /// in a turn. Empty where there are no more than that.
+    /// The cached summary of each [`BLOCK`] replicas, since few of a thousand change in a turn.
+    /// Empty if the node has no more than one block.
     blocks: Vec<Cell<Option<Glance>>>,
-    /// All together, unless one may have changed.
+    /// The cached summary of all replicas; `None` if one may have changed.
     together: Cell<Option<Glance>>,
 }
 
-/// So many replicas are looked at together.
+/// The number of replicas that share a block summary.
 const BLOCK: usize = 32;
 
-/// A replica, and what is known of it unless it may have changed.
+/// A replica and its cached summary, which is `None` if the replica may have changed.
 #[derive(Debug)]
 struct Seen {
     replica: Replica,
     glance: Cell<Option<Glance>>,
 }
 
-/// What a turn wants to know of a replica, or of several: then whether it is so of any.
+/// A summary of one replica or several. For several, a flag is set if it holds for any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Glance {
-    /// When its core is to be woken; the earliest time of several.
+    /// The Raft core's deadline; the earliest of several.
     pub(crate) due: Time,
     /// Bytes of the log's entries; the sum of several.
     pub(crate) log_bytes: u64,
     /// Committed entries wait to be applied.
     pub(crate) has_backlog: bool,
-    /// What it had is being brought back.
+    /// The replica is restoring its state from disk.
     pub(crate) is_loading: bool,
-    /// Its table is not there, or not all of it.
+    /// The table is missing or incomplete.
     pub(crate) is_partial: bool,
-    /// It leads, and has something to ask its followers or to answer.
+    /// The leader has reads to confirm or serve, or a clock entry to propose.
     pub(crate) has_work: bool,
-    /// It leads, and so many commands wait to be proposed; the sum of several.
+    /// The number of commands that wait to be proposed; the sum of several.
     pub(crate) staged: usize,
-    /// So many it has proposed and not applied yet; the sum of several.
+    /// The number of commands proposed and not yet applied; the sum of several.
     pub(crate) under_way: usize,
-    /// It leads, and reads wait for commands that are not proposed.
+    /// The leader has reads that wait for unproposed commands.
     pub(crate) holds_reads: bool,
-    /// It leads, and has a key that expires.
+    /// The leader has a key that expires.
     pub(crate) expires: bool,
-    /// It has memory to free.
+    /// The replica has memory to free.
     pub(crate) has_garbage: bool,
-    /// Its snapshot on disk can't be read.
+    /// The snapshot on disk is unreadable.
     pub(crate) lacks_snapshot: bool,
-    /// It leads, and has a part in transactions over several shards.
+    /// The leader takes part in open cross-shard transactions.
     pub(crate) has_transactions: bool,
-    /// It leads, and keys have changed that clients wait for.
+    /// The leader has changed keys that blocked clients wait for.
     pub(crate) has_rings: bool,
-    /// When a client is late that was told of such a key.
+    /// The next timeout of a woken client.
     pub(crate) bells_at: Time,
-    /// It leads.
+    /// The replica leads.
     pub(crate) leads: bool,
-    /// It notes what happens to its keys.
+    /// The replica records keyspace events.
     pub(crate) notes_events: bool,
 }
 
 impl Glance {
-    /// That of no replica.
+    /// The summary of no replicas.
     const NOTHING: Self = Self {
         due: Time::NEVER,
         log_bytes: 0,
@@ -166,7 +166,7 @@ impl Seen {
 }
 
 impl Replicas {
-    /// What is so of all of them together.
+    /// The summary of all replicas.
     #[inline]
     pub(crate) fn glance(&self) -> Glance {
         self.together.get().unwrap_or_else(|| self.look())
@@ -197,8 +197,8 @@ impl Replicas {
         self.all.values_at(block * BLOCK..end)
     }
 
-    /// The shards of the replicas that are `wanted`, in order. What is wanted must be so of several
-    /// together if it is so of one.
+    /// The shards whose summary satisfies `wanted`, in order. If `wanted` holds for a replica, it
+    /// must hold for every combined summary that includes the replica.
     pub(crate) fn shards_of(&self, wanted: impl Fn(&Glance) -> bool) -> SmallVec<[ShardId; 16]> {
         let of = |seen: &Seen| wanted(&seen.glance()).then_some(seen.replica.shard);
         if self.blocks.is_empty() {
@@ -208,29 +208,29 @@ impl Replicas {
         blocks.flat_map(|block| self.in_block(block)).filter_map(of).collect()
     }
 
-    /// Panics unless what is kept is so.
+    /// Panics if a cached summary is stale.
     pub(crate) fn check(&self) {
         let is = |kept: &Cell<Option<Glance>>, now: Glance| kept.get().is_none_or(|it| it == now);
         let looked_at = |seen: &Seen| {
             let now = Glance::of(&seen.replica);
-            assert!(is(&seen.glance, now), "what is kept of a replica is so");
+            assert!(is(&seen.glance, now), "a replica's cached summary is current");
             now
         };
         for (number, block) in self.blocks.iter().enumerate() {
             let now = self.in_block(number).map(looked_at).fold(Glance::NOTHING, Glance::with);
-            assert!(is(block, now), "what is kept of some replicas together is so");
+            assert!(is(block, now), "a block's cached summary is current");
         }
         let now = self.all.values().map(looked_at).fold(Glance::NOTHING, Glance::with);
-        assert!(is(&self.together, now), "what is kept of all replicas together is so");
+        assert!(is(&self.together, now), "the cached summary of all replicas is current");
     }
 
-    /// That of a shard.
+    /// The replica of a shard.
     #[inline]
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Replica> {
         self.all.get(&shard).map(|seen| &seen.replica)
     }
 
-    /// That of a shard, to be changed.
+    /// The replica of a shard, mutably. Invalidates its cached summary.
     #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
         let place = self.all.place(&shard).ok()?;
@@ -241,20 +241,20 @@ impl Replicas {
         Some(self.all.at_mut(place).lend())
     }
 
-    /// Gives a shard its replica, in the place of any other.
+    /// Inserts a shard's replica, replacing any other.
     pub(crate) fn insert(&mut self, shard: ShardId, replica: Replica) {
         self.all.insert(shard, Seen { replica, glance: Cell::new(None) });
         self.look_anew();
     }
 
-    /// Takes that of a shard out.
+    /// Removes a shard's replica and returns it.
     pub(crate) fn remove(&mut self, shard: ShardId) -> Option<Replica> {
         let removed = self.all.remove(&shard);
         self.look_anew();
         removed.map(|seen| seen.replica)
     }
 
-    /// Any may have changed, and its place too.
+    /// Invalidates the combined summaries, since any replica or its position may have changed.
     fn look_anew(&mut self) {
         self.together.set(None);
         self.blocks.clear();
@@ -263,32 +263,32 @@ impl Replicas {
         }
     }
 
-    /// Forgets all.
+    /// Removes all replicas.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// How many there are.
+    /// The number of replicas.
     pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Whether there is none.
+    /// Whether the node has no replica.
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Their shards, in order.
+    /// The replicas' shards, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &ShardId> {
         self.all.keys()
     }
 
-    /// All of them, in the order of their shards.
+    /// The replicas, in the order of their shards.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Replica> {
         self.all.values().map(|seen| &seen.replica)
     }
 
-    /// All of them, to be changed.
+    /// The replicas, mutably. Invalidates their cached summaries.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
         self.look_anew();
         self.all.values_mut().map(Seen::lend)

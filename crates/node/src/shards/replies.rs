@@ -1,4 +1,4 @@
-//! What replicas on this node answer, gathered until it is handed to streams or peers.
+//! The replies of this node's replicas, buffered until they go to request queues or peers.
 
 use std::ops::Range;
 
@@ -12,58 +12,58 @@ use crate::transport::codec::RefusalReason;
 pub(crate) enum Answer {
     /// The reply of a write.
     Written {
-        /// The stream's epoch it was applied in.
+        /// The request queue's epoch in which the write was applied.
         epoch: u64,
-        /// Which.
+        /// The write's sequence number.
         seq: u64,
-        /// Its RESP3 bytes.
+        /// The reply's RESP3 bytes.
         reply: Range<usize>,
     },
-    /// The shard does not own the write's slot: it was not applied.
+    /// The shard does not own the write's slot: the write was not applied.
     NotOwner {
-        /// The stream's epoch.
+        /// The request queue's epoch.
         epoch: u64,
-        /// Which.
+        /// The write's sequence number.
         seq: u64,
     },
-    /// The origin's incarnation is below this: nothing of it is taken any more.
+    /// The origin's incarnation is too low: the shard accepts none of its writes any more.
     Fenced {
-        /// The stream's epoch.
+        /// The request queue's epoch.
         epoch: u64,
-        /// A write that was refused.
+        /// The sequence number of a rejected write.
         seq: u64,
-        /// The lowest that is taken.
+        /// The lowest incarnation that the shard accepts.
         min_incarnation: u64,
     },
     /// The reply of a read.
     Read {
-        /// Which.
+        /// The read's id.
         id: u64,
-        /// The epoch it was asked in.
+        /// The epoch in which the read was sent.
         epoch: u64,
-        /// Its RESP3 bytes; `None` where the shard does not own the slot.
+        /// The reply's RESP3 bytes; `None` if the shard does not own the slot.
         reply: Option<Range<usize>>,
     },
-    /// The replica does not lead, or not this stream, or has no room: nothing of this epoch from
-    /// `from_seq` on was or will be taken, and none of its open reads is answered.
+    /// The replica does not lead, rejects the epoch, is loading, or has a full disk. It accepts no
+    /// write of this epoch from `from_seq` on, and answers none of the epoch's pending reads.
     Refused {
         /// The epoch.
         epoch: u64,
-        /// The first write that was not taken.
+        /// The first write that was not accepted.
         from_seq: u64,
-        /// Why.
+        /// The reason.
         reason: RefusalReason,
     },
 }
 
-/// Answers in the order they were given.
+/// Answers in the order in which they were produced.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     /// The bytes of all replies.
     pub(crate) bytes: Vec<u8>,
-    /// Who gets what: a boot of a node, never a later one, whose numbers begin anew.
+    /// Each answer with its recipient: one incarnation of a node, as a later one reuses numbers.
     pub(crate) items: Vec<(ShardId, Origin, Answer)>,
-    /// What they have cost that does not show in their bytes, as bytes.
+    /// The cost of the replies beyond their length, in bytes.
     pub(crate) work: usize,
 }
 
@@ -73,16 +73,16 @@ impl Replies {
         self.items.push((shard, origin, answer));
     }
 
-    /// Appends `reply` to the bytes and gives its place.
+    /// Appends `reply` to the bytes and returns its range.
     pub(crate) fn store(&mut self, reply: &[u8]) -> Range<usize> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(reply);
         start..self.bytes.len()
     }
 
-    /// Forgets everything and keeps the memory, up to a bound.
+    /// Removes all replies and keeps the allocation, up to a limit.
     pub(crate) fn clear(&mut self) {
-        // What a round of long replies takes, so that the next one need not get it anew.
+        // Enough for a pass with long replies, so that the next pass need not allocate.
         const KEPT_BYTES: usize = 8 << 20;
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);

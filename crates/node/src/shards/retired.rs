@@ -1,4 +1,4 @@
-//! Replicas that this node has no more, and the sessions of nodes that have left.
+//! The removal of local replicas, and of the sessions of nodes that have left.
 
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
 use flotilla_shard::{MemberState, NodeId, ShardId};
@@ -8,7 +8,7 @@ use crate::event::Output;
 use crate::shards::Shards;
 use crate::shards::forwarded::CutChunk;
 
-/// A session of this boot number refuses every real boot of its node.
+/// A session with this incarnation rejects every real incarnation of its node.
 const FENCE: u64 = u64::MAX;
 
 impl Shards {
@@ -47,7 +47,7 @@ impl Shards {
         self.retired.contains(&shard)
     }
 
-    /// Has the log forget a shard, unless a snapshot file of it is still being finished.
+    /// Removes a shard from the log, unless one of its snapshot files is still being finished.
     pub(crate) fn remove_data(&mut self, cx: &mut Context, shard: ShardId) {
         let is_making = self.snapshots.making.as_ref().is_some_and(|it| it.shard == shard);
         if !is_making && !self.snapshots.receiving.contains_key(&shard) {
@@ -60,9 +60,9 @@ impl Shards {
         }
     }
 
-    /// In each shard that is led here, replaces the session of a node that has left by an empty one
-    /// of a boot that never comes. The shard drops the replies that it kept for that node, and
-    /// refuses a delayed write of it instead of applying that a second time.
+    /// In each shard led here, replaces the session of a node that has left by an empty session of
+    /// an unreachably high incarnation. The shard drops the replies that it kept for that node, and
+    /// refuses a delayed write of that node instead of applying it a second time.
     pub(crate) fn fence_left_nodes(&mut self, cx: &Context) {
         let nodes = (0..cx.members.nodes.len()).map(NodeId::at);
         for node in nodes.filter(|node| cx.members.state_of(*node) == MemberState::Left) {

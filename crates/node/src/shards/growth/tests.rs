@@ -1,4 +1,4 @@
-//! Which commands are refused for want of room, and when snapshots make some.
+//! Tests of the commands refused for lack of capacity, and of the snapshots that free space.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn host() -> Host {
     host
 }
 
-/// A disk of a gigabyte of which so much is free.
+/// A measurement of a 1 GiB disk with `free_bytes` free.
 fn disk(free_bytes: u64) -> Event<'static> {
     Event::Disk(DiskSpace {
         total_bytes: 1 << 30,
@@ -80,7 +80,7 @@ fn answers_keep_their_order_where_one_is_refused() {
     );
 }
 
-/// The log is half as long as the data before snapshots are due, and that may be all there is.
+/// Snapshots are normally due when the log is half the data size, which may be all free space.
 #[test]
 fn the_less_room_the_earlier_snapshots_are_made() {
     let mut host = host();
@@ -88,13 +88,13 @@ fn the_less_room_the_earlier_snapshots_are_made() {
     answer(&mut host, &format!("SET key {}", "x".repeat(100_000)));
     host.tell(disk(1 << 30));
     host.wait(500_000);
-    assert!(!made(&host), "a tenth of what makes them due");
+    assert!(!made(&host), "a tenth of the snapshot threshold");
     host.tell(memory((1 << 30) - 90_000));
     host.wait(500_000);
     assert!(made(&host));
 }
 
-/// Everything is deleted by one short entry, and the former snapshot still has all of it.
+/// One short entry deletes everything, while the previous snapshot still holds all the data.
 #[test]
 fn on_a_full_disk_a_delete_is_followed_by_a_snapshot() {
     let mut host = host();
@@ -110,7 +110,7 @@ fn on_a_full_disk_a_delete_is_followed_by_a_snapshot() {
     assert_eq!(answer(&mut host, "DEL key"), ":1\r\n");
     host.wait(1_000_000);
     assert!(stored(&host) < 10_000, "{}", stored(&host));
-    assert!(host.node.deadline() > host.now.time + 1_000, "and then it is quiet");
+    assert!(host.node.deadline() > host.now.time + 1_000, "the node is idle afterwards");
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn a_disk_that_others_can_do_without_bars_nobody_and_memory_always_does() {
     let short = Verdict::Short(Shortage::Disk(NodeId(2)));
     assert_eq!(told([ample, tight, tight]), Verdict::Grows);
     assert_eq!(told([ample, full, ample]), Verdict::GrowsWithout);
-    assert_eq!(told([ample, full, tight]), short, "the next one is full soon");
-    assert_eq!(told([ample, full, None]), short, "no majority is known to have room");
+    assert_eq!(told([ample, full, tight]), short, "the next disk is full soon");
+    assert_eq!(told([ample, full, None]), short, "no majority is known to have space");
     assert_eq!(told([None, None, ample]), Verdict::Grows);
     let out_of_memory = rooms(Room::Ample, Room::Full);
     assert_eq!(told([ample, ample, out_of_memory]), Verdict::Short(Shortage::Memory));

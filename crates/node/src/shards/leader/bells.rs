@@ -1,9 +1,9 @@
 //! The leader's side of blocking commands such as `BLPOP`: wakes clients when a key has data.
 //!
-//! A blocked client waits on its own node. That node registers a wake-up (a *bell*) with the leader
-//! of each shard that owns one of the keys. When a key has data, the leader notifies the node
-//! (*rings*), and the node executes the command like any other. So the leader pops nothing for a
-//! client that may be gone, and waiting costs no log entries.
+//! A blocked client waits on its own node. That node registers a wakeup with the leader of each
+//! shard that owns one of the keys. When a key has data, the leader notifies the node, and the node
+//! executes the command like any other. So the leader pops nothing for a client that may be gone,
+//! and waiting costs no log entries.
 //!
 //! The leader wakes a key's clients in the order in which they blocked, one per element. If a
 //! client does not execute its command within [`PATIENCE_MICROS`], the leader wakes the next one.
@@ -37,7 +37,7 @@ const BACKLOG: usize = 32;
 /// A blocked client. The client that blocked first sorts first.
 pub(crate) type Sleeper = (Since, NodeId);
 
-/// The wake-up registrations of a shard.
+/// The wakeup registrations of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Bells {
     all: BTreeMap<Sleeper, Bell>,
@@ -205,7 +205,7 @@ fn is_late(rung_at: Time, now: Time) -> bool {
     now.since(rung_at) >= PATIENCE_MICROS
 }
 
-/// Wake-ups of blocked clients, for all shards that this node leads.
+/// Wakeups of blocked clients, for all shards that this node leads.
 impl Shards {
     /// Sends a registration or its cancellation to a local or remote leader.
     pub(crate) fn tell_of_bell(&mut self, cx: &mut Context, node: NodeId, item: BellItem<'_>) {
@@ -216,7 +216,7 @@ impl Shards {
         }
     }
 
-    /// Handles a peer's packet: its registrations here, and wake-ups for this node's clients.
+    /// Handles a peer's packet: its registrations here, and wakeups for this node's clients.
     pub(crate) fn on_bells(
         &mut self,
         cx: &mut Context,
@@ -293,7 +293,7 @@ impl Shards {
     }
 }
 
-/// Sends wake-ups to the nodes of these clients.
+/// Sends wakeups to the nodes of these clients.
 pub(crate) fn ring(cx: &mut Context, shard: ShardId, sleepers: Vec<Sleeper>) {
     for (since, node) in sleepers {
         if node == cx.me {

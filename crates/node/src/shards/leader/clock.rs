@@ -387,7 +387,7 @@ mod tests {
             let mut host = host.restart();
             host.wait(1_000_000);
             let left = number(&mut host, "PTTL later");
-            assert!((1_900..=2_000).contains(&left), "it was down for seven seconds: {left}");
+            assert!((1_900..=2_000).contains(&left), "down for seven seconds: {left}");
             check_times(&mut host);
         }
     }

@@ -1,4 +1,4 @@
-//! The leader admits a stream's batches in order, without gaps, from the start of an epoch (P8).
+//! The leader admits an origin's batches in order, without gaps, from an epoch's start (P8).
 //!
 //! After the leader rejects one batch, it rejects the rest of that epoch; otherwise a later write
 //! would overtake an earlier one. The leader also rejects an epoch whose start it has not seen in
@@ -14,7 +14,7 @@ struct Epoch {
     broken: bool,
 }
 
-/// The latest epoch of each origin's stream in the leader's term.
+/// The latest epoch of each origin's request queue in the leader's term.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
     epochs: BTreeMap<Origin, Epoch>,
@@ -22,7 +22,7 @@ pub(crate) struct Intake {
 
 impl Intake {
     /// Whether the leader may accept a batch. `begins` means that the batch is the first of its
-    /// epoch, with the list of unsettled writes.
+    /// epoch, with the list of uncompleted writes.
     pub(crate) fn admits(&mut self, origin: Origin, number: u64, begins: bool) -> bool {
         match self.epochs.get_mut(&origin) {
             Some(epoch) if epoch.number == number => !epoch.broken,
@@ -66,11 +66,11 @@ mod tests {
     #[test]
     fn an_epoch_is_taken_from_its_beginning_and_in_order() {
         let mut intake = Intake::default();
-        assert!(!intake.admits(ORIGIN, 3, false), "its beginning went elsewhere");
-        assert!(!intake.admits(ORIGIN, 3, true), "what was refused stays refused");
+        assert!(!intake.admits(ORIGIN, 3, false), "the epoch began at another leader");
+        assert!(!intake.admits(ORIGIN, 3, true), "a refused epoch stays refused");
         assert!(intake.admits(ORIGIN, 4, true));
         assert!(intake.admits(ORIGIN, 4, false));
-        assert!(!intake.admits(ORIGIN, 3, true), "an older epoch is void");
+        assert!(!intake.admits(ORIGIN, 3, true), "an older epoch is refused");
         assert!(intake.admits_read(ORIGIN, 4, true));
         assert!(!intake.admits(ORIGIN, 6, false), "the beginning of epoch 6 is missing");
         assert!(!intake.admits_read(ORIGIN, 6, false), "so its reads may be out of order");

@@ -1,9 +1,9 @@
-//! What a leader proposes, and when.
+//! Group commit: when a leader proposes its staged commands, and when it proposes a clock entry.
 //!
-//! All that waits for a shard becomes one entry. Whatever is in it, an entry costs the same
-//! packets, writes and wake-ups on three nodes. So where many commands come, they wait until the
-//! entries before theirs are applied, and others join them meanwhile. Few commands wait for nobody,
-//! nor does an entry that is long already.
+//! All staged commands of a shard become one entry. An entry costs the same packets, writes and
+//! wakeups on three nodes, whatever its size. So under load, commands wait until the previous
+//! entries are applied, and later commands join them. A few commands are proposed at once, and so
+//! is a full batch.
 
 use std::collections::VecDeque;
 
@@ -20,14 +20,14 @@ use crate::shards::leader::Lead;
 use crate::shards::replica::{Replica, State};
 use crate::shards::replicas::Glance;
 
-/// So many commands are an entry that waits for no others.
+/// The number of staged commands that are proposed without waiting for more.
 const FULL_ENTRY: usize = 64;
-/// Where fewer commands than these wait or are under way, none waits for others.
+/// The minimum number of staged and in-flight commands for group commit to delay a proposal.
 const GATHERS_FROM: usize = 8;
-/// Commands wait for others no longer than this after the last proposal, microseconds.
+/// The group-commit window: the longest wait after the last proposal, microseconds.
 const GATHERED_MICROS: u64 = 1_000;
 
-/// Expiries are ticked for at most this often, microseconds.
+/// The minimum interval between clock entries for expiries, microseconds.
 const TICK_MICROS: u64 = 5_000;
 
 /// The commands that a leader has proposed and not applied yet, entry by entry.
@@ -35,7 +35,7 @@ const TICK_MICROS: u64 = 5_000;
 pub(crate) struct UnderWay {
     entries: VecDeque<Proposed>,
     commands: usize,
-    /// Nobody waits for the commands of entries up to this one any more.
+    /// Group commit no longer waits for the entries up to this index.
     given_up: Index,
 }
 
@@ -48,13 +48,13 @@ struct Proposed {
 }
 
 impl UnderWay {
-    /// An entry with so many commands is in the log.
+    /// Records an entry with `commands` commands that was appended to the log.
     pub(crate) fn add(&mut self, index: Index, commands: usize, at: Time) {
         self.entries.push_back(Proposed { index, at, commands });
         self.commands += commands;
     }
 
-    /// The entries up to this one are applied; `times` is to have how long they took.
+    /// Removes the entries up to `applied`, and records their commit times in `times`.
     pub(crate) fn settle(&mut self, applied: Index, now: Time, times: &mut Durations) {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= applied) {
             if entry.index > self.given_up {
@@ -64,21 +64,21 @@ impl UnderWay {
         }
     }
 
-    /// Nobody waits for these commands any more.
+    /// Stops group commit from waiting for the current in-flight commands.
     fn give_up(&mut self) {
         self.commands = 0;
         self.given_up = self.entries.back().map_or(self.given_up, |last| last.index);
     }
 
-    /// How many there are.
+    /// The number of in-flight commands that group commit waits for.
     pub(crate) fn commands(&self) -> usize {
         self.commands
     }
 }
 
 impl Shards {
-    /// Proposes one entry for all chunks of a shard, or a tick where one is due; then asks for the
-    /// reads of this turn.
+    /// Proposes one entry per shard for its staged batches, or a clock entry if one is due. Then
+    /// confirms the reads of this turn.
     pub(crate) fn propose(&mut self, cx: &mut Context, now: Now) {
         let replicas = self.replicas.glance();
         if !replicas.has_work && replicas.staged == 0 && !replicas.expires {
@@ -97,7 +97,7 @@ impl Shards {
         }
     }
 
-    /// Whether what waits to be proposed waits on: for others, until the last entries are applied.
+    /// Whether staged commands keep waiting for more, until the in-flight entries are applied.
     fn gathers_entry(&self, now: Time) -> bool {
         let Glance { staged, under_way, holds_reads, .. } = self.replicas.glance();
         under_way > 0
@@ -107,8 +107,8 @@ impl Shards {
             && now.since(self.proposed_at) < GATHERED_MICROS
     }
 
-    /// What waits is proposed now. What it waited for in vain, since a majority is slow or gone, is
-    /// not waited for again.
+    /// Ends the group-commit window. If the window timed out, because a majority is slow or gone,
+    /// later batches no longer wait for the entries still in flight.
     fn end_gathering(&mut self, now: Time) {
         if now.since(self.proposed_at) >= GATHERED_MICROS && self.replicas.glance().under_way > 0 {
             for shard in self.replicas.shards_of(|it| it.under_way > 0) {
@@ -121,7 +121,7 @@ impl Shards {
         self.proposed_at = now;
     }
 
-    /// When what waits to be proposed waits no longer: at once if it does not wait for others.
+    /// The time at which the staged commands are proposed: now, unless group commit delays them.
     pub(crate) fn next_entry_at(&self, cx: &Context) -> Time {
         let now = cx.last_now.time;
         match self.replicas.glance().staged {
@@ -131,7 +131,7 @@ impl Shards {
         }
     }
 
-    /// Whether an entry of a shard is due, or might be if the time has come.
+    /// Whether a shard needs an entry now, or may need one for an expiry.
     fn may_propose(&self, shard: ShardId) -> bool {
         let Some(replica) = self.replicas.get(shard) else { return false };
         let expires = replica.machine().and_then(Machine::next_expiry_ms).is_some();
@@ -165,15 +165,15 @@ impl Shards {
         }
     }
 
-    /// Whether a shard led here needs an entry only for its clock: a read waits for an expiry, or
-    /// the earliest expiry has come and nothing else is on its way (P9).
+    /// Whether a shard led here needs a clock entry: a read waits for an expiry, or the earliest
+    /// expiry has come and no other entry is in flight (P9).
     fn tick_is_due(&mut self, shard: ShardId, clock_ms: Option<u64>, now: Now) -> bool {
         let Some(replica) = self.replicas.get_mut(shard) else { return false };
         let quiet = replica.applied == replica.raft.last_index();
         let expiry_ms = replica.machine().and_then(Machine::next_expiry_ms);
         let Some(lead) = &mut replica.lead else { return false };
         let expired = expiry_ms.zip(clock_ms).is_some_and(|(expiry, clock)| expiry <= clock);
-        // Nobody waits for it: a full disk is spared it.
+        // No client waits for this entry, so skip it on a full disk.
         let due = quiet
             && expired
             && lead.shortage == Shortage::None
@@ -184,7 +184,7 @@ impl Shards {
         due || lead.wants_tick()
     }
 
-    /// When the next expiry may want a tick.
+    /// The time at which the next expiry may need a clock entry.
     pub(crate) fn next_tick_at(&self, cx: &Context) -> Time {
         if !self.replicas.glance().expires {
             return Time::NEVER;
@@ -214,7 +214,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// Its client has heard how short replies are, and may ask much at once.
+    /// Starts a node that has learned that its client's replies are short, so it pipelines deeply.
     fn host() -> Host {
         let mut host = Host::start(None, BTreeMap::new());
         (0..40).for_each(|_| host.ask("SET k 0"));
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn commands_that_are_given_up_count_no_more() {
         let (mut under_way, mut times) = (UnderWay::default(), Durations::default());
-        // The second one is a tick.
+        // The second entry is a clock entry.
         for (index, commands) in [(1, 3), (2, 0), (3, 4)] {
             under_way.add(Index(index), commands, Time(0));
         }
@@ -237,8 +237,8 @@ mod tests {
         assert_eq!([left(1), left(3), left(4)], [5, 5, 0]);
     }
 
-    /// So many commands come, and the turn ends; how many entries the log has then, and what is to
-    /// be written.
+    /// Sends `commands` commands and ends the turn. Returns the last log index and the sequence
+    /// number of the turn's write.
     fn after(host: &mut Host, commands: usize) -> (u64, Option<u64>) {
         after_bytes(host, &b"INCR k\r\n".repeat(commands))
     }
@@ -246,7 +246,7 @@ mod tests {
     fn after_bytes(host: &mut Host, bytes: &[u8]) -> (u64, Option<u64>) {
         host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
         let write = host.node.end_turn(host.now, &mut Vec::new());
-        let replica = host.node.shards.replicas.get(SHARD).expect("it is here");
+        let replica = host.node.shards.replicas.get(SHARD).expect("the replica exists");
         (replica.raft.last_index().0, write.map(|batch| batch.sequence))
     }
 
@@ -254,22 +254,22 @@ mod tests {
     fn commands_wait_for_the_entry_before_theirs_and_not_for_long() {
         let mut host = host();
         let (first, write) = after(&mut host, 7);
-        assert_eq!(after(&mut host, 1).0, first, "others may come");
+        assert_eq!(after(&mut host, 1).0, first, "the command waits for more");
         assert_eq!(host.node.deadline(), host.now.time + GATHERED_MICROS);
         host.now.time = host.now.time + GATHERED_MICROS;
         assert_eq!(after(&mut host, 0).0, first + 1);
         assert_eq!(after(&mut host, FULL_ENTRY - 1).0, first + 1);
-        assert_eq!(after(&mut host, 1).0, first + 2, "it is long enough");
+        assert_eq!(after(&mut host, 1).0, first + 2, "the batch is full");
         assert_eq!(after(&mut host, 1).0, first + 2);
         let written = |sequence| Event::Written { sequence, durable_through: sequence };
         host.node.handle(host.now, written(write.expect("an entry is to be written")));
         let (last, write) = after(&mut host, 0);
-        assert_eq!(last, first + 2, "the later ones are under way");
-        host.node.handle(host.now, written(write.expect("they are to be written")));
-        assert_eq!(after(&mut host, 0).0, first + 3, "nothing is under way");
+        assert_eq!(last, first + 2, "later entries are in flight");
+        host.node.handle(host.now, written(write.expect("more entries are to be written")));
+        assert_eq!(after(&mut host, 0).0, first + 3, "no entry is in flight");
     }
 
-    /// One shard without a majority held up all others, by a millisecond for each command.
+    /// Regression: one shard without a majority delayed all others by a millisecond per command.
     #[test]
     fn what_was_waited_for_in_vain_is_not_waited_for_again() {
         let mut host = host();
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(after(&mut host, 1).0, first + 2);
     }
 
-    /// A connection's write and read of the table in one packet held up the reads of all others.
+    /// Regression: a pipelined write and whole-table read delayed the reads of all other clients.
     #[test]
     fn reads_wait_for_no_others_to_come() {
         let mut host = host();

@@ -55,7 +55,7 @@ mod tests {
         host.wait(1_000_000);
         let index_of = |shard: &ShardId| snapshot(&host, *shard);
         let shard = [ShardId(1), ShardId(2)].into_iter().max_by_key(index_of);
-        let shard = shard.expect("there are two");
+        let shard = shard.expect("there are two shards");
         assert!(snapshot(&host, shard) > Index(0), "so many bytes make a snapshot due");
         (host, shard)
     }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     fn last(host: &Host, shard: ShardId) -> Index {
-        host.node.core(shard).expect("it is here").last_index()
+        host.node.core(shard).expect("the replica exists").last_index()
     }
 
     #[test]

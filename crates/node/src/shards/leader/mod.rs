@@ -1,4 +1,4 @@
-//! A leader's request state: write batches (*chunks*) to propose and reads to serve.
+//! A leader's request state: write batches to propose and reads to serve.
 //!
 //! All batches of a turn become one Raft entry (P8). A read waits for a quorum round (Raft's
 //! `ReadReady`), unless it carries a confirming term (`Word`) that completes a quorum (P6). A read
@@ -47,7 +47,7 @@ const WALK_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
 /// The longest batch that may use the reserve of a full disk to release locks.
 const URGENT_BYTES_MAX: usize = 16 << 10;
-/// Placeholder for the index of a clock entry (tick) that is not proposed yet.
+/// Placeholder for the index of a clock entry that is not proposed yet.
 const TICK: Index = Index(u64::MAX);
 
 /// A write batch that waits to be proposed.
@@ -65,11 +65,11 @@ struct Staged {
 /// A pending read at the leader.
 #[derive(Debug)]
 pub(crate) struct LeaderRead {
-    /// The origin of the read's stream.
+    /// The origin of the read's request queue.
     pub(crate) origin: Origin,
-    /// The stream's epoch.
+    /// The request queue's epoch.
     pub(crate) epoch: u64,
-    /// The read's number in the stream.
+    /// The read's number in the request queue.
     pub(crate) id: u64,
     /// The command's slot, or `WHOLE_SHARD`.
     pub(crate) slot: u16,
@@ -122,17 +122,17 @@ pub(crate) struct Lead {
     pub(crate) ticked_at: Time,
     /// How the leader reacts to a full disk.
     pub(crate) shortage: Shortage,
-    /// An entry takes no further batch once it has this many bytes.
+    /// An entry accepts no further batch once it has this many bytes.
     entry_bytes: usize,
     /// Whether writes wait, so that a replica can catch up.
     pub(crate) is_delayed: bool,
     intake: Intake,
-    /// The Raft core rejected the last proposal as busy; staged batches wait until it has room.
+    /// The Raft core rejected the last proposal as busy; staged batches wait until it has capacity.
     blocked: bool,
     staged: Vec<Staged>,
     /// The number of the next batch.
     next_chunk: u64,
-    /// How many of `staged` are in the entry built last.
+    /// The number of `staged` batches in the entry built last.
     in_entry: usize,
     /// The recent proposals, for group commit.
     pub(crate) under_way: UnderWay,
@@ -141,7 +141,7 @@ pub(crate) struct Lead {
     /// Confirmed reads that wait to be served. Each node's reads are in arrival order.
     ready: VecDeque<Group>,
     held_up: HeldUp,
-    /// The wake-up registrations of clients blocked on this shard's keys.
+    /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) bells: Bells,
     hot_keys: HotKeys,
     next_request: u64,
@@ -154,7 +154,7 @@ pub(crate) struct Lead {
 }
 
 impl Lead {
-    /// Creates the state for a new term. An entry takes no further batch beyond `entry_bytes`.
+    /// Creates the state for a new term. An entry accepts no further batch beyond `entry_bytes`.
     pub(crate) fn new(term: Term, entry_bytes: usize) -> Self {
         Self {
             term,
@@ -289,7 +289,7 @@ impl Lead {
         self.staged.first().is_some_and(|first| first.number < read.before)
     }
 
-    /// Allows proposals again, since the Raft core may have room.
+    /// Allows proposals again, since the Raft core may have capacity.
     pub(crate) fn unblock(&mut self) {
         self.blocked = false;
     }
@@ -330,7 +330,7 @@ impl Lead {
     }
 
     /// Handles a proposal that the Raft core rejected as busy. The batches stay staged; the
-    /// origins' limits on unsettled requests bound their size.
+    /// origins' limits on uncompleted requests bound their size.
     pub(crate) fn on_busy(&mut self) {
         self.blocked = true;
     }
@@ -393,7 +393,7 @@ impl Lead {
 
     /// Serves the reads whose index is applied, in order, up to a byte budget. If a read's key
     /// expires between the applied clock and the leader's clock, the read's group first waits for
-    /// one `Tick` (P9).
+    /// one clock entry (P9).
     pub(crate) fn serve(
         &mut self,
         shard: ShardId,
@@ -625,7 +625,7 @@ mod tests {
         let entry = lead.entry(None, &machine, 0);
         lead.on_busy();
         assert!(replies.items.is_empty(), "its origin would send everything again");
-        assert!(!lead.has_staged(), "there is no room yet");
+        assert!(!lead.has_staged(), "the core is still busy");
         lead.unblock();
         assert!(lead.has_staged());
         assert_eq!(lead.entry(None, &machine, 0), entry);
@@ -668,7 +668,7 @@ mod tests {
         lead.take_words(Index(9), |_| Some(Index(5)));
         assert!(lead.has_asked() && !lead.has_servable(Index(4)));
         lead.serve(SHARD, Index(5), &machine, None, &mut replies);
-        assert_eq!(served(&mut replies), [1, 3], "nobody speaks for another node's read");
+        assert_eq!(served(&mut replies), [1, 3], "another node's read is not confirmed");
         let next = lead.begin_round(Index(9));
         lead.on_read_ready(round, Index(5));
         lead.on_read_ready(next, Index(5));

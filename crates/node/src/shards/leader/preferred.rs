@@ -1,12 +1,12 @@
-//! Leadership goes home: a shard prefers a node, the first of its replicas. Another one that leads
-//! it hands it over after a while, if that node keeps up.
+//! Transfers leadership back to a shard's preferred leader, the first of its replicas. Any other
+//! leader starts the transfer after a delay, if the preferred replica keeps up.
 //!
-//! After a failure leaders are where chance has put them: too many on one node, or on many nodes of
-//! one machine, where each more costs packets, wake-ups and writes.
+//! After a failure, leaders are placed by chance: too many on one node, or spread over many nodes
+//! of one machine, where each further node costs packets, wakeups and writes.
 //!
-//! Invariants: a lead that somebody has handed over is not handed back soon, since there was a
-//! reason; after each attempt, whether it failed or the lead came back, the next one waits twice as
-//! long. Both are forgotten after a while.
+//! Invariants: a leadership that was transferred on purpose is not transferred back soon; after
+//! each attempt, whether it failed or the leadership came back, the delay doubles. Both expire
+//! after a while.
 
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{Membership, ShardId};
@@ -16,36 +16,36 @@ use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
-/// However often a lead comes back, it waits at most so many times as long as at first.
+/// The longest delay, as a multiple of the initial delay.
 const WAITS_MAX: u64 = 64;
 
-/// After a change of the map a leader waits for one of this many parts of the usual time.
+/// After a change of the cluster map the delay is the usual one divided by this number.
 const SOON_PARTS: u64 = 20;
 
-/// What this node leads in the place of others, or has led.
+/// The shards that this node leads, or has led, instead of their preferred leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Away(SmallMap<ShardId, Stay>);
 
-/// A shard that prefers another node.
+/// The transfer schedule of a shard that prefers another node.
 #[derive(Clone, Copy, Debug)]
 struct Stay {
-    /// When this node got the lead last.
+    /// The time at which this node last became leader.
     since: Time,
-    /// When it hands it over, if it still has it.
+    /// The time of the next transfer attempt, if this node still leads.
     until: Time,
-    /// How long it waits for that, microseconds.
+    /// The current delay, microseconds.
     waits: u64,
-    /// How long at most.
+    /// The longest delay, microseconds.
     most: u64,
 }
 
 impl Away {
-    /// When something is to be handed over.
+    /// The time of the next transfer attempt.
     pub(crate) fn deadline(&self) -> Time {
         self.0.values().map(|stay| stay.until).min().unwrap_or(Time::NEVER)
     }
 
-    /// This node leads a shard that prefers another one; `was_handed` if somebody wanted it to.
+    /// Schedules a shard's transfer. `was_handed` means that this node was made leader on purpose.
     fn begin(&mut self, shard: ShardId, was_handed: bool, first: u64, now: Time) {
         let most = first * WAITS_MAX;
         let before = self.0.get(&shard).filter(|stay| now.since(stay.since) <= 2 * most);
@@ -57,7 +57,7 @@ impl Away {
         self.0.insert(shard, Stay { since: now, until: now + waits, waits, most });
     }
 
-    /// The shards whose time has come. They are asked about again as much later.
+    /// Returns the shards that are due, and schedules their next check after the same delay.
     fn take_due(&mut self, now: Time) -> Vec<ShardId> {
         let due = self.0.iter_mut().filter(|(_, stay)| stay.until <= now);
         due.map(|(shard, stay)| {
@@ -67,8 +67,8 @@ impl Away {
         .collect()
     }
 
-    /// The shard is handed over now: its writes wait for that. If it fails, or the lead comes back,
-    /// it is not done again so soon.
+    /// Records a transfer attempt and doubles the delay, since each attempt stalls the shard's
+    /// writes and may fail or be undone.
     fn hand_over(&mut self, shard: ShardId, now: Time) {
         if let Some(stay) = self.0.get_mut(&shard) {
             stay.waits = (stay.waits * 2).min(stay.most);
@@ -76,7 +76,7 @@ impl Away {
         }
     }
 
-    /// The shard is led by somebody else now.
+    /// Cancels the transfer of a shard that another node leads now.
     fn end(&mut self, shard: ShardId) {
         if let Some(stay) = self.0.get_mut(&shard) {
             stay.until = Time::NEVER;
@@ -85,7 +85,7 @@ impl Away {
 }
 
 impl Shards {
-    /// A replica here has begun to lead.
+    /// Schedules the transfer to the preferred leader after a local replica has become leader.
     pub(crate) fn note_away(
         &mut self,
         cx: &mut Context,
@@ -98,7 +98,7 @@ impl Shards {
         let Some(home) = replica.home(&cx.members).filter(|home| *home != replica.id) else {
             return;
         };
-        // A node that hands over since it stops wants its shards back after its restart.
+        // A node that transfers leadership because it stops wants its shards back after a restart.
         let peer = replica.node_of(home).and_then(|node| cx.peers.map.get(&node));
         let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
         if first > 0 {
@@ -106,7 +106,7 @@ impl Shards {
         }
     }
 
-    /// The map has changed: shards with a new placement go to their preferred leaders soon.
+    /// After a map change, schedules early transfers for the shards with a new placement.
     pub(crate) fn follow_preferred_leaders(
         &mut self,
         cx: &Context,
@@ -142,7 +142,7 @@ impl Shards {
         true
     }
 
-    /// Hands over what is due, to nodes that are fit to lead. Others are asked about again later.
+    /// Starts the due transfers to preferred leaders that are fit to lead, and postpones the rest.
     pub(crate) fn lead_home(&mut self, cx: &mut Context, now: Now) {
         if now.time < self.away.deadline() {
             return;
@@ -183,14 +183,14 @@ mod tests {
             assert_eq!(away.take_due(now), []);
             now = now + waits;
             assert_eq!(away.take_due(now), [SHARD]);
-            assert_eq!(away.deadline(), now + waits, "its home is asked about again");
+            assert_eq!(away.deadline(), now + waits, "the transfer is retried");
             away.hand_over(SHARD, now);
             away.end(SHARD);
             assert_eq!(away.deadline(), Time::NEVER);
         }
         now = now + 1_300;
         away.begin(SHARD, false, 10, now);
-        assert_eq!(away.deadline(), now + 10, "that was long ago");
+        assert_eq!(away.deadline(), now + 10, "the backoff has expired");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A replica that gets a snapshot catches up in the end, however much clients write (P24).
+//! A replica that gets a snapshot eventually catches up, however much clients write (P24).
 //!
 //! A *copy* lasts from the first chunk of the snapshot until the receiver keeps up with the log and
 //! votes. The leader keeps the log for that long, within one budget for the whole node.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | not at all | sends at its rate, which it halves while commits take twice their usual time |
 //! | in part | sends as fast as it can |
-//! | half | delays the writes of the shards that are copied, the more the less is left |
+//! | half | delays the writes of the copied shards, increasingly as the budget shrinks |
 //! | completely | drops the log; the receiver needs another snapshot |
 //!
 //! A copy that makes no progress is given up, so that a broken disk costs neither memory nor speed.
@@ -29,11 +29,11 @@ const STALLED_TIMEOUTS: u64 = 75;
 const MOVING_TIMEOUTS: u64 = 10;
 /// Delayed writes would use up the rest of the budget in this many seconds.
 const SECONDS_LEFT: u64 = 12;
-/// One entry delays the next by this much at most, microseconds: far less than requests are held.
+/// The longest delay of one entry, microseconds: far less than the request timeout.
 const DELAY_MICROS_MAX: u64 = 250_000;
 /// The rate of copies is adapted this often, microseconds.
 const ADAPT_EVERY: u64 = 500_000;
-/// The rate is halved at most this often: from 64 MiB/s to 16.
+/// The maximum number of times that the rate is halved: from 64 MiB/s to 16.
 const HALVINGS_MAX: u32 = 2;
 
 /// The copies of shards that are led here.
@@ -42,22 +42,22 @@ pub(crate) struct CatchUp {
     copies: BTreeMap<(ShardId, ReplicaId), Copy>,
     /// The shards whose writes are delayed.
     delays: BTreeMap<ShardId, Delay>,
-    /// When progress is looked at next.
+    /// The time of the next progress check.
     look_at: Time,
-    /// The nodes to which a copy has stalled, and until when the planner is told so.
+    /// The nodes to which a copy has stalled, and until when the planner gets that report.
     stalled: BTreeMap<NodeId, Time>,
     rate: Rate,
 }
 
 #[derive(Debug)]
 struct Copy {
-    /// Chunks sent and entries matched at the last look.
+    /// Chunks sent and entries matched at the last check.
     progress: (u32, Index),
     moved_at: Time,
-    /// The leader's commit index at the last look.
+    /// The leader's commit index at the last check.
     commit: Index,
-    /// Whether the copy has stalled or used up the budget. No log is kept for it until the next
-    /// snapshot is on its way.
+    /// Whether the copy has stalled or used up the budget. The leader keeps no log for the copy
+    /// until it sends the next snapshot.
     is_given_up: bool,
 }
 
@@ -81,7 +81,7 @@ struct Rate {
 }
 
 impl CatchUp {
-    /// A snapshot is on its way to a replica.
+    /// Begins to track a copy when a snapshot is being sent to a replica.
     pub(crate) fn begin(&mut self, key: (ShardId, ReplicaId), now: Time) {
         let copy = Copy {
             progress: (0, Index(0)),
@@ -94,7 +94,7 @@ impl CatchUp {
         }
     }
 
-    /// When there is something to do.
+    /// The time of the next progress check or the end of a write delay, whichever is first.
     pub(crate) fn deadline(&self, now: Time) -> Time {
         if self.copies.is_empty() {
             return Time::NEVER;
@@ -127,8 +127,8 @@ impl Shards {
         shards.dedup();
         let (left, budget) = self.copy_budget(cx);
         if left == 0 && self.catch_up.copies.values().any(|copy| !copy.is_given_up) {
-            let text = "a replica does not catch up: the log that was kept for it is dropped, and \
-                        it gets another snapshot";
+            let text = "a replica does not catch up: the leader drops the log kept for it, and \
+                        sends another snapshot";
             cx.notice(Notice::Warning(text.to_owned()));
             self.catch_up.copies.values_mut().for_each(|copy| copy.is_given_up = true);
         } else if now.time >= self.catch_up.look_at {
@@ -151,8 +151,8 @@ impl Shards {
         }
     }
 
-    /// The bytes that are left of the budget, and the budget: the log may be so much longer than
-    /// it gets without any copy.
+    /// The remaining bytes of the budget, and the whole budget: the amount by which the log may
+    /// exceed its size without any copy.
     pub(crate) fn copy_budget(&self, cx: &Context) -> (u64, u64) {
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
         let budget = cx.options.catch_up_bytes.max(data / 2);
@@ -227,7 +227,7 @@ impl Shards {
         });
     }
 
-    /// Lets a shard append so many bytes per second; any number if there is no rate.
+    /// Limits a shard's appends to `bytes_per_second`; `None` removes the limit.
     fn delay_writes(&mut self, shard: ShardId, bytes_per_second: Option<u64>, now: Time) {
         let delays = &mut self.catch_up.delays;
         let replica = self.replicas.get_mut(shard);

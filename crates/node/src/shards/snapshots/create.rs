@@ -1,4 +1,4 @@
-//! Making a snapshot of this node's own table, a slice a turn (P11).
+//! Creates snapshots of this node's own tables, one slice per turn (P11).
 
 use flotilla_kv::SlotSet;
 use flotilla_raft::{Body, Index, Term, Time};
@@ -12,31 +12,31 @@ use crate::shards::snapshots::{
     FULL_FACTOR, HURRY_FACTOR, Making, SENDING_FACTOR, STILL_MICROS, WALK_BYTES, paced,
 };
 
-/// How long a log is that makes snapshots due, bytes.
+/// The size of a log that makes snapshots due, and its thresholds, bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogSize {
     log: u64,
-    /// How much makes them due.
+    /// The snapshot threshold: the log size at which snapshots are due.
     due: u64,
-    /// What all tables take, bytes.
+    /// The total size of all tables, bytes.
     tables: u64,
-    /// Whether that is so only since there is little room: a snapshot makes some.
+    /// Whether snapshots are due only because capacity is low, and a snapshot frees some.
     is_early: bool,
-    /// How much is too much. `None` while a table is loaded for the first time: how much data there
-    /// is, and so how long logs may be, is not known then.
+    /// The size at which the log is full. `None` while a table loads for the first time, since the
+    /// data size, and so the limit, is unknown then.
     full: Option<u64>,
 }
 
 impl LogSize {
-    /// Whether it is so many times what makes snapshots due.
+    /// Whether the log is at least `factor` times the snapshot threshold.
     pub(crate) fn is_times(&self, factor: u64) -> bool {
         self.log >= self.due * factor
     }
 
-    /// Whether the log grows too fast for the usual rate. It had some room when it was `before` and
-    /// the snapshots were begun, until it is [`HURRY_FACTOR`] times what makes them due: of that
-    /// less is left than `unwritten` is of all tables. Without room it does, whatever is left to
-    /// write: a snapshot has more than its table.
+    /// Whether the log grows too fast for the usual write rate. Snapshots began at log size
+    /// `before`, with some headroom up to [`HURRY_FACTOR`] times the threshold. True if the share
+    /// of headroom left is less than the `unwritten` share of all tables. Always true without
+    /// headroom, whatever is left to write: a snapshot holds more than its table.
     fn outruns(&self, before: u64, unwritten: u64) -> bool {
         let [room, all_room] = [self.log, before.max(self.due)]
             .map(|log| (self.due * HURRY_FACTOR).saturating_sub(log));
@@ -45,21 +45,21 @@ impl LogSize {
         room == 0 || room * tables < unwritten * all_room
     }
 
-    /// From how many committed bytes on a replica adds nothing to a log that is full: those with
-    /// the average, since snapshots of them are what makes room. Committed ones, since for these
-    /// alone nothing has to be taken first; who has something to repair may need more for that.
+    /// The committed bytes from which a replica adds no entries to a full log: the average, since
+    /// snapshots of those replicas free the most. Only committed bytes count, because a snapshot
+    /// can cover them without further entries; a replica under repair may need more entries.
     fn full_from(&self, replicas: u64) -> Option<u64> {
         self.full.filter(|full| self.log >= *full)?.checked_div(replicas)
     }
 }
 
 impl Shards {
-    /// One slice of the snapshot being made; begins the next one that is due.
+    /// Serializes one slice of the current snapshot, or begins the next one that is due.
     pub(crate) fn walk_snapshot(&mut self, cx: &mut Context, now: Now) {
         let size = self.log_size(cx);
         let replicas = self.replicas.len() as u64;
         let waits = self.snapshots.making.is_none() && now.time < self.snapshots.not_before;
-        // While there is no room for snapshots the log has to do: a quorum may need this node.
+        // While snapshots lack disk space, the log keeps growing: a quorum may need this node.
         self.snapshots.full_from =
             size.filter(|_| !waits).and_then(|size| size.full_from(replicas));
         if self.snapshots.making.is_none() && !waits {
@@ -84,7 +84,7 @@ impl Shards {
         if let Some(part) = walked.part {
             let content = std::mem::take(&mut making.chunk);
             let rate = cx.options.snapshot_write_bytes_per_second;
-            // Parts that were written in a hurry are not paid for by a pause afterwards.
+            // Parts written above the rate limit cause no pause afterwards.
             let from = if making.hurries { now.time } else { making.walk_at };
             making.walk_at = paced(from, content.len() as u64, rate, now.time);
             making.written += content.len() as u64;
@@ -106,7 +106,7 @@ impl Shards {
         }
     }
 
-    /// When the walk goes on, or the next one begins.
+    /// The time of the next slice, or of the start of the next snapshot.
     pub(crate) fn next_walk_at(&self) -> Time {
         match &self.snapshots.making {
             Some(making) if making.can_walk() && making.hurries => Time(0),
@@ -142,8 +142,8 @@ impl Shards {
         }
     }
 
-    /// Whether the next snapshot of a shard waits, since it would replace one that is being sent or
-    /// is about to be. It waits while the budget for copies lasts and the disk has room.
+    /// Whether a shard's next snapshot must wait, since it would replace one that is being sent or
+    /// is about to be. The snapshot waits while the copy budget and the disk space last.
     fn is_travelling(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
         let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STILL_MICROS;
         let has_room = || !size.is_early && self.copy_budget(cx).0 > 0;
@@ -151,14 +151,14 @@ impl Shards {
             && (!size.is_times(SENDING_FACTOR) || has_room())
     }
 
-    /// How long the log is, if that is enough to make snapshots due. Where it could not grow by as
-    /// much again, that is enough.
+    /// The log's size, if snapshots are due. They are also due if the remaining capacity would not
+    /// let the log grow by as much again.
     #[inline]
     pub(crate) fn log_size(&self, cx: &Context) -> Option<LogSize> {
         let log = self.replicas.glance().log_bytes.max(self.snapshots.on_disk.grown());
         let (least, room) =
             (cx.options.snapshot_log_bytes, self.growth.log_room.unwrap_or(u64::MAX));
-        // With little room it counts, too, what was deleted and is still in snapshots.
+        // With low capacity, deleted data that snapshots still hold counts too.
         let may_be_early = log > 0 && log + self.growth.stale_bytes(0) >= room;
         if log < least && !may_be_early {
             return None;
@@ -179,12 +179,12 @@ impl Shards {
         let (usual, full) = (limit(tables), known.map(|data| limit(data) * FULL_FACTOR));
         let is_early = log < usual;
         let is_due = !is_early || (may_be_early && log + self.growth.stale_bytes(tables) >= room);
-        // What is being sent to a follower stands in the way only while there is other room.
+        // A transfer to a follower delays the snapshot only while the disk is not full.
         let due = if is_early && self.growth.wants_room() { 0 } else { usual.min(log) };
         is_due.then_some(LogSize { log, due, tables, is_early, full })
     }
 
-    /// What the snapshots that are due have still to write, at most.
+    /// An upper bound on the bytes that the due snapshots have yet to write.
     fn unwritten_bytes(&self) -> u64 {
         let making = self.snapshots.making.as_ref();
         let due = self.snapshots.due.iter().chain(making.map(|making| &making.shard));
@@ -192,15 +192,15 @@ impl Shards {
         tables.sum::<u64>().saturating_sub(making.map_or(0, |making| making.written))
     }
 
-    /// Whether a replica takes no entries of its leader's now: a follower that has much to catch up
-    /// with gets it faster than it can drop what was before.
+    /// Whether a replica accepts no entries from its leader now. A follower that is far behind
+    /// receives entries faster than it can compact its log.
     pub(crate) fn has_full_log(&self, shard: ShardId) -> bool {
         self.snapshots.full_from.is_some_and(|least| {
             let can_drop = |replica: &Replica| {
                 let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
                 whole && replica.raft.committed_log_bytes() >= least
             };
-            // What arrives stands in the way of a snapshot of its own.
+            // An incoming snapshot prevents the replica from creating its own.
             let receives = self.snapshots.receiving.contains_key(&shard);
             !receives && self.replicas.get(shard).is_some_and(can_drop)
         })
@@ -229,7 +229,7 @@ impl Shards {
             let State::Serving(machine) = &mut replica.state else { continue };
             machine.start_snapshot_in_parts(cx.options.snapshot_part_bytes);
             let since = replica.snapshot.index;
-            // What is kept of a former one keeps the room of what is not needed of it.
+            // An incremental snapshot also retains the obsolete data in the files that it reuses.
             let is_whole = self.growth.wants_room() && !self.snapshots.lacked_room;
             let upon = (since > Index(0) && !is_whole).then(|| {
                 let slots = machine.unchanged_since(since.0).ranges();
@@ -244,7 +244,7 @@ impl Shards {
         }
     }
 
-    /// The driver has looked what of the former snapshot can stay where it is.
+    /// Handles the driver's report of the slots reused from the previous snapshot.
     pub(crate) fn on_snapshot_kept(
         &mut self,
         shard: ShardId,
@@ -264,10 +264,10 @@ impl Shards {
     }
 }
 
-/// What is left of an append for whose entries there is no room: a heartbeat. It names no place in
-/// the log. The next ones would name places behind what was not taken, and a leader that hears of a
-/// conflict sends everything from there on again, as fast as the link takes it. Once there is room,
-/// a heartbeat finds the gap.
+/// Turns an append into a heartbeat that names no log position, because the log is full. Later
+/// appends would name positions after the dropped entries, and on a conflict the leader resends
+/// everything from there, as fast as the link allows. Once the log has space, a heartbeat finds the
+/// gap.
 pub(crate) fn take_no_entries(body: &mut Body) {
     if let Body::AppendEntries { prev_index, prev_term, entries, .. } = body {
         entries.clear();

@@ -1,12 +1,12 @@
-//! Coming back to a table after a start, or to a newer one: reading its snapshot ahead of the lane,
-//! saying how far that is, and telling clients who would wait for it.
+//! Loads a table from a snapshot, after a start or a snapshot transfer: reads chunks ahead, reports
+//! the progress, and rejects the requests that would wait too long.
 //!
-//! Snapshots are loaded one shard after the other, the lowest shard first: what is read and not yet
-//! loaded is bounded whatever the number of shards, and the first ones serve early.
+//! Snapshots are loaded one at a time, the lowest shard first. So the read-ahead memory is bounded
+//! whatever the number of shards, and the first shards serve early.
 //!
-//! A request for a table that is being loaded is held like any other for which there is no leader.
-//! When that has taken [`TELL_AFTER_MICROS`], the leader gives back what waits for it, none of
-//! which it has proposed, and clients are answered `LOADING`.
+//! A request for a loading table waits like a request without a leader. After [`TELL_AFTER_MICROS`]
+//! the leader rejects its queued requests, none of which it has proposed, and clients get
+//! `LOADING`.
 
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -16,26 +16,26 @@ use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
-/// Chunks of a snapshot that are asked for before they are needed, so that the disk and the thread
-/// that reads and unpacks work while the lane loads.
+/// The number of chunks requested before they are needed, so that the disk and the decompressing
+/// thread work while the lane loads.
 const READ_AHEAD: u32 = 4;
-/// Loading may take so long before clients are told: less than the silence after which a stream
-/// takes its leader to be out of reach.
+/// The loading time after which clients get `LOADING`, microseconds. Shorter than the silence after
+/// which a request queue considers its leader unreachable.
 const TELL_AFTER_MICROS: u64 = 500_000;
-/// How often the operator is told, microseconds.
+/// The interval between progress notices, microseconds.
 const NOTICE_MICROS: u64 = 1_000_000;
 
-/// What a node remembers of loading.
+/// The timing of the current loading phase.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
-    /// Since when some table is being loaded.
+    /// The time since which some table has been loading.
     since: Option<Time>,
-    /// When that was told last.
+    /// The time of the last progress notice.
     told_at: Option<Time>,
 }
 
 impl Shards {
-    /// Begins to load the next snapshot that is to be, unless one is being loaded.
+    /// Begins to load the next pending snapshot, unless one is being loaded.
     pub(crate) fn load_next(&mut self, cx: &mut Context) {
         if self.replicas.values().any(Replica::is_reading) {
             return;
@@ -47,7 +47,7 @@ impl Shards {
         self.ask_chunks(cx, shard);
     }
 
-    /// Asks for the chunks of the snapshot being loaded that are to be read ahead.
+    /// Requests the read-ahead chunks of the snapshot being loaded.
     pub(crate) fn ask_chunks(&mut self, cx: &mut Context, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         while let Some((index, number)) = replica.ask_chunk(READ_AHEAD) {
@@ -55,7 +55,7 @@ impl Shards {
         }
     }
 
-    /// Tells whoever should know that tables are being loaded, if that takes long.
+    /// Rejects queued requests and notifies the operator if loading takes long.
     pub(crate) fn watch_loading(&mut self, cx: &mut Context, now: Now) {
         if !self.replicas.glance().is_loading {
             self.loading = Loading::default();
@@ -78,7 +78,7 @@ impl Shards {
         }
     }
 
-    /// How far all tables together are, if some are being loaded.
+    /// The combined progress of all tables, if any is loading.
     pub(crate) fn loaded_percent(&self) -> Option<u8> {
         let percents = || self.replicas.values().map(Replica::loaded_percent);
         let any = percents().any(|percent| percent.is_some());

@@ -1,12 +1,12 @@
-//! Snapshots on their way: written here, sent to a follower that lags, received from a leader.
+//! Snapshots in progress: created here, sent to a lagging follower, or received from a leader.
 //!
-//! Written: when the log of all shards together has grown enough, every shard with entries since
-//! its last snapshot takes its turn; a slice of the table is walked each turn (P11), and what has
-//! not changed since that snapshot is left out. Sent and received: chunk by chunk on a connection
-//! of their own, into a file that counts only when it is whole and durable.
+//! Creation: when the log of all shards together has grown enough, the node snapshots every shard
+//! with new entries, one at a time. Each turn serializes a slice of the table (P11) and skips the
+//! slots that have not changed since the last snapshot. Transfer: chunk by chunk on a dedicated
+//! connection, into a file that is valid only once complete and durable.
 //!
-//! Invariant: at most one snapshot file per shard is being written on a node; a received one takes
-//! the place of one being made, never of one that is being finished.
+//! Invariant: a node writes at most one snapshot file per shard at a time. A received snapshot
+//! replaces one being created, but never one being finished.
 
 pub(crate) mod catch_up;
 pub(crate) mod create;
@@ -23,66 +23,66 @@ use flotilla_shard::{NodeId, ShardId};
 use crate::event::{ConnId, SnapshotChunk};
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
-/// Work of one walk, bytes: at most about 200 µs.
+/// The bytes serialized in one slice: at most about 200 µs.
 pub(crate) const WALK_BYTES: usize = 64 << 10;
-/// Chunks handed to the driver and not yet in the file; beyond, the walk waits.
+/// The maximum number of chunks that the driver has yet to append; beyond, serialization waits.
 pub(crate) const APPENDS_OPEN_MAX: u32 = 4;
-/// While a snapshot travels, a new one of its shard waits until the log has grown this many times
-/// the usual, or the follower would never catch up.
+/// While a snapshot is being sent, a new one of its shard waits until the log reaches this multiple
+/// of the threshold; otherwise the follower would never catch up.
 pub(crate) const SENDING_FACTOR: u64 = 2;
-/// Snapshots are written so fast that they are made before the log is so many times what made them
-/// due.
+/// Snapshots are written fast enough to finish before the log reaches this multiple of the snapshot
+/// threshold.
 pub(crate) const HURRY_FACTOR: u64 = 2;
-/// A log of so many times what makes snapshots due has no room for more from leaders until they are
-/// made.
+/// At this multiple of the snapshot threshold the log accepts no entries from leaders until the
+/// snapshots are written.
 pub(crate) const FULL_FACTOR: u64 = 3;
-/// Chunks sent and not yet known to be stored; beyond, the sender waits.
+/// The maximum number of unacknowledged chunks; beyond, the sender waits.
 pub(crate) const WINDOW_CHUNKS: u32 = 8;
-/// A snapshot of which nothing has arrived for so long gives way to another, microseconds.
+/// The time without progress after which an incoming snapshot yields to another, microseconds.
 pub(crate) const STILL_MICROS: u64 = 2_000_000;
-/// What has arrived of a snapshot is kept for so long after its connection broke, at least, if the
-/// node wants to make one itself, microseconds.
+/// The minimum time for which a partly received snapshot is kept after its connection broke, if the
+/// node wants to create its own, microseconds.
 pub(crate) const KEPT_MICROS: u64 = 30_000_000;
-/// Whoever has refused a snapshot is offered none for so long, microseconds.
+/// A replica that has refused a snapshot is offered none for this long, microseconds.
 pub(crate) const REFUSED_PAUSE_MICROS: u64 = 500_000;
 /// A node that receives another shard is offered no snapshot for this long, microseconds.
 pub(crate) const BUSY_PAUSE_MICROS: u64 = 100_000;
-/// A receiver that owes an answer for so many election timeouts, and for the time that the largest
-/// chunk takes on the slowest wire, is given up: the sender begins again on another connection, and
-/// goes on from what the receiver has.
+/// The sender's timeout for an answer, in election timeouts, plus the time that the largest chunk
+/// takes on the slowest link. The sender then opens another connection and resumes after the chunks
+/// that the receiver has.
 pub(crate) const PATIENCE_TIMEOUTS: u64 = 10;
-/// The slowest wire on which snapshots still arrive, bytes per second.
+/// The slowest link on which snapshots still arrive, bytes per second.
 const SLOWEST_WIRE: u64 = 64 << 10;
-/// Between two rounds of snapshots is at least so much time, if there is little room, microseconds.
+/// The minimum pause between two rounds of snapshots while capacity is low, microseconds.
 const REST_MICROS_MIN: u64 = 200_000;
-/// How far a sender that was late may catch up, microseconds of its rate.
+/// The burst that a late sender may send to catch up, in microseconds of its rate.
 const BURST_MICROS: u64 = 10_000;
 
-/// A snapshot being made of this node's own table.
+/// A snapshot being created from this node's own table.
 #[derive(Debug)]
 pub(crate) struct Making {
-    /// Of which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
-    /// What it stands for.
+    /// The snapshot's metadata.
     pub(crate) meta: SnapshotMeta,
     /// The chunk being filled.
     pub(crate) chunk: Vec<u8>,
-    /// What the file has so far, bytes of content.
+    /// The bytes of content written so far.
     pub(crate) written: u64,
-    /// Chunks on their way into the file.
+    /// The number of chunks that the driver has yet to append.
     pub(crate) appends_open: u32,
-    /// Whether the driver still has to say what is kept of the former one.
+    /// Whether the driver has yet to report the slots reused from the previous snapshot.
     pub(crate) waits: bool,
-    /// When the walk may go on.
+    /// The time at which the rate limit allows the next slice.
     pub(crate) walk_at: Time,
-    /// Whether it does not wait for that, since the log has grown too large.
+    /// Whether the rate limit is ignored, since the log has grown too large.
     pub(crate) hurries: bool,
-    /// Whether the walk is over and the file is being finished.
+    /// Whether the table is serialized and the file is being finished.
     pub(crate) finishing: bool,
 }
 
 impl Making {
-    /// Nothing is walked yet.
+    /// Creates the state before the first slice.
     pub(crate) fn new(shard: ShardId, meta: SnapshotMeta, waits: bool) -> Self {
         Self {
             shard,
@@ -97,7 +97,7 @@ impl Making {
         }
     }
 
-    /// Whether the walk goes on.
+    /// Whether the next slice can be serialized.
     pub(crate) fn can_walk(&self) -> bool {
         !self.waits && !self.finishing && self.appends_open < APPENDS_OPEN_MAX
     }
@@ -106,15 +106,15 @@ impl Making {
 /// A snapshot being sent to a follower.
 #[derive(Debug)]
 pub(crate) struct Sending {
-    /// Its connection.
+    /// The transfer's connection.
     pub(crate) conn: ConnId,
-    /// From this leader's replica.
+    /// The sending replica.
     pub(crate) from: ReplicaId,
-    /// In this term.
+    /// The sender's term.
     pub(crate) term: Term,
-    /// What it stands for.
+    /// The snapshot's metadata.
     pub(crate) meta: SnapshotMeta,
-    /// Whether the receiver has said where to go on.
+    /// Whether the receiver has reported the chunk at which to resume.
     agreed: bool,
     /// The receiver has all chunks below this one.
     pub(crate) acked: u32,
@@ -122,7 +122,7 @@ pub(crate) struct Sending {
     pub(crate) chunks: u32,
     /// The next chunk to send.
     pub(crate) sent: u32,
-    /// The next chunk to ask for.
+    /// The next chunk to read from disk.
     pub(crate) next_read: u32,
     /// Whether the end was sent.
     pub(crate) ended: bool,
@@ -130,12 +130,12 @@ pub(crate) struct Sending {
     pub(crate) chunk_bytes: u64,
     /// Size of the largest chunk sent.
     largest_chunk: u64,
-    /// Since when the receiver has owed an answer; `None` while the next step is the sender's own.
+    /// The time since which an answer is outstanding; `None` while the next step is the sender's.
     owed_since: Option<Time>,
 }
 
 impl Sending {
-    /// Nothing is sent yet, and the connection is being made since `now`.
+    /// Creates a transfer whose connection is dialled at `now`.
     pub(crate) fn new(
         conn: ConnId,
         from: ReplicaId,
@@ -160,18 +160,18 @@ impl Sending {
         }
     }
 
-    /// Whether another chunk may be under way.
+    /// Whether the window allows another chunk in flight.
     pub(crate) fn has_room(&self) -> bool {
         let window = if self.agreed { WINDOW_CHUNKS } else { 1 };
         !self.ended && self.next_read - self.acked < window
     }
 
-    /// The connection is ready.
+    /// Records that the connection is ready.
     pub(crate) fn is_linked(&mut self) {
         self.owed_since = None;
     }
 
-    /// A chunk leaves, or the end of them; gives its number.
+    /// Records that a chunk or the end marker is sent, and returns its number.
     pub(crate) fn send(&mut self, chunk: Option<&SnapshotChunk>, now: Time) -> u32 {
         let number = self.sent;
         self.sent += 1;
@@ -182,14 +182,14 @@ impl Sending {
         number
     }
 
-    /// When the receiver has owed an answer for `patience` microseconds, and for as long as a chunk
-    /// may be on its way.
+    /// The deadline for the outstanding answer: `patience` microseconds plus the transmission time
+    /// of a chunk.
     pub(crate) fn late_at(&self, patience: u64) -> Time {
         let travels = self.largest_chunk.saturating_mul(1_000_000) / SLOWEST_WIRE;
         self.owed_since.map_or(Time::NEVER, |since| since + patience + travels)
     }
 
-    /// The receiver has all chunks below `number`, or will soon.
+    /// Records that the receiver has all chunks below `number`, or will soon.
     pub(crate) fn answered(&mut self, number: u32, now: Time) {
         if !self.agreed {
             (self.agreed, self.acked, self.sent, self.next_read) = (true, number, number, number);
@@ -202,30 +202,30 @@ impl Sending {
 /// A snapshot being received.
 #[derive(Debug)]
 pub(crate) struct Receiving {
-    /// Its connection, if it has not broken.
+    /// The transfer's connection, unless it has broken.
     pub(crate) conn: Option<ConnId>,
-    /// The leader that sends it, or another leader since.
+    /// The sending leader, or a later leader that has offered a snapshot since.
     pub(crate) from: ReplicaId,
-    /// For which replica here.
+    /// The receiving replica.
     to: ReplicaId,
-    /// That leader's term.
+    /// The term of the leader `from`.
     pub(crate) term: Term,
-    /// What it stands for.
+    /// The snapshot's metadata.
     pub(crate) meta: SnapshotMeta,
-    /// Of the whole file, as the sender has it.
+    /// The digest of the sender's whole file.
     pub(crate) digest: u64,
     /// The next chunk expected.
     pub(crate) number: u32,
-    /// How many chunks are in the file.
+    /// The number of chunks in the file.
     pub(crate) stored: u32,
-    /// When a chunk came or was stored last.
+    /// The time at which a chunk last arrived or was stored.
     pub(crate) moved_at: Time,
     /// Whether all chunks are in and the file is being finished.
     pub(crate) finishing: bool,
 }
 
 impl Receiving {
-    /// A snapshot whose first chunk comes.
+    /// Creates the state when a snapshot's first chunk arrives.
     pub(crate) fn new(conn: ConnId, first: &Snapshot<'_>, now: Time) -> Self {
         Self {
             conn: Some(conn),
@@ -241,9 +241,8 @@ impl Receiving {
         }
     }
 
-    /// The same file is offered over a connection: whether it goes on there. It does not over one
-    /// that another has taken the place of, from which this comes late: the answers would go where
-    /// nobody waits for them.
+    /// Resumes the transfer on `conn`, which offers the same file. Returns false for a late offer
+    /// on a connection that a newer one has replaced, since no sender waits for answers there.
     pub(crate) fn take_up(&mut self, conn: ConnId, now: Time) -> bool {
         if self.conn.is_some_and(|newer| newer > conn) {
             return false;
@@ -252,7 +251,7 @@ impl Receiving {
         true
     }
 
-    /// An answer to whoever sends it.
+    /// Builds a reply to the sender.
     pub(crate) fn reply(
         &self,
         shard: ShardId,
@@ -272,14 +271,14 @@ impl Receiving {
 /// Divides the rate at which this node sends snapshots among their receivers.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// When the next chunk may be read.
+    /// The time at which the next chunk may be read.
     next_at: Time,
-    /// Who waits for that, in the order of their coming.
+    /// The waiting transfers, in arrival order.
     waiting: VecDeque<(ShardId, ReplicaId)>,
 }
 
 impl Pace {
-    /// Takes the room of a chunk, or has the sending wait; says which.
+    /// Reserves bandwidth for a chunk and returns true, or queues the transfer and returns false.
     pub(crate) fn take(
         &mut self,
         key: (ShardId, ReplicaId),
@@ -297,93 +296,93 @@ impl Pace {
         true
     }
 
-    /// The first one that waits, once it may go on.
+    /// Returns the first waiting transfer, once the rate allows it to continue.
     pub(crate) fn next(&mut self, now: Time) -> Option<(ShardId, ReplicaId)> {
         if now < self.next_at { None } else { self.waiting.pop_front() }
     }
 
-    /// When somebody who waits may go on.
+    /// The time at which a waiting transfer may continue.
     pub(crate) fn deadline(&self) -> Time {
         if self.waiting.is_empty() { Time::NEVER } else { self.next_at }
     }
 }
 
-/// When more may follow after so many bytes, which followed at `at` or `now`.
+/// The time at which the rate allows more data after `bytes` were sent at `at` or `now`.
 pub(crate) fn paced(at: Time, bytes: u64, bytes_per_second: u64, now: Time) -> Time {
     let least = Time(now.0.saturating_sub(BURST_MICROS));
     at.max(least) + bytes.saturating_mul(1_000_000) / bytes_per_second.max(1)
 }
 
-/// What the log takes on disk, from the oldest entry above a snapshot on.
+/// The log's size on disk, from the oldest entry above a snapshot on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogOnDisk {
-    /// At present, bytes.
+    /// The current size, bytes.
     bytes: u64,
-    /// The least since the last snapshot: what that could not free does not count.
+    /// The smallest size since the last snapshot: space that a snapshot can't free does not count.
     least: u64,
 }
 
 impl LogOnDisk {
-    /// It is so many bytes now.
+    /// Records the current size.
     pub(crate) fn note(&mut self, bytes: u64) {
         self.bytes = bytes;
         self.least = self.least.min(bytes);
     }
 
-    /// A snapshot was made.
+    /// Resets the baseline after a snapshot.
     pub(crate) fn begin_anew(&mut self) {
         self.least = self.bytes;
     }
 
-    /// How much it has grown since the last snapshot, bytes.
+    /// The log's growth since the last snapshot, bytes.
     pub(crate) fn grown(&self) -> u64 {
         self.bytes - self.least
     }
 }
 
-/// All snapshots on their way at this node.
+/// All snapshots in progress on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
-    /// Shards whose turn comes.
+    /// The shards that wait for a snapshot.
     pub(crate) due: VecDeque<ShardId>,
-    /// How long the log was when they became due, bytes; 0 if that was not why.
+    /// The log's size when those shards became due, bytes; 0 if the log's size was not the reason.
     pub(crate) begun_at: u64,
-    /// The one being made.
+    /// The snapshot being created.
     pub(crate) making: Option<Making>,
-    /// Those being sent, by shard and receiver.
+    /// The snapshots being sent, by shard and receiver.
     pub(crate) sending: BTreeMap<(ShardId, ReplicaId), Sending>,
-    /// When a receiver refused one last.
+    /// The time of each receiver's last refusal.
     pub(crate) refused: BTreeMap<(ShardId, ReplicaId), Time>,
-    /// When a node last said that it receives another shard.
+    /// The time at which each node last reported that it receives another shard.
     pub(crate) busy: BTreeMap<NodeId, Time>,
     /// The shard whose next snapshot a follower waits for, and when the core last asked for it.
     pub(crate) awaited: Option<(ShardId, Time)>,
-    /// The snapshots that this node has received since its start.
+    /// The number of snapshots that this node has received since its start.
     pub(crate) received: u64,
-    /// How fast they are sent.
+    /// The rate limiter for sending.
     pub(crate) pace: Pace,
-    /// Those being received.
+    /// The snapshots being received.
     pub(crate) receiving: BTreeMap<ShardId, Receiving>,
-    /// There was no room for the last one made: the next is not begun before this moment.
+    /// The earliest start of the next snapshot, after the last one failed on a full disk.
     pub(crate) not_before: Time,
-    /// And that had been one that keeps nothing of the former one.
+    /// Whether the next snapshot is incremental even on a full disk. Toggles at each such failure.
     pub(crate) lacked_room: bool,
-    /// When the present round of snapshots of all shards began.
+    /// The start of the current round of snapshots of all shards.
     pub(crate) round_began: Option<Time>,
-    /// While there is little room, the next round is not begun before this moment.
+    /// The earliest start of the next round while capacity is low.
     pub(crate) rest_until: Option<Time>,
-    /// Answers still to come for files that were given up.
+    /// The number of outstanding driver answers for aborted files.
     stale_appends: BTreeMap<ShardId, u32>,
-    /// How the log grows on disk, where small entries take more than their bytes.
+    /// The log's growth on disk, where small entries take more space than their payloads.
     pub(crate) on_disk: LogOnDisk,
-    /// The log is full: replicas with so many committed bytes above their snapshots, or more, take
-    /// no entries.
+    /// Set while the log is full: replicas with at least this many committed bytes above their
+    /// snapshots accept no entries.
     pub(crate) full_from: Option<u64>,
 }
 
 impl Snapshots {
-    /// No snapshot is due. After a round it is quiet for as long as that took: where there is
-    /// little room, each delete would make the next one due.
+    /// Ends a round when no snapshot is due, and pauses for as long as the round took. Otherwise,
+    /// with low capacity, each delete would make the next round due.
     pub(crate) fn end_round(&mut self, now: Time) {
         if let Some(began) = self.round_began.take() {
             self.rest_until = Some(now + now.since(began).max(REST_MICROS_MIN));
@@ -391,8 +390,8 @@ impl Snapshots {
         self.rest_until.take_if(|until| *until <= now);
     }
 
-    /// Gives up the one being made of `shard`, unless it is being finished. True if the shard's
-    /// file is free now.
+    /// Aborts the snapshot being created for `shard`, unless it is being finished. Returns whether
+    /// the shard's file is free now.
     pub(crate) fn give_up_making(&mut self, shard: ShardId) -> bool {
         match &self.making {
             Some(making) if making.shard == shard => {
@@ -407,7 +406,7 @@ impl Snapshots {
         }
     }
 
-    /// Gives up the one being received for `shard`; true if there was one.
+    /// Aborts the snapshot being received for `shard`. Returns whether there was one.
     pub(crate) fn give_up_receiving(&mut self, shard: ShardId) -> bool {
         let Some(receiving) = self.receiving.remove(&shard) else { return false };
         let open = receiving.number - receiving.stored + u32::from(receiving.finishing);
@@ -415,7 +414,7 @@ impl Snapshots {
         true
     }
 
-    /// Whether an answer about an appended chunk belongs to a file that was given up.
+    /// Whether an answer about an appended chunk belongs to an aborted file; if so, consumes it.
     pub(crate) fn is_stale_append(&mut self, shard: ShardId) -> bool {
         match self.stale_appends.get_mut(&shard) {
             Some(count) if *count > 0 => {
@@ -426,12 +425,12 @@ impl Snapshots {
         }
     }
 
-    /// The snapshot of `shard` being sent to some replica over `conn`.
+    /// The shard and receiver of the snapshot being sent over `conn`.
     pub(crate) fn sent_over(&self, conn: ConnId) -> Option<(ShardId, ReplicaId)> {
         self.sending.iter().find(|(_, sending)| sending.conn == conn).map(|(key, _)| *key)
     }
 
-    /// Who waits for this chunk of a snapshot file, to send it.
+    /// The transfers that wait for this chunk of a snapshot file.
     pub(crate) fn senders_of(
         &self,
         shard: ShardId,
@@ -445,18 +444,18 @@ impl Snapshots {
         self.sending.iter().filter_map(wanted).collect()
     }
 
-    /// Whether a snapshot of this shard is being made, or is to be.
+    /// Whether a snapshot of this shard is being created or is queued.
     pub(crate) fn is_due(&self, shard: ShardId) -> bool {
         self.due.contains(&shard)
             || self.making.as_ref().is_some_and(|making| making.shard == shard)
     }
 
-    /// Whether a snapshot of this shard arrives over a connection that stands.
+    /// Whether a snapshot of this shard is arriving over an open connection.
     pub(crate) fn is_receiving(&self, shard: ShardId) -> bool {
         self.receiving.get(&shard).is_some_and(|receiving| receiving.conn.is_some())
     }
 
-    /// Whether a snapshot of this shard is on its way to a follower.
+    /// Whether a snapshot of this shard is being sent to a follower.
     pub(crate) fn is_sending(&self, shard: ShardId) -> bool {
         self.sending.keys().any(|(of, _)| *of == shard)
     }
@@ -478,7 +477,7 @@ mod tests {
 
     const CHUNK: SnapshotChunk = SnapshotChunk { slots: None, content: Vec::new() };
 
-    /// Asks for and sends as many chunks as may be under way.
+    /// Reads and sends as many chunks as the window allows.
     fn send_all(sending: &mut Sending) {
         while sending.has_room() {
             sending.next_read += 1;
@@ -499,9 +498,9 @@ mod tests {
         assert_eq!(sending.late_at(10), Time::NEVER);
         sending.send(Some(&CHUNK), Time(40));
         sending.send(None, Time(45));
-        assert_eq!(sending.late_at(10), Time(50), "since the oldest that has no answer");
+        assert_eq!(sending.late_at(10), Time(50), "since the oldest unanswered chunk");
         sending.answered(2, Time(48));
-        assert_eq!(sending.late_at(10), Time(58), "that of the end");
+        assert_eq!(sending.late_at(10), Time(58), "the end marker is unanswered");
         let content = vec![0; 2 * SLOWEST_WIRE as usize];
         sending.send(Some(&SnapshotChunk { slots: None, content }), Time(60));
         assert_eq!(sending.late_at(10), Time(58 + 2_000_000), "a large chunk takes its time");
@@ -511,7 +510,7 @@ mod tests {
     fn the_first_chunk_goes_alone_and_then_a_window() {
         let mut sending = sending();
         send_all(&mut sending);
-        assert_eq!(sending.sent, 1, "where to go on is not known yet");
+        assert_eq!(sending.sent, 1, "the resume position is not known yet");
         sending.answered(1, Time(0));
         send_all(&mut sending);
         assert_eq!(sending.sent, 1 + WINDOW_CHUNKS);
@@ -529,14 +528,14 @@ mod tests {
         }
         let senders_of = |snapshots: &Snapshots| snapshots.senders_of(TO.0, Index(0), 0);
         let asks = |snapshots: &mut Snapshots, key| {
-            snapshots.sending.get_mut(&key).expect("it is there").next_read = 1;
+            snapshots.sending.get_mut(&key).expect("the transfer exists").next_read = 1;
         };
         asks(&mut snapshots, TO);
-        assert_eq!(senders_of(&snapshots), [TO], "the other one would get it twice");
+        assert_eq!(senders_of(&snapshots), [TO], "the other receiver would get it twice");
         asks(&mut snapshots, OTHER);
         assert_eq!(senders_of(&snapshots), [TO, OTHER], "one read is enough for both");
-        snapshots.sending.get_mut(&TO).expect("it is there").send(Some(&CHUNK), Time(0));
-        assert_eq!(senders_of(&snapshots), [OTHER], "the first one has it");
+        snapshots.sending.get_mut(&TO).expect("the transfer exists").send(Some(&CHUNK), Time(0));
+        assert_eq!(senders_of(&snapshots), [OTHER], "the first receiver has the chunk");
     }
 
     #[test]
@@ -546,7 +545,7 @@ mod tests {
         sending.answered(40, Time(0));
         send_all(&mut sending);
         assert_eq!((sending.sent, sending.next_read), (40 + WINDOW_CHUNKS, 40 + WINDOW_CHUNKS));
-        // An answer that names what was never sent changes nothing.
+        // An answer that names a chunk that was never sent changes nothing.
         sending.answered(1_000, Time(0));
         assert_eq!(sending.acked, 40 + WINDOW_CHUNKS);
     }
@@ -567,10 +566,10 @@ mod tests {
         };
         let mut receiving = Receiving::new(ConnId(4), &first, Time(1));
         assert!(receiving.take_up(ConnId(6), Time(2)), "the sender has begun again");
-        assert!(!receiving.take_up(ConnId(5), Time(3)), "what it had sent before that");
+        assert!(!receiving.take_up(ConnId(5), Time(3)), "a late offer on an older connection");
         assert!(receiving.expects(ConnId(6), &first));
         receiving.conn = None;
-        assert!(receiving.take_up(ConnId(5), Time(4)), "it is the only one left");
+        assert!(receiving.take_up(ConnId(5), Time(4)), "no newer connection is left");
     }
 
     #[test]

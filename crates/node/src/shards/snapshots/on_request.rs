@@ -1,7 +1,7 @@
-//! A snapshot at somebody's request: for a backup, which needs the state of a shard at one index.
+//! Snapshots on request: a backup needs the state of a shard at one index.
 //!
-//! It is made like any other, in its turn and in slices, compacts the log like any other, and may
-//! serve a follower as well. A durable one that is recent enough is not made again.
+//! A requested snapshot is queued and written in slices like any other, compacts the log, and may
+//! serve a follower as well. A durable snapshot that is recent enough is reused.
 
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
@@ -11,27 +11,26 @@ use crate::event::Output;
 use crate::shards::Shards;
 use crate::shards::replica::State;
 
-/// What has become of a snapshot that was asked for.
+/// The status of a requested snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotAnswer {
-    /// It is being made, or will be; ask again after the next turn.
+    /// The snapshot is being created or is queued; ask again after the next turn.
     Underway,
-    /// The durable snapshot at this index will do.
+    /// The durable snapshot at this index satisfies the request.
     Durable(Index),
-    /// The replica here has applied only so much, and may have more soon; ask again after the next
-    /// turn.
+    /// The local replica has applied only up to this index so far; ask again after the next turn.
     Behind(Index),
     /// No replica of the shard is on this node.
     NotHere,
-    /// Not now, for this reason; another replica or a later attempt may do better.
+    /// No snapshot is possible now, for this reason; another replica or a retry may succeed.
     NotNow(String),
 }
 
 impl Shards {
-    /// Asks for a durable snapshot of the shard that has the entry at `from` in it. Nothing is
-    /// remembered of the request: whoever asks does so again each turn until there is an answer.
+    /// Requests a durable snapshot of the shard that includes the entry at `from`. The node does
+    /// not store the request: the caller repeats it each turn until the answer is final.
     ///
-    /// Only what is applied here gets into it, hence only what is committed.
+    /// The snapshot contains only entries applied on this node, hence only committed ones.
     pub(crate) fn request_snapshot(
         &mut self,
         cx: &mut Context,
@@ -44,32 +43,32 @@ impl Shards {
             return SnapshotAnswer::Durable(newest);
         }
         if !matches!(replica.state, State::Serving(_)) {
-            return not_now(shard, "its replica here can't be read");
+            return not_now(shard, "the local replica is loading or halted");
         }
         if replica.applied < from.max(Index(1)) {
             return SnapshotAnswer::Behind(replica.applied);
         }
         let snapshots = &self.snapshots;
         if cx.last_now.time < snapshots.not_before {
-            return not_now(shard, "there was no room for a snapshot just now");
+            return not_now(shard, "the disk was too full for the last snapshot");
         }
         let making = snapshots.making.as_ref().is_some_and(|making| making.shard == shard);
         if making || snapshots.due.contains(&shard) {
             return SnapshotAnswer::Underway;
         }
-        // A newer one would take the file away that the follower is being sent.
+        // A newer snapshot would remove the file that is being sent to the follower.
         if snapshots.is_sending(shard) {
-            return not_now(shard, "its snapshot here is on its way to a follower");
+            return not_now(shard, "the local snapshot is being sent to a follower");
         }
         if !self.give_up_abandoned(cx, shard, cx.last_now) {
-            return not_now(shard, "its replica here is being sent a snapshot");
+            return not_now(shard, "the local replica is receiving a snapshot");
         }
         self.snapshots.due.push_back(shard);
         SnapshotAnswer::Underway
     }
 
     /// Fixes the next snapshot of a shard at its applied index, and returns that index. The table
-    /// copies on write from now on; the file is written in its turn.
+    /// copies on write from now on; the file is queued for writing.
     pub(crate) fn cut_snapshot(
         &mut self,
         cx: &mut Context,

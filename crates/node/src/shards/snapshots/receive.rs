@@ -1,9 +1,9 @@
-//! Receiving a snapshot, and loading a table from one that is on the disk.
+//! Receives snapshots, and loads tables from snapshots on disk.
 //!
-//! What has arrived stays when its connection breaks, and counts when the same file is offered
-//! again. While it goes on arriving, no other file takes its place: a new leader's offer is
-//! refused, but makes the state that arrives the new leader's. It may, since the state is of
-//! committed entries, which the new leader has [Raft §5.4].
+//! The received chunks are kept when their connection breaks, and the transfer resumes when the
+//! same file is offered again. While a file keeps arriving, no other file replaces it. A new
+//! leader's offer is refused, but the arriving snapshot then counts as sent by the new leader. That
+//! is safe, since the snapshot covers committed entries, which the new leader has [Raft §5.4].
 
 use flotilla_raft::{Index, Input};
 use flotilla_shard::{NodeId, ShardId};
@@ -15,13 +15,13 @@ use crate::shards::replica::Replica;
 use crate::shards::snapshots::{KEPT_MICROS, Making, Receiving, STILL_MICROS, WINDOW_CHUNKS};
 use crate::transport::codec::{LinkError, PacketKind, Snapshot, SnapshotOutcome, SnapshotReply};
 
-/// What becomes of the first chunk of a snapshot.
+/// The outcome of the first chunk of a snapshot.
 enum Arrival {
-    /// It is to be stored.
+    /// The chunk must be stored.
     Begins,
-    /// It is stored: the sender is to go on with this one.
+    /// The chunk is already stored: the sender resumes at this chunk number.
     GoesOn(u32),
-    /// It is not taken now.
+    /// The snapshot is refused for now.
     Refused,
 }
 
@@ -81,7 +81,7 @@ impl Shards {
         }
     }
 
-    /// A connection for snapshots is gone: what travelled on it did not arrive.
+    /// Handles a closed snapshot connection: its outgoing transfer has failed.
     pub(crate) fn on_snapshot_link_lost(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
         if let Some((shard, to)) = self.snapshots.sent_over(conn) {
             self.snapshots.sending.remove(&(shard, to));
@@ -94,8 +94,8 @@ impl Shards {
         }
     }
 
-    /// Gives up what arrived of a snapshot and was left alone for long, or for a while if the log
-    /// has brought as much in the meantime. True if nothing arrives.
+    /// Aborts an incoming snapshot that has stalled for long, or for a short time if the replica
+    /// has caught up by the log meanwhile. Returns true if no snapshot is being received any more.
     pub(crate) fn give_up_abandoned(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
         let Some(receiving) = self.snapshots.receiving.get(&shard) else { return true };
         let replica = self.replicas.get(shard);
@@ -136,7 +136,7 @@ impl Shards {
         }
     }
 
-    /// A chunk from a leader.
+    /// Handles a snapshot chunk from a leader.
     pub(crate) fn on_snapshot(
         &mut self,
         cx: &mut Context,
@@ -159,9 +159,9 @@ impl Shards {
         Ok(())
     }
 
-    /// What is to be said of a chunk at once: where to go on, and what becomes of it. Nothing if it
-    /// is taken, until it is in the file. Whoever sends waits for one or the other, so it is told
-    /// as well if the replica is not there, or not yet.
+    /// Returns the immediate answer to a chunk: the number at which to resume, and the outcome. An
+    /// accepted chunk is answered only once it is in the file. The sender waits for an answer, so
+    /// it gets one even if the replica does not exist, or not yet.
     fn answer_to(
         &mut self,
         cx: &mut Context,
@@ -196,7 +196,7 @@ impl Shards {
         }
     }
 
-    /// Stores a chunk if it is the next one; says whether it is.
+    /// Stores a chunk if it is the next one. Returns whether the chunk was accepted.
     fn take_chunk(&mut self, cx: &mut Context, conn: ConnId, packet: &Snapshot<'_>) -> bool {
         let shard = packet.shard;
         let receiving = self.snapshots.receiving.get_mut(&shard);
@@ -215,7 +215,7 @@ impl Shards {
         true
     }
 
-    /// A snapshot is offered.
+    /// Handles the offer of a snapshot.
     fn on_first_chunk(
         &mut self,
         cx: &mut Context,
@@ -274,7 +274,7 @@ impl Shards {
         });
         match loaded {
             Ok(Some(_)) => self.ask_chunks(cx, shard),
-            // What was committed meanwhile is applied in the turns to come.
+            // Later turns apply the entries that were committed meanwhile.
             Ok(None) => {
                 self.on_loaded(cx, shard, now);
                 self.load_next(cx);
@@ -303,7 +303,7 @@ mod tests {
     use crate::node::Node;
     use crate::single_node::{Host, PEER};
 
-    /// Its sender waits for an answer, and the replica may be about to come to life.
+    /// The sender waits for an answer, and the replica may be about to start.
     #[test]
     fn what_is_sent_to_a_replica_that_is_not_there_is_answered() {
         let (mut host, conn) = Host::with_peer();
@@ -321,7 +321,7 @@ mod tests {
         packet.encode(&mut body);
         assert_eq!(host.sent.get(&conn), None);
         let Node { cx, shards, .. } = &mut host.node;
-        shards.on_snapshot(cx, conn, PEER, &body, host.now).expect("it can be read");
+        shards.on_snapshot(cx, conn, PEER, &body, host.now).expect("the packet is valid");
         host.wait(10_000);
         assert!(host.sent.contains_key(&conn));
     }

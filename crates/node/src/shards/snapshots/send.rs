@@ -1,15 +1,15 @@
-//! Sending a snapshot to a replica that lags: chunk by chunk on a connection of its own, at a
-//! bounded rate, a few chunks ahead of the answers.
+//! Sends a snapshot to a lagging replica: chunk by chunk on a dedicated connection, at a bounded
+//! rate, a few chunks ahead of the answers.
 //!
-//! The first chunk goes alone; its answer says where to go on. So what a broken connection has
-//! delivered is not sent again, nor what a leader before this one has sent of the same file. A
-//! receiver that owes an answer for long is given up in the same way: no sender waits for ever,
-//! whatever became of the answer.
+//! The first chunk is sent alone; its answer says where to resume. So chunks of the same file that
+//! a broken connection or a previous leader has delivered are not sent again. If an answer is long
+//! overdue, the sender closes the connection and resumes in the same way, so no sender waits for
+//! ever.
 //!
 //! Differs: [`flotilla_raft::chunks`] cuts a file of bytes into chunks of one size. A snapshot here
 //! may lie in several files, its chunks are of any size, already checked and numbered, and only
-//! their content travels. Of that module's ideas these are used: a name by digest, resuming at what
-//! is stored, a window, and that another file takes the place of one only if that stands still.
+//! their content is sent. This module shares these ideas with that one: naming by digest, resuming
+//! after the stored chunks, a window, and replacing a transfer only once it has stalled.
 
 use flotilla_raft::{Index, Input, ReplicaId, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
@@ -25,7 +25,7 @@ use crate::transport::codec::{
 };
 
 impl Shards {
-    /// A follower needs a snapshot: it goes over a connection of its own.
+    /// Begins to send a snapshot to a follower, over a dedicated connection.
     pub(crate) fn send_snapshot(
         &mut self,
         cx: &mut Context,
@@ -38,7 +38,7 @@ impl Shards {
         let (from, meta) = (replica.id, replica.snapshot.clone());
         let repairs = term.is_of_repair();
         if repairs && self.snapshots.sending.contains_key(&(shard, to)) {
-            // One is on its way already, and repairs as well.
+            // A snapshot is already being sent, and serves the repair as well.
             return;
         }
         let node = replica.node_of(to).filter(|node| cx.peers.is_linked(*node));
@@ -60,7 +60,7 @@ impl Shards {
     }
 
     /// Whether a copy may begin now. A node sends one shard at a time, so that it keeps the log of
-    /// few shards. It does not begin with a snapshot that the one being made is about to replace.
+    /// few shards. A node does not send a snapshot that the one being created is about to replace.
     fn may_send(&mut self, shard: ShardId, node: NodeId, now: Time) -> bool {
         let snapshots = &mut self.snapshots;
         let is_busy =
@@ -75,7 +75,7 @@ impl Shards {
         !is_making
     }
 
-    /// A connection for snapshots is ready: the first chunk is read.
+    /// Reads the first chunk once a snapshot connection is ready.
     pub(crate) fn on_snapshot_link(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
         let Some(key) = self.snapshots.sent_over(conn) else { return };
         if let Some(sending) = self.snapshots.sending.get_mut(&key) {
@@ -84,14 +84,14 @@ impl Shards {
         self.read_ahead(cx, key, now);
     }
 
-    /// When a snapshot may be sent on, or its receiver is late.
+    /// The time at which a transfer may continue, or its receiver times out.
     pub(crate) fn next_sending_at(&self, cx: &Context) -> Time {
         let patience = sending_patience(cx);
         let late = self.snapshots.sending.values().map(|sending| sending.late_at(patience)).min();
         self.snapshots.pace.deadline().min(late.unwrap_or(Time::NEVER))
     }
 
-    /// Gives up what has waited too long for an answer; the core asks again.
+    /// Aborts the transfers whose answer is overdue; the Raft core requests them again.
     pub(crate) fn give_up_late_receivers(&mut self, cx: &mut Context, now: Now) {
         if self.snapshots.sending.is_empty() {
             return;
@@ -106,14 +106,14 @@ impl Shards {
         }
     }
 
-    /// Goes on with what has waited for its turn.
+    /// Continues the transfers that have waited for the rate limit.
     pub(crate) fn send_snapshots_on(&mut self, cx: &mut Context, now: Now) {
         while let Some(key) = self.snapshots.pace.next(now.time) {
             self.read_ahead(cx, key, now);
         }
     }
 
-    /// Asks for chunks to be read, as far as the receiver has answered and the rate allows.
+    /// Requests chunk reads, as far as the window and the rate allow.
     fn read_ahead(&mut self, cx: &mut Context, key: (ShardId, ReplicaId), now: Now) {
         let rate = self.sending_rate(cx);
         while let Some(sending) = self.snapshots.sending.get_mut(&key)
@@ -128,7 +128,7 @@ impl Shards {
         }
     }
 
-    /// A chunk was read that somebody may wait for.
+    /// Sends a chunk that was read from disk, or aborts the transfer after a read error.
     pub(crate) fn send_chunk(
         &mut self,
         cx: &mut Context,
@@ -218,7 +218,7 @@ impl Shards {
     }
 }
 
-/// How long a receiver may owe an answer, microseconds.
+/// The timeout for a receiver's answer, microseconds.
 fn sending_patience(cx: &Context) -> u64 {
     PATIENCE_TIMEOUTS * cx.options.election_timeout_ms * 1_000
 }

@@ -1,4 +1,4 @@
-//! When a node makes snapshots of its own.
+//! Tests of when a node creates its own snapshots.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::transport::codec::Snapshot;
 
 const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 
-/// A node of two shards, in each of which something was written.
+/// Starts a node with two shards and writes to both.
 fn host() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
     for number in 0..16 {
@@ -24,7 +24,7 @@ fn host() -> Host {
     host
 }
 
-/// The shards of which there is a snapshot.
+/// The shards that have a snapshot.
 fn made(host: &Host) -> Vec<ShardId> {
     SHARDS.into_iter().filter(|shard| !host.disk[shard].chunks.is_empty()).collect()
 }
@@ -48,8 +48,8 @@ fn a_log_of_small_writes_counts_with_what_it_takes_on_disk() {
     assert_eq!(made(&host), SHARDS, "but each may take blocks of its own");
 }
 
-/// Part of a snapshot has arrived when its connection breaks; then the log brings as much. Nobody
-/// will send the rest, and the log grows.
+/// Part of a snapshot has arrived when its connection breaks; then the replica catches up by the
+/// log. No peer will send the rest, and the log grows.
 #[test]
 fn part_of_a_snapshot_that_the_log_has_overtaken_stands_in_the_way_for_a_moment_only() {
     let mut host = host();
@@ -60,12 +60,12 @@ fn part_of_a_snapshot_that_the_log_has_overtaken_stands_in_the_way_for_a_moment_
     }
     host.node.note_log_on_disk(2 << 20);
     host.wait(STILL_MICROS / 2);
-    assert_eq!(made(&host), [], "the rest may come yet");
-    // The one of shard 0 was due with them, and has been made.
+    assert_eq!(made(&host), [], "the remaining chunks may still arrive");
+    // The snapshot of shard 0 was due at the same time, and has been created.
     host.node.note_log_on_disk(4 << 20);
     host.wait(STILL_MICROS);
     assert_eq!(made(&host), SHARDS);
-    const { assert!(KEPT_MICROS > 2 * STILL_MICROS, "what is needed is kept for longer") };
+    const { assert!(KEPT_MICROS > 2 * STILL_MICROS, "a needed snapshot is kept longer") };
 }
 
 #[test]
@@ -78,36 +78,36 @@ fn a_log_that_is_full_takes_more_only_where_no_snapshot_would_make_room() {
         host.ask(&format!("SET {{key}} {value}"));
         assert_eq!(host.take_answer(), "+OK\r\n");
     }
-    assert_eq!(full(&host), [false; 2], "while no snapshot is tried the log has to do");
+    assert_eq!(full(&host), [false; 2], "the log may grow while snapshots are paused");
     host.node.shards.snapshots.not_before = Time(0);
     let mut outputs = Vec::new();
     let write = host.node.end_turn(host.now, &mut outputs);
     let owner = host.node.cx.map.as_ref().and_then(|map| map.owner(slot_of(b"key")));
-    assert_eq!(full(&host), SHARDS.map(|shard| Some(shard) == owner), "three times what is due");
-    let owner = owner.expect("every slot is somebody's");
+    assert_eq!(full(&host), SHARDS.map(|shard| Some(shard) == owner), "three times the limit");
+    let owner = owner.expect("every slot has an owner");
     host.node.shards.snapshots.receiving.insert(owner, arriving(&host, owner));
-    assert_eq!(full(&host), [false; 2], "what arrives stands in the way");
+    assert_eq!(full(&host), [false; 2], "an incoming snapshot prevents compaction");
     host.node.shards.snapshots.receiving.clear();
     host.carry_out_all(outputs, write);
     host.wait(1_000_000);
     assert_eq!((made(&host), full(&host)), (SHARDS.to_vec(), [false; 2]));
 }
 
-/// With large values the log was three times too long before the snapshots were written, and then
-/// took no more.
+/// Regression: with large values the log reached three times the threshold before the snapshots
+/// were written, and then accepted no more entries.
 #[test]
 fn snapshots_are_made_before_the_log_is_twice_as_long() {
     let outruns = |before: u64, log: u64, unwritten: u64| {
         LogSize { log, due: 100, tables: 4_000, is_early: false, full: None }
             .outruns(before, unwritten)
     };
-    assert!(!outruns(100, 100, 4_000), "they have just begun");
-    assert!(outruns(100, 150, 2_001) && !outruns(100, 150, 2_000), "half of the room is left");
+    assert!(!outruns(100, 100, 4_000), "the snapshots have just begun");
+    assert!(outruns(100, 150, 2_001) && !outruns(100, 150, 2_000), "half the headroom is left");
     assert!(!outruns(150, 150, 4_000), "a long log that does not grow can wait");
     assert!(outruns(100, 200, 1) && outruns(250, 300, 0));
 }
 
-/// Otherwise the log fills up during the pause, and a follower takes no entries until it is over.
+/// Otherwise the log fills up during the pause, and a follower accepts no entries until it ends.
 #[test]
 fn a_pause_between_two_parts_ends_when_the_log_is_twice_as_long() {
     let mut host = host();
@@ -132,7 +132,7 @@ fn before_its_replicas_live_a_node_with_a_long_log_waits_like_any_other() {
     assert!(!host.node.shards.has_full_log(SHARDS[0]));
 }
 
-/// Else the leader would hear that what came behind it does not fit, and send all of it again.
+/// Otherwise later appends would conflict, and the leader would resend all of them.
 #[test]
 fn an_append_without_room_is_a_heartbeat_that_fits_any_log() {
     let append = |prev: u64, entries: Vec<Entry>| Body::AppendEntries {

@@ -1,5 +1,5 @@
-//! A node of its own with a disk in memory is started again, and the test hands out the chunks of
-//! its snapshots.
+//! Tests that restart a single node with an in-memory disk, and answer its snapshot reads one by
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use super::{READ_AHEAD, TELL_AFTER_MICROS};
 use crate::single_node::Host;
 
 const VALUE_BYTES: usize = 200 << 10;
-/// Values, each of which fills most of a chunk.
+/// The number of values; each fills most of a chunk.
 const VALUES: u32 = 60;
 
-/// A node that was started again after it had filled two shards, with snapshots of them.
+/// Returns a node that was restarted after it had filled two shards and created their snapshots.
 fn restarted() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
     assert!(host.status().ready, "{:?}", host.status().waiting_for);
@@ -50,7 +50,7 @@ fn one_shard_after_the_other_is_read_ahead_and_all_comes_back() {
         host.ask(&format!("STRLEN key{number}"));
         assert_eq!(host.take_answer(), format!(":{VALUE_BYTES}\r\n"));
     }
-    assert!(host.told.is_empty(), "that was no time at all");
+    assert!(host.told.is_empty(), "a short load is not reported");
 }
 
 #[test]
@@ -58,17 +58,17 @@ fn who_asks_is_held_for_a_moment_and_then_told() {
     let mut host = restarted();
     host.ask("INCR counter");
     host.wait(TELL_AFTER_MICROS / 2);
-    assert_eq!(host.take_answer(), "", "it may be there any moment");
+    assert_eq!(host.take_answer(), "", "loading may finish soon");
     host.wait(TELL_AFTER_MICROS / 2 + 20_000);
     assert!(host.take_answer().starts_with("-LOADING shard "));
     host.ask("STRLEN key0");
     host.wait(20_000);
     assert_eq!(host.take_answer(), "", "more of a pipeline may be on its way");
     host.wait(100_000);
-    assert!(host.take_answer().starts_with("-LOADING shard "), "nobody waits for long any more");
+    assert!(host.take_answer().starts_with("-LOADING shard "), "later requests fail quickly");
     let status = host.status();
     assert!(!status.ready && status.waiting_for[0].starts_with("loading: "), "{status:?}");
-    assert!(!status.serves, "nobody else leads");
+    assert!(!status.serves, "no other node leads");
     assert!(!host.told.is_empty(), "the operator is told");
 
     while !host.reads.is_empty() {
@@ -79,7 +79,7 @@ fn who_asks_is_held_for_a_moment_and_then_told() {
     assert!(host.status().serves);
     host.ask("INCR counter");
     host.wait(50_000);
-    assert_eq!(host.take_answer(), ":1\r\n", "what was answered LOADING was not applied");
+    assert_eq!(host.take_answer(), ":1\r\n", "the rejected write was not applied");
 }
 
 #[test]
