@@ -1,10 +1,10 @@
-//! How often SETs ask for memory on their way, by node: `cargo xtask allocations` runs this.
+//! Counts the allocations of SETs on each node: `cargo xtask allocations` runs this bench.
 //!
-//! An allocator that counts stands in the place of the server's. One that grows what it gave counts
-//! as an allocation too. Turns of 32 SETs are measured and turns of 64, so that what a SET asks for
-//! can be told from what a turn does. What the table of a replica asks for itself, for the entry of
-//! a new key and for its places, is measured on a table alone, and told beside it.
-#![expect(clippy::print_stdout, reason = "what was counted is what was asked for")]
+//! A counting allocator replaces the server's allocator. A reallocation counts as an allocation.
+//! The bench measures turns of 32 and of 64 SETs, to separate the cost of a SET from the cost of a
+//! turn. The allocations of a replica's table itself, for the entry of a new key and for buckets,
+//! are measured on a separate table and reported beside the others.
+#![expect(clippy::print_stdout, reason = "the bench prints its results")]
 
 mod three_nodes;
 
@@ -19,14 +19,14 @@ use three_nodes::{Keys, Load, NODES, Placing, ThreeNodes, unmeasured};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Turns before each measure.
+/// The number of turns before each measurement.
 const WARM_UP_TURNS: u64 = 64;
-/// Turns that are measured.
+/// The number of measured turns.
 const TURNS: u64 = 512;
-/// Each client sends one SET in a turn, and then so many.
+/// The number of SETs that each client sends per turn, in the first and the second measurement.
 const AT_ONCE: [u64; 2] = [1, 2];
 
-/// What was asked for.
+/// The number and total size of allocations.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
     times: u64,
@@ -34,7 +34,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Adds what `work` asks for.
+    /// Adds the allocations of `work`.
     fn count(&mut self, work: &mut dyn FnMut()) {
         let region = Region::new(ALLOCATOR);
         work();
@@ -43,7 +43,7 @@ impl Asked {
         self.bytes += change.bytes_allocated as u64;
     }
 
-    /// The SETs of a turn, and what they asked for in the mean of all turns.
+    /// Prints the SETs per turn and the mean allocations per turn.
     fn tell(self, keys: Keys, who: &str, commands: u64) {
         let keys = match keys {
             Keys::Overwritten => "overwritten",
@@ -88,7 +88,7 @@ fn sizes(keys: Keys) -> impl Iterator<Item = (Keys, u64)> {
     AT_ONCE.into_iter().map(move |at_once| (keys, at_once))
 }
 
-/// A SET of the load, on a table alone.
+/// Runs one SET of the load directly on a table.
 fn set(table: &mut Keyspace, load: &mut Load) {
     let (key, value) = (load.next_key(), load.next_value());
     table.set(slot_of(&key), &key, &value, None);

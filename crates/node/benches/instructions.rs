@@ -1,8 +1,8 @@
-//! SETs for callgrind to count: `cargo xtask instructions` runs this and reads what was counted.
+//! Runs SETs under callgrind: `cargo xtask instructions` runs this bench and reads the counts.
 //!
-//! The turns of interest pass through [`measured_on_leader`] and [`measured_on_follower`]: with
-//! these names callgrind is told when to count, and by them it tells the nodes apart. Allocator and
-//! profile are those of the server.
+//! Measured turns pass through [`measured_on_leader`] and [`measured_on_follower`]: callgrind uses
+//! these names to start counting and to distinguish the nodes. The allocator and the build profile
+//! are the server's.
 #![expect(clippy::print_stdout, reason = "xtask reads how many commands were measured")]
 
 mod three_nodes;
@@ -14,15 +14,15 @@ use three_nodes::{Keys, Load, Placing, ThreeNodes, unmeasured};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Turns of 32 before it is measured, once the keys are there.
+/// The number of turns of 32 SETs between filling the table and the measurement.
 const WARM_UP_TURNS: u64 = 64;
-/// Turns of 32 that are measured.
+/// The number of measured turns of 32 SETs.
 const TURNS: u64 = 512;
 
 #[inline(never)]
 fn measured_on_leader(turn: &mut dyn FnMut()) {
     turn();
-    // Without a difference between the two, the linker may make one of them.
+    // Without a difference between the two functions, the linker may merge them.
     black_box("leader");
 }
 

@@ -1,15 +1,15 @@
-//! `cargo bench -p flotilla-node --bench lanes [leader|spread|pipelined]`: what two lanes do beside
-//! each other, and one alone, with load made inside the process.
+//! `cargo bench -p flotilla-node --bench lanes [leader|spread|pipelined]`: compares the throughput
+//! of two parallel lanes with that of one lane, under load generated in the process.
 //!
-//! A lane here is a thread with three nodes and their clients of its own, so that neither sockets
-//! nor disks count: what is seen is whether lanes hinder each other by what they share, which are
-//! the allocator, the caches and the memory. What two processes do tells how much of that is the
-//! machine's. The three take turns, so that all see the same machine; told are the medians of SETs
-//! a second, and of the CPU time of one.
-#![expect(clippy::print_stdout, reason = "what was measured is what was asked for")]
-#![expect(clippy::disallowed_methods, reason = "time is what is measured")]
+//! A lane here is a thread with its own three nodes and clients, so sockets and disks do not count.
+//! The bench shows whether lanes contend for shared resources: the allocator, the caches and
+//! memory. A run with two processes shows how much of that contention is due to the machine. The
+//! three setups run interleaved, so that all see the same machine. The output is the median SETs
+//! per second and the median CPU time per SET.
+#![expect(clippy::print_stdout, reason = "the bench prints its results")]
+#![expect(clippy::disallowed_methods, reason = "the bench measures time")]
 
-#[expect(dead_code, reason = "nobody asks here which node leads")]
+#[expect(dead_code, reason = "this bench does not look up the leader")]
 mod three_nodes;
 
 use std::process::{Command, Stdio};
@@ -22,14 +22,14 @@ use three_nodes::{Keys, Load, Placing, ThreeNodes, unmeasured};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The word that makes this program one lane's process.
+/// The argument that makes this program run one lane as a child process.
 const ALONE: &str = "alone";
-/// Rounds of each.
+/// The number of rounds per setup.
 const ROUNDS: usize = 9;
-/// Each lasts so long.
+/// The duration of a round.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// What lanes did in one round.
+/// The result of one round.
 #[derive(Clone, Copy, Debug, Default)]
 struct Done {
     per_second: f64,
@@ -63,25 +63,25 @@ fn main() {
     }
 }
 
-/// What the machine allows: two processes with a lane each.
+/// Measures the machine's limit: two processes with one lane each.
 fn two_processes() -> Done {
     let program = std::env::current_exe().expect("this program has a path");
     let placing = std::env::args().nth(1).unwrap_or_else(|| "leader".to_owned());
     let start = || {
         let mut command = Command::new(&program);
-        command.args([placing.as_str(), ALONE]).stdout(Stdio::piped()).spawn().expect("it starts")
+        command.args([placing.as_str(), ALONE]).stdout(Stdio::piped()).spawn().expect("spawned")
     };
     let both = [start(), start()].map(|child| {
-        let output = child.wait_with_output().expect("it ends").stdout;
-        let text = String::from_utf8(output).expect("it prints numbers");
+        let output = child.wait_with_output().expect("the child exits").stdout;
+        let text = String::from_utf8(output).expect("the child prints numbers");
         let mut numbers = text.split_whitespace().map(|word| word.parse().expect("a number"));
-        let mut next = || numbers.next().expect("there are two");
+        let mut next = || numbers.next().expect("the child prints two numbers");
         Done { per_second: next(), cpu_nanos: next() }
     });
     sum(&both)
 }
 
-/// So many lanes for a round.
+/// Runs `lanes` lanes for one round.
 fn run(lanes: usize, placing: Placing) -> Done {
     let ready = Barrier::new(lanes);
     let done: Vec<Done> = thread::scope(|scope| {
@@ -115,9 +115,9 @@ fn lane(ready: &Barrier, placing: Placing) -> Done {
     }
 }
 
-/// What this thread has taken of the processor.
+/// Returns the CPU time of this thread.
 fn cpu() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux keeps count");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is there");
     let nanos = text.split(' ').next().and_then(|first| first.parse().ok());
     Duration::from_nanos(nanos.expect("the first number is the time on a processor"))
 }

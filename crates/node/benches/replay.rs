@@ -1,17 +1,17 @@
-//! `cargo bench -p flotilla-node --bench replay [ENTRIES] [SHARDS]`: how fast a node that starts
-//! again replays its log, in entries of one command each.
+//! `cargo bench -p flotilla-node --bench replay [ENTRIES] [SHARDS]`: measures how fast a restarted
+//! node replays its log, with one command per entry.
 //!
-//! One node, the only voter of its shards. Clients fill its log, a SET for each shard a turn; then
-//! it is started from what is on its disk, which is memory here, and takes turns until it
-//! serves all that it had. Told is the CPU time of the two steps of that: recovery of the log,
-//! which hands out entries, and applying them.
+//! One node is the only voter of its shards. Clients fill its log with one SET per shard and turn.
+//! Then the node restarts from its in-memory disk and runs turns until it serves all its data. The
+//! output is the CPU time of both steps: log recovery, which returns the entries, and applying the
+//! entries.
 //!
-//! Memory that a virtual machine has given back to its host costs more to touch than all that is
-//! measured here, so another process touches enough of it right before, and leaves it.
-#![expect(clippy::print_stdout, reason = "what was measured is what was asked for")]
+//! Touching memory that a virtual machine has returned to its host costs more than everything
+//! measured here. So another process touches enough memory right before the measurement, and exits.
+#![expect(clippy::print_stdout, reason = "the bench prints its results")]
 
 #[path = "three_nodes/machine.rs"]
-#[expect(dead_code, reason = "one node alone dials nobody")]
+#[expect(dead_code, reason = "a single node dials no peer")]
 mod machine;
 
 use std::collections::BTreeMap;
@@ -25,16 +25,16 @@ use machine::{Incoming, Machine};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Keys that are set, at random.
+/// The number of keys; each SET picks one at random.
 const KEYS: u64 = 1_000_000;
-/// Files of the log are prepared before every so many turns.
+/// The number of turns between two preparations of log files.
 const CHORES_EVERY: u64 = 32;
-/// A turn takes so long, microseconds.
+/// The simulated duration of a turn, microseconds.
 const TURN_MICROS: u64 = 50;
-/// Time begins here, milliseconds since 1970.
+/// The initial wall-clock time, milliseconds since 1970.
 const WALL_MS: u64 = 1_800_000_000_000;
 
-/// One node, and the time it lives in.
+/// One node and its simulated clock.
 struct Alone {
     machine: Machine,
     micros: u64,
@@ -48,7 +48,7 @@ impl Alone {
         self.machine.write_frame();
         for output in &self.machine.outputs {
             let expected = matches!(output, Output::Send { .. } | Output::Notice(_));
-            assert!(expected, "so short a run asks for nothing else: {output:?}");
+            assert!(expected, "unexpected output in a short run: {output:?}");
         }
     }
 
@@ -73,32 +73,32 @@ fn now(micros: u64) -> Now {
     Now { time: Time(micros), wall_ms: WALL_MS + micros / 1_000 }
 }
 
-/// The keys of each shard.
+/// Returns the keys of each shard.
 fn keys_by_shard(layout: &Layout) -> Vec<Vec<u64>> {
     let map = FoundingRecord::build(layout.clone(), vec![StorageId([0; 16])]).map;
     let mut keys: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     for key in 0..KEYS {
         let owner = map.owner(slot_of(format!("{key:016}").as_bytes()));
-        keys.entry(owner.expect("every slot is somebody's")).or_default().push(key);
+        keys.entry(owner.expect("every slot has an owner")).or_default().push(key);
     }
     keys.into_values().collect()
 }
 
-/// User's and system's time of this process.
+/// Returns the user and system CPU time of this process.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/schedstat").expect("Linux tells it");
+    let stat = std::fs::read_to_string("/proc/self/schedstat").expect("procfs is there");
     let nanos = stat.split(' ').next().and_then(|first| first.parse().ok());
     Duration::from_nanos(nanos.expect("the first number is time on the CPU"))
 }
 
-/// The word that makes this program touch memory and end.
+/// The argument that makes this program touch memory and exit.
 const TOUCH: &str = "touch";
-/// So much of it, bytes.
+/// The amount of memory to touch, bytes.
 const TOUCHED_BYTES: usize = 2 << 30;
 
 fn touch_memory() {
     let program = std::env::current_exe().expect("this program has a path");
-    let status = std::process::Command::new(program).arg(TOUCH).status().expect("it runs");
+    let status = std::process::Command::new(program).arg(TOUCH).status().expect("spawned");
     assert!(status.success(), "there are 2 GiB of memory");
 }
 

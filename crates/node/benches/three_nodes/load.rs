@@ -1,49 +1,49 @@
-//! What clients send: SETs of 64-byte values, in turns of 32.
+//! The clients' load: SETs of 64-byte values, 32 per turn.
 
 use std::io::Write as _;
 
-/// Commands of one turn, of all clients together.
+/// The number of commands per turn, of all clients together.
 const TURN: u64 = 32;
-/// Keys that there are before anything is measured.
+/// The number of keys that exist before the measurement.
 pub(crate) const KEYS: u64 = 10_000;
-/// Bytes of a value.
+/// The length of a value, bytes.
 pub(crate) const VALUE_BYTES: usize = 64;
 
-/// Which keys are set.
+/// The keys that the load sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keys {
-    /// Any of those that are there, uniformly.
+    /// An existing key, chosen uniformly.
     Overwritten,
-    /// One that is not there.
+    /// A new key.
     New,
 }
 
-/// Where the clients are.
+/// The placement of the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placing {
     /// A connection for each command, all on the leader.
     Leader,
-    /// The same, spread evenly over the three nodes.
+    /// One connection per command, spread evenly over the three nodes.
     Spread,
     /// One connection on the leader, with all commands at once.
     Pipelined,
-    /// One connection on the leader, with one command a turn: what turns cost.
+    /// One connection on the leader, with one command per turn: measures the cost of a turn.
     Alone,
 }
 
 impl Placing {
-    /// The one that a program is asked for in its first argument, `leader` if it is not.
+    /// Parses the program's first argument; the default is `leader`.
     pub(crate) fn of_arguments() -> Self {
         match std::env::args().nth(1).as_deref() {
             None | Some("leader" | "--bench") => Self::Leader,
             Some("spread") => Self::Spread,
             Some("pipelined") => Self::Pipelined,
             Some("alone") => Self::Alone,
-            Some(other) => panic!("leader, spread, pipelined or alone, and not {other}"),
+            Some(other) => panic!("expected leader, spread, pipelined or alone, got {other}"),
         }
     }
 
-    /// How many connections there are.
+    /// Returns the number of connections.
     pub(crate) fn connections(self) -> usize {
         match self {
             Self::Leader | Self::Spread => TURN as usize,
@@ -51,7 +51,7 @@ impl Placing {
         }
     }
 
-    /// The node that a client is connected to.
+    /// Returns the node that a client is connected to.
     pub(crate) fn node(self, client: usize, leader: usize) -> usize {
         match self {
             Self::Leader | Self::Pipelined | Self::Alone => leader,
@@ -60,36 +60,36 @@ impl Placing {
     }
 }
 
-/// A stream of commands.
+/// A generator of commands.
 pub(crate) struct Load {
     keys: Keys,
-    /// So many keys are there.
+    /// The number of existing keys.
     count: u64,
-    /// Commands that one client sends in a turn.
+    /// The number of commands that one client sends per turn.
     pipeline: u64,
     random: u64,
 }
 
 impl Load {
-    /// A load over so many keys that are there.
+    /// Creates a load over `count` existing keys.
     pub(crate) fn new(keys: Keys, count: u64, placing: Placing) -> Self {
         let commands = if placing == Placing::Alone { 1 } else { TURN };
         Self { keys, count, pipeline: commands / placing.connections() as u64, random: 1 }
     }
 
-    /// The same with so many times as many commands in a turn.
-    #[allow(dead_code, reason = "not all benches ask for it")]
+    /// Multiplies the commands per turn by `factor`.
+    #[allow(dead_code, reason = "not all benches use this")]
     pub(crate) fn times(self, factor: u64) -> Self {
         Self { pipeline: self.pipeline * factor, ..self }
     }
 
-    /// How many keys are there.
-    #[allow(dead_code, reason = "not all benches ask for it")]
+    /// Returns the number of existing keys.
+    #[allow(dead_code, reason = "not all benches use this")]
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// The next key; a new one is there from now on.
+    /// Returns the next key; a new key counts as existing from now on.
     pub(crate) fn next_key(&mut self) -> [u8; 16] {
         let number = match self.keys {
             Keys::Overwritten => self.word() % self.count,
@@ -97,18 +97,18 @@ impl Load {
         };
         self.count += u64::from(self.keys == Keys::New);
         let mut key = *b"key:000000000000";
-        write!(&mut key[4..], "{number:012}").expect("it has twelve places");
+        write!(&mut key[4..], "{number:012}").expect("the key has twelve digits");
         key
     }
 
-    /// The next value.
+    /// Returns the next value.
     pub(crate) fn next_value(&mut self) -> [u8; VALUE_BYTES] {
         let mut value = [b'v'; VALUE_BYTES];
         value[..8].copy_from_slice(&self.word().to_le_bytes());
         value
     }
 
-    /// Appends what one client sends in its turn; gives the number of commands.
+    /// Appends one client's commands for a turn. Returns the number of commands.
     pub(crate) fn fill(&mut self, bytes: &mut Vec<u8>) -> u64 {
         for _ in 0..self.pipeline {
             bytes.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$16\r\n");
@@ -120,7 +120,7 @@ impl Load {
         self.pipeline
     }
 
-    /// A number that looks random [Steele et al., 2014].
+    /// Returns a pseudo-random number [Steele et al., 2014].
     fn word(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.random;

@@ -1,13 +1,13 @@
-//! One node with its log and its disk, and what happens to it.
+//! One node with its log, its disk and its pending events.
 
 use flotilla_node::{Boot, ConnId, Durability, Event, Face, Node, Now, Options, Output, Secrets};
 use flotilla_shard::{Layout, NodeId};
 use flotilla_storage::{AlignedBuffer, Disk as _, FrameWrite, Log, MemoryDisk};
 
-/// No run is so long that a snapshot is due: what they cost is another measure.
+/// No run is long enough for a snapshot: the cost of snapshots is measured separately.
 const NO_SNAPSHOT_BYTES: u64 = 1 << 40;
 
-/// What has happened since the last turn.
+/// An event since the last turn.
 pub(super) enum Incoming {
     Accepted { conn: ConnId, face: Face, remote: String, local: String },
     Dialed { conn: ConnId },
@@ -16,7 +16,7 @@ pub(super) enum Incoming {
     Written { batch: u64, frame: u64, data: AlignedBuffer },
 }
 
-/// A node and what it runs on.
+/// A node with its log and disk.
 pub(super) struct Machine {
     pub(super) node: Node,
     log: Log,
@@ -29,12 +29,12 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// A node with a blank disk.
+    /// Starts a node with a blank disk.
     pub(super) fn new(layout: Layout, me: NodeId, now: Now) -> Self {
         Self::start(MemoryDisk::new(), layout, me, now)
     }
 
-    /// A node with what there is on its disk.
+    /// Starts a node from the contents of a disk.
     pub(super) fn start(mut disk: MemoryDisk, layout: Layout, me: NodeId, now: Now) -> Self {
         let seed = u64::from(me.0);
         let recovered = Log::recover(&mut disk, flotilla_storage::Options::default(), seed);
@@ -69,20 +69,20 @@ impl Machine {
         }
     }
 
-    /// Ends at once, as if its process were killed; what was written stays.
+    /// Stops the node as if its process were killed, and returns the disk.
     #[allow(dead_code, reason = "only one of the benches starts a node again")]
     pub(super) fn into_disk(self) -> MemoryDisk {
         self.disk
     }
 
-    /// The number of the next connection that is accepted here.
+    /// Returns the id for the next accepted connection.
     pub(super) fn next_accepted(&mut self) -> ConnId {
         self.accepted += 1;
         ConnId(self.accepted)
     }
 
-    /// One turn, as a lane of the server takes it: this is what is measured. The bytes that have
-    /// arrived belong to the caller, as they do to the server's one buffer for all sockets.
+    /// Runs one turn like a lane of the server; the benches measure this function. The caller owns
+    /// the received bytes, like the server's one buffer for all sockets.
     pub(super) fn turn(&mut self, now: Now) {
         for output in self.outputs.drain(..) {
             if let Output::Send { bytes, .. } = output {
@@ -118,7 +118,7 @@ impl Machine {
         self.node.note_turn(now, 0);
     }
 
-    /// The disk makes the frame of the last turn durable, if there was one.
+    /// Makes the frame of the last turn durable, if there is one.
     pub(super) fn write_frame(&mut self) {
         let Some((batch, frame)) = self.frame.take() else { return };
         if let Some(bytes) = frame.create {
@@ -130,7 +130,7 @@ impl Machine {
         self.inbox.push(Incoming::Written { batch, frame, data });
     }
 
-    /// What the server's helper thread does.
+    /// Does the work of the server's helper thread.
     pub(super) fn do_chores(&mut self) {
         for mut chore in self.log.housekeeping() {
             chore.run(&mut self.disk).expect("memory has room");

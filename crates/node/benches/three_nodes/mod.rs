@@ -1,12 +1,12 @@
-//! Three nodes in one process and one thread, with clients: what SETs cost them, all else left out.
+//! Three nodes with clients in one thread: measures the cost of SETs and nothing else.
 //!
-//! Each is a whole [`Node`] with its [`Log`], as a server runs them. Sockets are queues and disks
-//! are memory; neither is measured, nor are the clients. What is measured is a turn of a node
+//! Each node is a whole [`Node`] with its [`Log`], as in a server. Sockets are queues and disks are
+//! memory; sockets, disks and clients are not measured. A bench measures the turns of a node
 //! ([`Machine::turn`]): bytes are decoded, routed, proposed, framed for the log, replicated,
-//! acknowledged, applied and answered. Who measures passes a [`Meter`] that runs every turn.
+//! acknowledged, applied and answered. The bench passes a [`Meter`] that runs every turn.
 //!
-//! Invariants: everything is a function of the load, so two runs do the same instructions; a
-//! command that is not answered by `+OK` ends the run.
+//! Invariants: a run is a function of the load, so two runs execute the same instructions; any
+//! reply other than `+OK` ends the run.
 
 mod load;
 mod machine;
@@ -21,28 +21,28 @@ use load::KEYS;
 pub(crate) use load::{Keys, Load, Placing};
 use machine::{Incoming, Machine};
 
-/// The one shard of data.
+/// The only data shard.
 const SHARD: ShardId = ShardId(1);
-/// Nodes, each with a replica.
+/// The number of nodes, each with a replica.
 pub(crate) const NODES: usize = 3;
-/// What is at hand is looked at this often, microseconds: with 32 commands in the four or five
-/// looks that they take, about 150,000 commands a second.
+/// The polling interval, microseconds. 32 commands take four or five polls, which makes about
+/// 150,000 commands per second.
 const LOOK_MICROS: u64 = 50;
-/// The nodes have found each other, and a leader, in so many looks, or never will.
+/// The limit of polls for the nodes to connect and elect a leader.
 const LOOKS_TO_LEAD: u32 = 1_000_000;
-/// Commands are answered in so many looks, or never will be.
+/// The limit of polls for commands to be answered.
 const LOOKS_TO_ANSWER: u32 = 100;
-/// Files of the log are prepared before every so many rounds.
+/// The number of rounds between two preparations of log files.
 const CHORES_EVERY: u64 = 32;
-/// Time begins here, milliseconds since 1970.
+/// The initial wall-clock time, milliseconds since 1970.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// The bytes that answer a SET.
+/// The reply to a SET.
 const OK: &[u8] = b"+OK\r\n";
 
-/// Runs a turn of the node at the place given, whatever it does beside it.
+/// A callback that gets a node's index, and runs and measures a turn of that node.
 pub(crate) type Meter<'a> = dyn FnMut(usize, &mut dyn FnMut()) + 'a;
 
-/// Only runs it.
+/// Runs a turn without measuring.
 pub(crate) fn unmeasured(_: usize, turn: &mut dyn FnMut()) {
     turn();
 }
@@ -61,9 +61,9 @@ pub(crate) struct ThreeNodes {
     machines: Vec<Machine>,
     addresses: Vec<String>,
     ends: BTreeMap<(usize, ConnId), End>,
-    /// What each client has been told and has not read.
+    /// The unread replies of each client.
     replies: Vec<Vec<u8>>,
-    /// Where each client is connected.
+    /// The node and connection of each client.
     clients: Vec<(usize, ConnId)>,
     micros: u64,
     rounds: u64,
@@ -71,7 +71,7 @@ pub(crate) struct ThreeNodes {
 }
 
 impl ThreeNodes {
-    /// A cluster whose first node leads, which has clients placed so.
+    /// Creates a cluster whose first node leads, and connects clients according to `placing`.
     pub(crate) fn new(placing: Placing) -> Self {
         let addresses: Vec<String> =
             (1..=NODES).map(|n| format!("127.0.0.1:{}", 7000 + n)).collect();
@@ -88,7 +88,7 @@ impl ThreeNodes {
             rounds: 0,
             leader: 0,
         };
-        // A lane begins with the end of a turn: the node has its boot to write down.
+        // A lane starts by ending a turn: the node must persist its boot.
         (0..NODES).for_each(|at| cluster.take_turn(at, &mut unmeasured));
         cluster.wait_for_leader();
         for client in 0..placing.connections() {
@@ -97,12 +97,12 @@ impl ThreeNodes {
         cluster
     }
 
-    /// The node that leads.
+    /// Returns the leader's index.
     pub(crate) fn leader(&self) -> usize {
         self.leader
     }
 
-    /// Sets the keys that are to be there; gives how many they are.
+    /// Sets the initial keys. Returns their number.
     pub(crate) fn fill(&mut self, placing: Placing) -> u64 {
         let mut load = Load::new(Keys::New, 0, placing);
         let mut keys = 0;
@@ -112,8 +112,8 @@ impl ThreeNodes {
         keys
     }
 
-    /// One turn of clients: each sends its bytes, and all of them are answered. Gives how many
-    /// commands that were; panics if one is refused.
+    /// Lets each client send its commands and waits for all replies. Returns the number of
+    /// commands; panics if one is refused.
     pub(crate) fn round(&mut self, load: &mut Load, meter: &mut Meter<'_>) -> u64 {
         if self.rounds.is_multiple_of(CHORES_EVERY) {
             self.machines.iter_mut().for_each(Machine::do_chores);
@@ -128,7 +128,7 @@ impl ThreeNodes {
         }
         let answered = |cluster: &Self| cluster.replies.iter().map(Vec::len).sum::<usize>();
         let wanted = asked as usize * OK.len();
-        // Under load the next commands come as soon as these are answered: nobody waits for rest.
+        // Under load the next commands follow the replies at once: the cluster never becomes idle.
         self.look_until(LOOKS_TO_ANSWER, meter, |cluster| answered(cluster) == wanted);
         for reply in &mut self.replies {
             assert!(reply.chunks(OK.len()).all(|reply| reply == OK), "a SET was refused");
@@ -143,7 +143,7 @@ impl ThreeNodes {
             cluster.machines.iter().any(|machine| leads(&machine.node)) && cluster.is_quiet()
         });
         let leader = self.machines.iter().position(|machine| leads(&machine.node));
-        self.leader = leader.expect("one leads, as was just seen");
+        self.leader = leader.expect("a leader was elected");
     }
 
     fn connect_client(&mut self, at: usize) {
@@ -161,7 +161,7 @@ impl ThreeNodes {
         conn
     }
 
-    /// Nothing is under way, and every replica has applied all that there is.
+    /// Whether no event is pending and every replica has applied its whole log.
     fn is_quiet(&self) -> bool {
         let applied = |machine: &Machine| {
             let seen = machine.node.inspect().find(|seen| seen.shard == SHARD);
@@ -188,10 +188,10 @@ impl ThreeNodes {
                 return;
             }
         }
-        panic!("what is waited for does not come in {looks} looks");
+        panic!("the condition is not met after {looks} polls");
     }
 
-    /// Every node that has something to do takes a turn.
+    /// Runs a turn on every node that has work.
     fn look(&mut self, meter: &mut Meter<'_>) {
         self.micros += LOOK_MICROS;
         for at in 0..NODES {
@@ -216,7 +216,7 @@ impl ThreeNodes {
     }
 
     fn carry_out(&mut self, at: usize) {
-        // The node gets its bytes back in its next turn, as a server gives them.
+        // The node gets its buffers back in its next turn, as in the server.
         let outputs = std::mem::take(&mut self.machines[at].outputs);
         for output in &outputs {
             match output {
@@ -224,7 +224,7 @@ impl ThreeNodes {
                 Output::Close { conn } => self.close(at, *conn),
                 Output::Dial { conn, address } => self.dial(at, *conn, address),
                 Output::Notice(_) => {}
-                other => panic!("so short a run asks for nothing else: {other:?}"),
+                other => panic!("unexpected output in a short run: {other:?}"),
             }
         }
         self.machines[at].outputs = outputs;

@@ -1,16 +1,17 @@
-//! Where the nodes are reached (P21). A node is its disk; its address may change with each start.
+//! Node addresses (P21). A node is identified by its disk; its address may change with each start.
 //!
 //! Raft does not decide addresses, since a quorum needs them first. Each hello announces the
-//! sender's address. Nodes store these and pass them on; of two hearsay addresses the later boot's
-//! counts, and a node's own word counts more than hearsay.
+//! sender's address. Nodes store and gossip these addresses. Of two gossiped addresses the later
+//! boot's wins, and a node's own hello overrides gossip.
 //!
-//! Of two nodes the lower number dials the link. While a node misses a link, it also *introduces*
-//! itself every second at the seeds and at the last addresses of the missing nodes, whichever node
-//! answers there. Both sides exchange hellos and their directories, and close the connection. Nodes
-//! of `serve` always call the seeds at which no member runs, so that a blank node there joins.
+//! Of two nodes the lower number dials the link. While a node misses a link, the node also
+//! *introduces* itself every second at the seeds and at the last addresses of the missing nodes,
+//! whichever node answers there. Both sides exchange hellos and their directories, and close the
+//! connection. Nodes of `serve` always dial the seeds at which no member runs, so that a blank node
+//! there joins.
 //!
 //! Invariants: a new address never closes a working link; a disk that runs at one address is not
-//! taken for the node at a second address.
+//! accepted as the node at a second address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,12 +25,12 @@ use crate::options::Serve;
 use crate::shards::Shards;
 use crate::transport::codec::{Announced, Control, Directory, Hello};
 
-/// A node introduces itself this often while it misses a link, microseconds.
+/// The interval between introductions while a link is missing, microseconds.
 const INTRODUCE_EVERY: u64 = 1_000_000;
 /// An introduction is closed after this time, microseconds. A blank node keeps it open that long.
 const INTRODUCTION_MICROS: u64 = 5_000_000;
-/// A copy of a running node's disk stays out for this long after it was last told so,
-/// microseconds: longer than the time between two introductions.
+/// The time that a copy of a running node's disk stays passive after a peer last reported the
+/// duplicate, microseconds: longer than the time between two introductions.
 const TWIN_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 
 /// The introductions of this node.
@@ -37,23 +38,23 @@ const TWIN_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 pub(crate) struct Introductions {
     /// The addresses from the command line.
     seeds: Vec<String>,
-    /// The member that has called this blank seed last: the other seeds may all have left.
+    /// The member that last dialled this blank seed: the other seeds may all have left.
     caller: Option<String>,
-    /// The open ones by address: the connection, and when it is closed.
+    /// The open introductions by address: the connection, and the time to close it.
     open: BTreeMap<String, (ConnId, Time)>,
-    /// When the node looks for missing links next.
+    /// The time of the next check for missing links.
     pub(crate) due: Time,
 }
 
 impl Introductions {
-    /// For a node that was started with these addresses; the first introductions are due then.
+    /// Creates the state of a node with these seeds; the first introductions are at `due`.
     pub(crate) fn new(seeds: Vec<String>, due: Time) -> Self {
         Self { seeds, due, ..Self::default() }
     }
 }
 
 impl Cluster {
-    /// When introductions are due.
+    /// Returns the time of the next introductions.
     pub(crate) fn next_introduction_at(&self, cx: &Context) -> Time {
         if cx.booted { self.introductions.due } else { Time::NEVER }
     }
@@ -76,7 +77,7 @@ impl Cluster {
         late
     }
 
-    /// The addresses at which this node has no link and wants one.
+    /// Returns the addresses at which this node has no link and wants one.
     fn unexplored(&self, cx: &Context) -> BTreeSet<String> {
         let missing = || cx.peers.map.values().filter(|peer| peer.link.is_none());
         let mut addresses: BTreeSet<String> = self.introductions.seeds.iter().cloned().collect();
@@ -96,7 +97,7 @@ impl Cluster {
         addresses
     }
 
-    /// The other side of an introduction has said hello. An error closes the connection.
+    /// Handles the hello of an introduction. An error closes the connection.
     pub(crate) fn on_introduction(
         &mut self,
         cx: &mut Context,
@@ -119,18 +120,18 @@ impl Cluster {
         self.note_address(cx, hello, now.time);
         cx.send_control(conn, &Control::Directory(self.directory(cx)), now);
         if hello.map_version > cx.map_version() {
-            // The newer map follows, and the next hello is judged by that.
+            // The newer map follows, and the next hello is checked against that map.
             return Ok(());
         }
         self.hear_of_own_disk(cx, shards, hello, now)
     }
 
-    /// The map and the addresses, for a node without a link.
+    /// Returns the map and the addresses, for a node without a link.
     pub(crate) fn directory(&self, cx: &Context) -> Directory {
         Directory { map: cx.cluster_map.clone(), addresses: self.founding.addresses().clone() }
     }
 
-    /// Takes the address that a node of this cluster announces itself.
+    /// Stores the address that a node of this cluster announces in its own hello.
     pub(crate) fn note_address(&mut self, cx: &mut Context, hello: &Hello, now: Time) {
         let is_newest = self.founding.disk_of(hello.from).is_some_and(|it| it.0 <= hello.disk);
         let has_moved = cx.peers.map.get(&hello.from).is_some_and(|it| it.address != hello.address);
@@ -140,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the map and the addresses that another node of this cluster knows.
+    /// Merges the map and the addresses that another node of this cluster knows.
     pub(crate) fn on_directory(&mut self, cx: &mut Context, directory: Directory, now: Time) {
         if let Some(map) = directory.map {
             self.learn_map(cx, map);
@@ -165,7 +166,7 @@ impl Cluster {
         cx.linked_nodes().into_iter().for_each(|node| self.tell_addresses(cx, node));
     }
 
-    /// Passes the announced addresses on to a peer, if there are any.
+    /// Sends the announced addresses to a peer, if there are any.
     pub(crate) fn tell_addresses(&self, cx: &mut Context, node: NodeId) {
         let addresses = self.founding.addresses();
         if !addresses.is_empty() {
@@ -174,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// The address at which another process runs with the disk that this hello names.
+    /// Returns the address at which another process runs with the disk that this hello names.
     pub(crate) fn twin_of(&self, cx: &Context, hello: &Hello) -> Option<String> {
         if hello.storage_id == self.founding.own_disk().1 {
             let is_first = self.has_begun() && !cx.is_isolated();
@@ -185,7 +186,8 @@ impl Cluster {
         (running.address != hello.address).then(|| running.address.clone())
     }
 
-    /// Another process runs with this node's disk, and was there first. Returns the reason to wait.
+    /// Keeps this node passive, since an earlier process runs with the same disk. Returns the
+    /// reason.
     pub(crate) fn wait_for_twin(&mut self, cx: &mut Context, address: &str, now: Now) -> String {
         let reason = format!(
             "this directory is a copy of node {}'s, which runs at {address}: this node waits; \

@@ -1,20 +1,20 @@
 //! The cluster map as this node knows it, and how its feature level rises (P12).
 //!
-//! Meta decides what the map is; every node stores the newest committed one, and tells it to peers
-//! that are behind. What it says of levels goes ahead of requests on the same link, so that nobody
-//! is forwarded a command that it has to refuse.
+//! Meta decides the map; every node stores the newest committed map and sends it to peers that are
+//! behind. Level updates go ahead of requests on the same link, so that no node is forwarded a
+//! command that it has to refuse.
 //!
-//! An operator who wants the next level says so to any node, again and again. While somebody does,
-//! meta's leader sees to it:
+//! An operator requests the next level at any node, and repeats the request. While a request is
+//! active, meta's leader drives the upgrade:
 //!
-//! | while | it |
+//! | while | meta's leader |
 //! |---|---|
-//! | a node is down, or its program does not know the next level | waits, and says for whom |
-//! | a disk takes programs that don't know it | asks every node for its word that it does no more |
-//! | all have given it, in their present boots | proposes the map with the next level |
+//! | a node is down, or its binary does not support the next level | waits, and reports that node |
+//! | a disk accepts binaries without that level | asks every node to reject them from now on |
+//! | all nodes have confirmed that, in their current boots | proposes the map with the next level |
 //!
-//! Invariants: the level is committed only once no disk of the cluster takes a program below it; a
-//! node that has given its word is linked with no such program.
+//! Invariants: the level is committed only once no disk of the cluster accepts a binary below that
+//! level; a node that has confirmed has no link with such a binary.
 
 use flotilla_kv::Machine;
 use flotilla_kv::cluster::map_entry;
@@ -29,30 +29,30 @@ use crate::shards::replica::Replica;
 use crate::transport::codec::{MapNews, PacketKind};
 use crate::transport::peers::Peer;
 
-/// An operator's wish counts for so long, microseconds: nothing rises long after whoever wanted it
-/// has gone.
+/// The lifetime of an operator's upgrade request, microseconds: the level does not rise long after
+/// the operator has gone.
 const WISHED_MICROS: u64 = 2_000_000;
 
-/// What a node remembers of a raise.
+/// A node's state of a feature level upgrade.
 #[derive(Debug, Default)]
 pub(crate) struct Raising {
-    /// Until when an operator's wish counts.
+    /// The time at which the operator's request expires.
     wished_until: Option<Time>,
-    /// What peers were told last.
+    /// The update last sent to peers.
     said: MapNews,
-    /// The last map that was proposed here: in which term, and its version.
+    /// The term and version of the last map that this node proposed.
     proposed: Option<(Term, u64)>,
 }
 
 impl Raising {
-    /// When there is something to do.
+    /// Returns the time of the next step.
     pub(crate) fn deadline(&self, cx: &Context) -> Time {
         if cx.news.map_may_change { Time(0) } else { self.wished_until.unwrap_or(Time::NEVER) }
     }
 }
 
 impl Cluster {
-    /// The node has just learned of which cluster it is.
+    /// Loads the stored map, once the node knows its cluster.
     pub(crate) fn begin_with_map(&mut self, cx: &mut Context) {
         cx.cluster_map = self.founding.cluster_map();
         cx.level = cx.cluster_map.as_ref().map_or(0, |map| map.level);
@@ -61,14 +61,14 @@ impl Cluster {
         cx.news.map_may_change = true;
     }
 
-    /// An operator wants the next level. It counts for two seconds, and is to be repeated until the
-    /// level has risen.
+    /// Records an operator's request for the next level. The request lasts two seconds, and must be
+    /// repeated until the level has risen.
     pub(crate) fn wish_next_level(&mut self, cx: &mut Context, now: Now) {
         self.raising.wished_until = Some(now.time + WISHED_MICROS);
         cx.news.map_may_change = true;
     }
 
-    /// Takes the map that meta's replica here has, and does what there is to do about the level.
+    /// Adopts the map of the local meta replica, and takes the next step of an upgrade.
     pub(crate) fn raise_level(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         let wished_until = self.raising.wished_until.take_if(|until| *until <= now.time);
         if !std::mem::take(&mut cx.news.map_may_change) && wished_until.is_none() {
@@ -102,7 +102,8 @@ impl Cluster {
         }
     }
 
-    /// Goes on with a raise: what is asked of all nodes, and who is waited for.
+    /// Advances an upgrade as meta's leader. Returns the level required of all nodes, and the node
+    /// that blocks the upgrade.
     fn lead_to(
         &mut self,
         cx: &mut Context,
@@ -121,8 +122,8 @@ impl Cluster {
         (next.level, waits_for)
     }
 
-    /// What the next level waits for, in words; empty if there is none that this program knows, or
-    /// nothing is known to hinder it.
+    /// Describes why the next level is blocked; empty if this binary supports no further level, or
+    /// no obstacle is known.
     pub(crate) fn level_waits_for(&self, cx: &Context) -> String {
         let next = cx.level + 1;
         let told = || cx.peers.map.values().map(|peer| peer.map_news.waits_for);
@@ -139,7 +140,7 @@ impl Cluster {
         let name = format!("node {node} ({})", cx.address_of(node));
         match cx.peers.map.get(&node) {
             Some(peer) if peer.link.is_none() => {
-                format!("{name} is down: start it, or nothing can be raised")
+                format!("{name} is down: start it, the upgrade needs all nodes")
             }
             Some(Peer { hello: Some(hello), .. }) if hello.levels.known < next => format!(
                 "{name} runs a program that knows feature level {}: install this version there",
@@ -149,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// The first node that is down, or whose program does not know a level.
+    /// Returns the first node that is down, or whose binary does not support `level`.
     pub(crate) fn hinders_level(&self, cx: &Context, level: u8) -> Option<NodeId> {
         let knows = |node: &NodeId| match cx.peers.map.get(node) {
             None => cx.options.known_level >= level,
@@ -160,7 +161,7 @@ impl Cluster {
         cx.node_ids().find(|node| !knows(node))
     }
 
-    /// The first node whose disk may take a program that does not know a level.
+    /// Returns the first node whose disk may still accept a binary without `level`.
     fn lacks_word(&self, cx: &Context, level: u8) -> Option<NodeId> {
         let least = |node: &NodeId| match cx.peers.map.get(node) {
             None => self.founding.levels().least,
@@ -169,20 +170,21 @@ impl Cluster {
         cx.node_ids().find(|node| least(node) < level)
     }
 
-    /// The disk takes no program from now on that knows less than this level, and no link goes on
-    /// with one.
+    /// Makes this disk reject binaries below `level` from now on, and closes links with such
+    /// binaries.
     fn take_no_less_than(&mut self, cx: &mut Context, level: u8) {
         if self.founding.least_level() >= level {
             return;
         }
         self.founding.take_no_less_than(level);
         for conn in cx.links.links_below(level) {
-            let reason = "its program does not know the cluster's next level";
+            let reason = "the other node's program does not know the cluster's next level";
             cx.news.refused_links.push((conn, reason));
         }
     }
 
-    /// Proposes the next map, unless one of its version is under way. Returns whether it did.
+    /// Proposes the next map, unless a map of that version is already proposed. Returns whether the
+    /// map is proposed now.
     pub(crate) fn propose_map(
         &mut self,
         cx: &mut Context,
@@ -205,7 +207,7 @@ impl Cluster {
         self.raising.proposed == proposal
     }
 
-    /// A committed map: the newest one counts, and is stored.
+    /// Adopts and stores a committed map if it is newer than the known map.
     pub(crate) fn learn_map(&mut self, cx: &mut Context, map: ClusterMap) {
         if cx.cluster_map.as_ref().is_none_or(|known| known.version >= map.version) {
             return;
@@ -229,7 +231,7 @@ impl Cluster {
         cx.news.map_may_change = true;
     }
 
-    /// Tells a peer what is known here, and the map if it is behind.
+    /// Sends a peer this node's map version and levels, and the map if the peer is behind.
     pub(crate) fn tell_map(&mut self, cx: &mut Context, node: NodeId) {
         let Some(map) = &cx.cluster_map else { return };
         let Some(peer) = cx.peers.map.get_mut(&node).filter(|peer| peer.link.is_some()) else {
@@ -242,7 +244,7 @@ impl Cluster {
         peer.outbox.first.push((PacketKind::Map, body));
     }
 
-    /// What a peer knows of the map, and does about its level.
+    /// Handles a peer's update on the map and the feature level.
     pub(crate) fn on_map_news(
         &mut self,
         cx: &mut Context,
@@ -272,12 +274,12 @@ mod tests {
     use super::*;
     use crate::single_node::{Host, PEER};
 
-    /// What the log says of the node, and the first bytes of all entries of meta.
+    /// Returns the logged node state, and the first byte of each entry of meta.
     fn written(host: &Host) -> (String, Vec<u8>) {
-        let state = host.state.clone().expect("it was logged");
+        let state = host.state.clone().expect("the state was logged");
         let entries = host.disk[&META].entries.iter();
         let forms = entries.filter_map(|entry| entry.payload.bytes().first().copied());
-        (String::from_utf8(state).expect("it is text"), forms.collect())
+        (String::from_utf8(state).expect("JSON is text"), forms.collect())
     }
 
     #[test]
@@ -292,7 +294,7 @@ mod tests {
 
         host.take_answer();
         host.ask("FLOTILLA UPGRADE");
-        assert_eq!(host.take_answer(), "$0\r\n\r\n", "nothing hinders it");
+        assert_eq!(host.take_answer(), "$0\r\n\r\n", "nothing blocks the upgrade");
         assert_eq!((host.node.level(), host.status().level), (1, 1));
         let (state, forms) = written(&host);
         assert!(state.starts_with(r#"{"format":3,"#), "{state}");
@@ -331,6 +333,6 @@ mod tests {
         assert!(answer.contains("node 2 (127.0.0.1:7002) is down: start it"), "{answer}");
         let (state, forms) = written(&host);
         assert!(host.node.level() == 0 && !forms.contains(&2));
-        assert!(!state.contains("level"), "the way back stays open: {state}");
+        assert!(!state.contains("level"), "a downgrade is still possible: {state}");
     }
 }

@@ -1,10 +1,10 @@
-//! What is told over links of how far the founding is here, to whom, and when.
+//! Sends this node's founding phase over links, and decides to which nodes and when.
 //!
-//! A disk that the cluster does not know takes the place of the one before when it hears of the
-//! record, and that one may only not be mounted. So with the record it hears which shards have no
-//! leader: they can't do without it ([`super::founding`]). It hears nothing before a leader that
-//! has just lost its majority would have stepped down, and nothing from a node that has slept: that
-//! one may be such a leader itself, and not know yet.
+//! A disk that the cluster does not know replaces the former disk on receiving the record, although
+//! the former disk may merely be unmounted. So the record comes with the list of leaderless shards,
+//! which need the former disk ([`super::founding`]). A node sends the record only after a leader
+//! that has just lost its majority would have stepped down, and never right after a pause: the
+//! paused node may itself be such a leader without knowing yet.
 
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -17,17 +17,17 @@ use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::transport::codec::{Control, PacketKind};
 
-/// At the other end of a link is a disk that the cluster does not know.
+/// A disk at the other end of a link that the cluster does not know.
 #[derive(Debug)]
 pub(crate) struct UnknownDisk {
-    /// From then on it is known which shards are led.
+    /// The time from which this node knows which shards have a leader.
     sure_at: Time,
-    /// The shards without a leader that it was told of, with the record.
+    /// The leaderless shards that were last sent to the disk, with the record.
     told: Option<Vec<ShardId>>,
 }
 
 impl Cluster {
-    /// Says to all peers how far the founding is here.
+    /// Sends this node's founding phase to all peers.
     pub(crate) fn announce(&mut self, cx: &mut Context, now: Now) {
         let links: Vec<ConnId> = cx.peers.map.values().filter_map(|peer| peer.link).collect();
         for conn in links {
@@ -35,7 +35,7 @@ impl Cluster {
         }
     }
 
-    /// Says it over a link, or, to an unknown disk, later.
+    /// Sends the founding phase over a link, or defers that if the other end is an unknown disk.
     pub(crate) fn tell_founding(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
         let Some(message) = self.founding.message() else { return };
         let hello = cx.links.get(conn).and_then(|link| link.hello.as_ref());
@@ -50,7 +50,7 @@ impl Cluster {
         cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
     }
 
-    /// Unknown disks hear of the record, and again when other shards are without a leader.
+    /// Sends the record to unknown disks, and again whenever the leaderless shards change.
     pub(crate) fn tell_unknown_disks(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if self.unknown_disks.is_empty() {
             return;
@@ -71,7 +71,7 @@ impl Cluster {
             }
             self.send_record(cx, conn, leaderless.clone(), now);
             if leaderless.is_empty() {
-                // Who has heard that all are led has nothing to wait for.
+                // Once all shards have a leader, the disk has nothing to wait for.
                 self.unknown_disks.remove(&conn);
             } else if let Some(disk) = self.unknown_disks.get_mut(&conn) {
                 disk.told = Some(leaderless.clone());
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Tells a blank node the directory and the founding record.
+    /// Sends a blank node the directory and the founding record.
     pub(crate) fn send_record(
         &self,
         cx: &mut Context,
@@ -94,8 +94,8 @@ impl Cluster {
     }
 }
 
-/// The refusal of a blank node that has come under the host name of a member which is heard. Two
-/// machines can have one name; two processes can't listen at one IP address.
+/// Returns a refusal if a blank node uses the host name of a connected member. Two machines can
+/// have one name; two processes can't listen at one IP address.
 fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
     let address = &cx.links.get(conn)?.hello.as_ref()?.address;
     let mut heard = cx.linked_nodes().into_iter().chain([cx.me]);
@@ -103,14 +103,14 @@ fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
     Some(format!("node {node} runs at {address}: give this node a name of its own by --advertise"))
 }
 
-/// The shards that have no leader, as far as is known here; nothing from who has slept.
+/// Returns the shards without a known leader; `None` right after a pause of this node.
 pub(crate) fn leaderless(cx: &Context, shards: &Shards, now: Now) -> Option<Vec<ShardId>> {
     let is_late = |replica: &Replica| !replica.is_halted() && replica.raft.deadline() <= now.time;
     let has_slept = shards.replicas.values().any(is_late);
     let record = cx.record.as_ref().filter(|_| !has_slept)?;
-    // What a peer has not said since its link is up may be long over.
+    // Leadership that a peer has not announced on its current link may be long over.
     let has_claimed = |node| cx.peers.map.get(&node).is_some_and(|it| it.claims_heard > 0);
-    // A leader may stand still while its link stands: who follows it misses it first.
+    // A leader may stall while its link stays up: its followers notice first.
     let is_followed = |shard: &ShardId| {
         shards.replicas.get(*shard).is_none_or(|replica| replica.raft.leader().is_some())
     };

@@ -1,4 +1,4 @@
-//! The first words of a link: who is there, and whether it is a node of this cluster.
+//! The handshake of a link: identifies the other end, and checks that it belongs to this cluster.
 
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, StorageId};
@@ -12,12 +12,12 @@ use crate::transport::codec::{
     FORMAT, Hello, LinkError, OLDEST_FORMAT, Packet, PacketKind, Purpose,
 };
 
-/// Bytes that a packet may have before the link is known to be one of the cluster's: room for a
-/// founding record, of which others are to hear.
+/// The maximum size of a packet before the link is known to belong to the cluster, bytes: enough
+/// for a founding record, which strangers must receive.
 const STRANGER_BYTES_MAX: usize = 1 << 20;
 
 impl Cluster {
-    /// Whether a link has sent much of a packet that nobody here will read.
+    /// Whether a link that is not admitted has sent too much of one packet.
     pub(crate) fn is_long_stranger(&self, cx: &Context, conn: ConnId) -> bool {
         cx.links.get(conn).is_some_and(|link| {
             link.reader.unfinished() > STRANGER_BYTES_MAX
@@ -26,14 +26,14 @@ impl Cluster {
         })
     }
 
-    /// Says hello on a link that this node has dialled.
+    /// Sends the hello on a link that this node has dialled.
     pub(crate) fn greet(&self, cx: &mut Context, shards: &Shards, conn: ConnId, now: Now) {
         let Some(link) = cx.links.get(conn) else { return };
         let hello = self.hello(cx, shards, (link.node.unwrap_or(cx.me), link.purpose), now);
         cx.send_hello(conn, &hello, now);
     }
 
-    /// The other side asks for proof that this node knows the secret, or refuses the link.
+    /// Handles a challenge: the peer requests proof of the secret, or refuses the link.
     pub(crate) fn on_challenge(
         &mut self,
         cx: &mut Context,
@@ -49,7 +49,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A founded node refuses this blank one.
+    /// Records that a founded node refuses this blank node.
     pub(crate) fn on_refused(&mut self, cx: &Context, reason: String, now: Time) {
         if cx.record.is_none() {
             self.note_refusal(reason.clone(), now);
@@ -92,7 +92,7 @@ impl Cluster {
         }
     }
 
-    /// Says hello to a node that has dialled, so that the other side can judge too.
+    /// Sends the hello to a node that has dialled, so that this peer can run its checks too.
     fn answer_hello(
         &self,
         cx: &mut Context,
@@ -107,8 +107,8 @@ impl Cluster {
         }
     }
 
-    /// The other side has said hello; gives that back if it is a node of this cluster. An error
-    /// closes the link.
+    /// Handles the peer's hello, and returns the hello if the peer is a node of this cluster. An
+    /// error closes the link.
     pub(crate) fn on_hello(
         &mut self,
         cx: &mut Context,
@@ -120,8 +120,8 @@ impl Cluster {
         let hello = match Hello::decode(cx.verify_hello(conn, &packet.body, now)?) {
             Ok(hello) => hello,
             Err(error @ LinkError::Format { .. }) => {
-                // Of such a hello nothing else can be read, and whoever is there looks at the
-                // format first.
+                // Nothing else of such a hello can be read, and the peer checks the format of the
+                // answer first.
                 let to = (NodeId::at(0), Purpose::Turns);
                 self.answer_hello(cx, shards, conn, to, now);
                 return Err(error.to_string());
@@ -130,7 +130,7 @@ impl Cluster {
         };
         let Some(link) = cx.links.get(conn) else { return Ok(None) };
         if link.hello.is_some() {
-            return Err("it said hello twice".to_string());
+            return Err("the other node sent two hellos".to_string());
         }
         let to = (hello.from, hello.purpose);
         if let Err(reason) = self.founding.check_levels(&hello) {
@@ -163,7 +163,7 @@ impl Cluster {
         if !stranger {
             link.node = Some(hello.from);
         }
-        // What was seen of the other side before this link is said before this link counts.
+        // The answer carries the disk position observed before this link, so send it first.
         self.answer_hello(cx, shards, conn, to, now);
         if is_introduction {
             return self.on_introduction(cx, shards, conn, &hello, now).map(|()| None);
@@ -177,7 +177,7 @@ impl Cluster {
         Ok((!stranger).then_some(hello))
     }
 
-    /// The other side says how far the founding is there.
+    /// Handles the peer's founding phase.
     pub(crate) fn on_founding(
         &mut self,
         cx: &mut Context,
@@ -190,7 +190,7 @@ impl Cluster {
         let from = hello.from;
         if self.founding.listens() {
             let mut message = FoundingMessage::decode(body)?;
-            // A disk that is lost for good can help nobody to lead.
+            // A disk that is lost for good can't help to elect a leader.
             if let FoundingMessage::Founded(_, leaderless) = &mut message
                 && cx.options.former_disk_is_lost
             {
@@ -203,7 +203,7 @@ impl Cluster {
         if let Some(peer) = cx.peers.map.get_mut(&from)
             && peer.link == Some(conn)
         {
-            // What it could not take before it was founded is told again.
+            // Resend the announcement, which the peer ignored before it was founded.
             peer.claims_sent = 0;
             self.tell_map(cx, from);
         }

@@ -1,9 +1,9 @@
 //! A blank node joins a founded cluster, and all nodes follow the membership in the map (P22).
 //!
-//! The blank node introduces itself at the seeds, is authenticated, and learns the map. If the map
-//! does not name its disk, it asks to join until the map does. Meta's leader commits one entry for
-//! that, keyed by the disk, so that asking again adds nothing. Data comes last: the planner gives
-//! the new node its share.
+//! The blank node introduces itself at the seeds, is authenticated, and learns the map. The node
+//! repeats its join request until the map names its disk. Meta's leader commits one entry per
+//! request, keyed by the disk, so a repeated request adds nothing. Data comes last: the planner
+//! gives the new node its share.
 
 use flotilla_raft::Time;
 use flotilla_shard::{Applicant, META, MemberState, Membership, NodeId, Request, Survey, grant};
@@ -14,17 +14,17 @@ use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 use crate::transport::codec::Control;
 
-/// A blank node repeats its request this often, microseconds.
+/// The interval at which a blank node repeats its join request, microseconds.
 const ASK_EVERY: u64 = 200_000;
 
 impl Cluster {
-    /// When a blank node has something to do: ask to join, or begin to found.
+    /// Returns the time at which a blank node next asks to join or begins to found.
     pub(crate) fn next_joining_at(&self) -> Time {
         let asks_at = if self.founding.wants_to_join() { self.join_at } else { Time::NEVER };
         asks_at.min(self.found_at)
     }
 
-    /// Lets the founding begin once no founded node has called for a while, or asks to join.
+    /// Allows the founding once no founded node has been in contact for a while, or asks to join.
     pub(crate) fn join_or_found(&mut self, cx: &mut Context, now: Now) {
         if now.time >= self.found_at && cx.record.is_none() && cx.links.reaches_a_member() {
             self.postpone_founding(cx, now.time);
@@ -43,8 +43,8 @@ impl Cluster {
         }
     }
 
-    /// A founded node is in touch with this one: blank seeds must not found a second cluster
-    /// while members of the first still hold its data.
+    /// Delays the founding after contact with a founded node: blank seeds must not found a second
+    /// cluster while members of the first still hold its data.
     pub(crate) fn postpone_founding(&mut self, cx: &Context, now: Time) {
         if let Some(seed) = cx.options.serve.as_ref().filter(|serve| serve.may_found)
             && cx.record.is_none()
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// A blank node asks to join over this link.
+    /// Handles a blank node's join request on this link.
     pub(crate) fn on_applicant(
         &mut self,
         cx: &mut Context,
@@ -88,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the membership of a newer map. The node itself changes its links afterwards.
+    /// Adopts the membership of a newer map. The node updates its links afterwards.
     pub(crate) fn adopt_members(&mut self, cx: &mut Context, members: Membership) {
         let before = std::mem::replace(&mut cx.members, members);
         for (member, node) in cx.members.nodes.clone().iter().zip((0..).map(NodeId::at)) {
@@ -106,7 +106,7 @@ impl Cluster {
         let was_serving = !cx.is_draining || !self.has_begun();
         cx.is_draining = cx.is_emptied();
         if cx.members.state_of(cx.me) == MemberState::Left && was_serving {
-            self.founding.restart(format!("node {} was removed while it was away", cx.me));
+            self.founding.restart(format!("node {} was removed while it was down", cx.me));
         }
         cx.news.members_before.get_or_insert(before);
         self.admissions.ask_at_once();
@@ -115,7 +115,7 @@ impl Cluster {
 }
 
 impl Context {
-    /// Whether this node leaves or has left, and votes in no shard.
+    /// Whether this node is leaving or has left, and votes in no shard.
     pub(crate) fn is_emptied(&self) -> bool {
         self.members.state_of(self.me) != MemberState::Active
             && self.members.votes_of(self.me).next().is_none()

@@ -1,5 +1,5 @@
-//! This node as a member of its cluster: the founding, addresses, joins and stops, the standing of
-//! its disk, new replicas and moves, the planner, and the feature level.
+//! This node as a member of its cluster: the founding, addresses, joins and stops, rollback
+//! detection, new replicas and moves, the planner, and the feature level.
 
 pub(crate) mod addresses;
 pub(crate) mod feature_level;
@@ -33,7 +33,7 @@ use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 
-/// While unfounded, the console is told for whom the node waits this often, microseconds.
+/// The interval between notices of the nodes that the founding waits for, microseconds.
 const WAITING_NOTICE_MICROS: u64 = 2_000_000;
 
 /// A node at its former address introduces itself this long after its start, microseconds: usually
@@ -45,35 +45,35 @@ const FIRST_INTRODUCTION_MICROS: u64 = 400_000;
 pub(crate) struct Cluster {
     pub(crate) founding: Founding,
     pub(crate) objections: Objections,
-    /// When the operator was told last for whom the founding waits.
+    /// The time of the last notice of the nodes that the founding waits for.
     waiting_told: Time,
     /// Links to disks that the cluster does not know.
     pub(crate) unknown_disks: BTreeMap<ConnId, UnknownDisk>,
 
-    /// The id of the disk that this one becomes if it has to become another one.
+    /// The id that this disk gets if it must be renewed.
     pub(crate) fresh_id: StorageId,
-    /// Until then no promise is made, unless all peers have told before what they saw of this disk.
+    /// No votes or acks before this time, unless all peers have confirmed this disk's position.
     pub(crate) unsure_until: Option<Time>,
-    /// Why no promise is made until then, if a peer has told.
+    /// The reason for that wait, if a peer has reported one.
     pub(crate) waits_because: Option<String>,
-    /// When the replicas here came to life.
+    /// The time at which this node's replicas started.
     pub(crate) revived_at: Option<Time>,
-    /// When what was seen of others was last written down.
+    /// The time at which the observed disk positions of peers were last persisted.
     pub(crate) remembered_at: Time,
 
     pub(crate) admissions: Admissions,
     pub(crate) raising: Raising,
     introductions: Introductions,
-    /// When a blank seed may begin to found a cluster.
+    /// The time from which a blank seed may found a cluster.
     found_at: Time,
-    /// When a blank node asks to join next.
+    /// The time of a blank node's next join request.
     join_at: Time,
     pub(crate) planning: Planning,
     stopping: Option<Stopping>,
 }
 
 impl Cluster {
-    /// That of a node that starts, perhaps at another address than before.
+    /// Creates the state of a node that starts, perhaps at a new address.
     pub(crate) fn new(founding: Founding, boot: &Boot, has_moved: bool, now: Time) -> Self {
         let serve = boot.options.serve.as_ref();
         let seeds = serve.map_or(&boot.layout.nodes, |serve| &serve.seeds).clone();
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// The replicas that live here take part from now on.
+    /// Starts the live replicas on this disk.
     pub(crate) fn revive(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         self.unsure_until = None;
         for (shard, id) in self.founding.living_replicas() {
@@ -109,7 +109,7 @@ impl Cluster {
         self.ask_admission(cx, shards, now);
     }
 
-    /// Tells the operator for whom the founding waits, now and then.
+    /// Periodically reports to the operator which nodes the founding waits for.
     pub(crate) fn tell_waiting(&mut self, cx: &mut Context, now: Now) {
         let is_due = now.time >= self.next_telling_at(cx) || self.waiting_told == Time(0);
         if cx.map.is_some() || !cx.booted || !is_due {
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// The addresses at which a blank node waits for an answer.
+    /// Returns the addresses at which a blank node waits for an answer.
     pub(crate) fn missing_addresses(&self, cx: &Context) -> Vec<String> {
         match cx.options.serve.as_ref().filter(|serve| !serve.may_found) {
             Some(_) if self.founding.wants_to_join() => Vec::new(),
@@ -136,7 +136,7 @@ impl Cluster {
         }
     }
 
-    /// When that is due.
+    /// Returns the time of the next such report.
     pub(crate) fn next_telling_at(&self, cx: &Context) -> Time {
         if cx.map.is_none() && cx.booted {
             self.waiting_told + WAITING_NOTICE_MICROS

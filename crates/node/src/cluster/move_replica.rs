@@ -1,16 +1,16 @@
 //! A shard's leader brings its configuration to the goal in the cluster map (P22).
 //!
-//! | step | who | when |
+//! | step | actor | when |
 //! |---|---|---|
 //! | ask for a replica | the target | the map places the shard there |
-//! | add a learner with a new id | the leader | its map says the same |
-//! | transfer leadership | the leader | all new voters are ready, and the leader is to go |
+//! | add a learner with a new id | the leader | the leader's map agrees |
+//! | transfer leadership | the leader | all new voters are ready, and the leader must move |
 //! | one joint change | the leader | all new voters are ready |
 //! | delete the old replica | the source | a leader confirms that its id is gone for good |
 //!
-//! Invariants: a leader follows a placement only if that was made for its present voters, so that
-//! an old map changes nothing; a learner votes only when its node has said that its table is loaded
-//! and its disk has room; a replica is deleted by its id, and its death is durable first.
+//! Invariants: a leader follows a placement only if the placement was made for the current voters,
+//! so that an old map changes nothing; a learner votes only after its node has reported a loaded
+//! table and free disk space; a replica is deleted by its id, and is durably marked dead first.
 
 use flotilla_raft::{Input, ReplicaId};
 use flotilla_shard::{META, NodeId, Placement, ShardId};
@@ -22,7 +22,7 @@ use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
 impl Cluster {
-    /// Deletes the replica `id` of a shard, if that is the one here.
+    /// Deletes the replica `id` of a shard, if this node has that replica.
     pub(crate) fn delete_replica(
         &mut self,
         cx: &mut Context,
@@ -54,13 +54,13 @@ impl Cluster {
 }
 
 impl Shards {
-    /// Whether a leader here may give a node a replica of a shard that has none there.
+    /// Whether this node, as leader, may add a replica of a shard on a node that has none.
     pub(crate) fn may_add(&self, cx: &Context, shard: ShardId, node: NodeId) -> bool {
         let placement = self.replicas.get(shard).and_then(|it| current_placement(cx, it));
         cx.members.wants(shard, node) && (shard == META || placement.is_some())
     }
 
-    /// Adds a learner to a shard that is led here.
+    /// Adds a learner to a shard that this node leads.
     pub(crate) fn add_learner(
         &mut self,
         cx: &mut Context,
@@ -74,8 +74,8 @@ impl Shards {
         self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
     }
 
-    /// Takes the next step towards the goal of a shard that is led here, or removes learners that
-    /// the map does not want.
+    /// Takes the next step towards the goal of a shard that this node leads, or removes learners
+    /// that the map does not want.
     pub(crate) fn approach_goal(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         let Some(replica) = self.replicas.get(shard) else { return };
         let Some(placement) = current_placement(cx, replica) else { return };
@@ -114,7 +114,7 @@ impl Shards {
     }
 }
 
-/// The placement of a shard that is led here, if it was made for the present voters.
+/// Returns the placement of a shard that this node leads, if it was made for the current voters.
 fn current_placement<'a>(cx: &'a Context, replica: &Replica) -> Option<&'a Placement> {
     let configuration = replica.raft.configuration();
     let placement = cx.members.placement(replica.shard)?;
@@ -122,7 +122,7 @@ fn current_placement<'a>(cx: &'a Context, replica: &Replica) -> Option<&'a Place
     (replica.raft.is_leader() && !configuration.is_joint() && is_current).then_some(placement)
 }
 
-/// The replicas on these nodes, if each node has exactly one, which votes or is ready to.
+/// Returns the replicas on these nodes, if each node has exactly one, which votes or is ready to.
 fn ready_voters(replica: &Replica, nodes: &[NodeId]) -> Option<Vec<ReplicaId>> {
     let is_ready = |id: &ReplicaId| {
         replica.raft.configuration().is_voter(*id) || replica.ready_learners.contains(id)

@@ -1,21 +1,21 @@
-//! Why no cluster is founded although others answer: what each of them has said lately.
+//! The recent reasons why no cluster is founded although other nodes answer.
 
 use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
 use flotilla_shard::StorageId;
 
-/// Who is refused comes again every few seconds; who has not for so long is gone, microseconds.
+/// The lifetime of an objection, microseconds. A refused node that runs retries every few seconds.
 const KEPT_MICROS: u64 = 10_000_000;
-/// So many are remembered.
+/// The maximum number of stored objections.
 const OBJECTIONS_MAX: usize = 16;
 
-/// By the disk of whoever stands in the way.
+/// The objections, by the disk of the node that blocks the founding.
 #[derive(Debug, Default)]
 pub(crate) struct Objections(BTreeMap<StorageId, (Time, String)>);
 
 impl Objections {
-    /// What a node has said stands in the way, or does not.
+    /// Stores a node's objection, or clears it with `None`.
     pub(crate) fn note(&mut self, disk: StorageId, objection: Option<String>, now: Time) {
         self.0.retain(|_, (said, _)| now.since(*said) < KEPT_MICROS);
         match objection {
@@ -29,7 +29,7 @@ impl Objections {
         }
     }
 
-    /// Those that still hold.
+    /// Returns the objections that have not expired.
     pub(crate) fn present(&self, now: Time) -> impl Iterator<Item = &str> {
         let holds = move |(said, _): &&(Time, String)| now.since(*said) < KEPT_MICROS;
         self.0.values().filter(holds).map(|(_, text)| text.as_str())

@@ -1,8 +1,8 @@
 //! Runs the planner (P22): nodes report to meta's leader, which commits the next cluster map.
 //!
-//! The planner itself is [`flotilla_shard::next_steps`]. Its input is in the leader's memory and
-//! begins anew with each term, so that a new leader takes no node for dead that it has merely not
-//! heard yet. Clusters of `run` and `up` send no reports before their first join or request.
+//! The planner itself is [`flotilla_shard::next_steps`]. Its input is in the leader's memory and is
+//! reset with each term, so that a new leader does not consider a node dead that has merely not
+//! reported yet. Clusters of `run` and `up` send no reports before their first join or request.
 
 use std::collections::BTreeMap;
 
@@ -19,34 +19,34 @@ use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::transport::codec::{Control, Report};
 
-/// A node that was not heard, or a report that is older, counts no more; in election timeouts.
+/// The age at which a contact with a node, or a report, expires; in election timeouts.
 const SILENT_TIMEOUTS: u64 = 8;
 /// A new planner waits this long for the reports of all nodes, in election timeouts.
 const WARM_UP_TIMEOUTS: u64 = 25;
-/// The most requests that wait for the next map; their senders repeat further ones.
+/// The maximum number of requests that wait for the next map; senders repeat dropped requests.
 const REQUESTS_MAX: usize = 64;
 
-/// This node's reports, and the planner's memory while this node leads meta.
+/// This node's report schedule, and the planner's state while this node leads meta.
 #[derive(Debug, Default)]
 pub(crate) struct Planning {
-    /// When this node reports, and plans, next.
+    /// The time at which this node next reports and plans.
     due: Time,
     /// The term in which this node leads meta, and since when.
     began: Option<(Term, Time)>,
-    /// Each node's last report, and when it came.
+    /// Each node's last report and its arrival time.
     reports: BTreeMap<NodeId, (Time, Report)>,
-    /// When a report last named a node as heard.
+    /// The time at which a report last named each node as reachable.
     heard_at: BTreeMap<NodeId, Time>,
     requests: Vec<Request>,
 }
 
 impl Planning {
-    /// The next report goes at once.
+    /// Makes the next report due at once.
     pub(crate) fn report_at_once(&mut self) {
         self.due = Time(0);
     }
 
-    /// The request goes into the next map, if it can still be granted then.
+    /// Queues a request for the next map, which includes it if it can still be granted then.
     pub(crate) fn take_request(&mut self, request: Request) {
         if self.requests.len() < REQUESTS_MAX && !self.requests.contains(&request) {
             self.requests.push(request);
@@ -54,7 +54,7 @@ impl Planning {
         }
     }
 
-    /// Takes a node's report.
+    /// Stores a node's report.
     pub(crate) fn on_report(&mut self, node: NodeId, report: Report, now: Time) {
         if self.began.is_some() {
             self.heard_at.extend(report.hears.iter().chain([&node]).map(|heard| (*heard, now)));
@@ -62,7 +62,7 @@ impl Planning {
         }
     }
 
-    /// The planner's input; `None` on a node that does not lead meta or still waits for reports.
+    /// Returns the planner's input; `None` if this node does not lead meta or still awaits reports.
     pub(crate) fn survey(&self, cx: &Context, now: Time) -> Option<Survey> {
         let (_, began) = self.began?;
         let timeout = cx.options.election_timeout_ms * 1_000;
@@ -106,7 +106,7 @@ impl Cluster {
         has_members || (cx.level > 0 && is_wanted)
     }
 
-    /// When the next report is due.
+    /// Returns the time of the next report.
     pub(crate) fn next_report_at(&self, cx: &Context) -> Time {
         if self.is_planned(cx) { self.planning.due } else { Time::NEVER }
     }
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// The membership with the waiting requests and the planner's next steps.
+    /// Returns the membership after the queued requests and the planner's next steps.
     fn next_members(&self, cx: &Context, is_first: bool, now: Time) -> Membership {
         let mut members = cx.members.clone();
         if let Some(serve) = cx.options.serve.as_ref().filter(|_| is_first) {
@@ -159,8 +159,8 @@ impl Cluster {
         survey.map(|survey| next_steps(&members, &survey)).unwrap_or(members)
     }
 
-    /// Judges an operator's request, and takes it unless this is a dry run. Returns the moves that
-    /// will follow, a line each, or the text of an error reply.
+    /// Checks an operator's request, and queues it unless this is a dry run. Returns the resulting
+    /// moves, a line each, or the text of an error reply.
     pub(crate) fn on_request(
         &mut self,
         cx: &Context,
@@ -188,7 +188,8 @@ impl Cluster {
         Ok(describe_moves(&cx.members, &flotilla_shard::outcome(&granted, &survey), &survey))
     }
 
-    /// The reasons for which the planner does less than an operator may expect, on meta's leader.
+    /// Returns, on meta's leader, the reasons why the planner does less than an operator may
+    /// expect.
     pub(crate) fn planner_notes(&self, cx: &Context, now: Time) -> Vec<String> {
         let (Some(survey), members) = (self.planning.survey(cx, now), &cx.members) else {
             return Vec::new();
@@ -253,7 +254,7 @@ fn report(cx: &Context, shards: &Shards, is_drained: bool, now: Time) -> Report 
     }
 }
 
-/// A line for each data shard whose voters differ.
+/// Returns a line for each data shard whose voters differ.
 fn describe_moves(before: &Membership, after: &Membership, survey: &Survey) -> Vec<String> {
     let only = |one: &[NodeId], other: &[NodeId]| {
         let nodes = one.iter().filter(|node| !other.contains(node));

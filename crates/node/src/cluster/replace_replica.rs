@@ -1,20 +1,20 @@
-//! New replicas: in the place of dead ones (P4), and where the cluster map moves a shard (P22).
+//! New replicas: as replacements of dead ones (P4), and where the cluster map moves a shard (P22).
 //!
-//! A replica that may have forgotten a promise is dead: its node has none of that shard, asks all
-//! its peers for a new one again and again, and whoever leads the shard answers. There is no
-//! protocol beside Raft's own change of membership, which needs a quorum without the dead one.
+//! A replica that may have forgotten a promise is dead. Its node has no replica of that shard and
+//! repeatedly requests a new one from all peers; the shard's leader answers. The only protocol is
+//! Raft's own membership change, which needs a quorum without the dead replica.
 //!
-//! | the node has | its leader |
+//! | the node has | the shard's leader |
 //! |---|---|
-//! | none | begins to replace the member there by a replica id that was never used, and names it on this connection |
-//! | a new one, not yet a member as it should be | goes on with what an earlier leader began |
-//! | a new one, and others are members there | removes those |
-//! | none, and no member is there | adds a learner if the map places the shard there ([`super::move_replica`]) |
-//! | one that was removed | says so; the node deletes it |
+//! | no replica | starts to replace the member there by an unused replica id, and sends that id on this connection |
+//! | a new replica, not yet a member in its role | continues the change of an earlier leader |
+//! | a new replica, and others are members there | removes the others |
+//! | no replica, and no member is there | adds a learner if the map places the shard there ([`super::move_replica`]) |
+//! | a replica that was removed | reports the removal; the node deletes the replica |
 //!
-//! Invariants: an id is given once, by one leader in one term, to one boot of one disk, and only a
-//! node without a living replica takes it; so no two disks, and no disk twice, are the same
-//! replica. A node that crashes before it durably knows what it was given asks for another.
+//! Invariants: an id is assigned once, by one leader in one term, to one boot of one disk, and only
+//! a node without a live replica accepts it; so no two disks, and no disk twice, are the same
+//! replica. A node that crashes before its new id is durable requests another id.
 
 use std::collections::BTreeMap;
 
@@ -30,35 +30,36 @@ use crate::shards::Shards;
 use crate::shards::replica::{Replica, later_id, node_in};
 use crate::transport::codec::{Admitted, Asked, Asking, Control, PacketKind, Room};
 
-/// So often a node asks, microseconds.
+/// The interval between a node's replica requests, microseconds.
 const ASK_EVERY: u64 = 200_000;
 
-/// What is asked for and given.
+/// The state of replica requests and assignments.
 #[derive(Debug, Default)]
 pub(crate) struct Admissions {
-    /// When this node asks next.
+    /// The time of this node's next request.
     due: Time,
     /// The last replica of each shard that this node has deleted in this boot.
     pub(crate) deleted: BTreeMap<ShardId, ReplicaId>,
-    /// What leaders here gave, by shard and node.
+    /// The ids that this node has assigned as leader, by shard and node.
     given: BTreeMap<(ShardId, NodeId), Given>,
-    /// Who asked for a successor of a replica that is itself one, in which term, and when first.
+    /// The term and time of the first request to replace a replica that is itself a replacement.
     doubted: BTreeMap<(ShardId, NodeId), (Term, Time)>,
 }
 
-/// A replica id that was given.
+/// An assigned replica id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Given {
     replica: ReplicaId,
-    /// In which term.
+    /// The term of the assignment.
     term: Term,
-    /// Incarnation and nonce of the boot that has asked.
+    /// The incarnation and nonce of the requesting boot.
     boot: (u64, u64),
 }
 
-/// Asking.
+/// Requesting replicas.
 impl Cluster {
-    /// The shards that count on a replica here, which is dead or not yet a member in its place.
+    /// Returns the shards that need a replica on this node, where that replica is dead or not yet a
+    /// member in its role.
     pub(crate) fn unsettled(
         &self,
         cx: &Context,
@@ -77,22 +78,22 @@ impl Cluster {
         })
     }
 
-    /// Whether every replica that a shard counts on here is a member as it should be.
+    /// Whether every replica that a shard needs on this node is a member in its role.
     pub(crate) fn has_settled(&self, cx: &Context, shards: &Shards) -> bool {
         !self.may_ask(cx) || self.unsettled(cx, shards).next().is_none()
     }
 
-    /// Whether anything has changed since the founding that this node may have to ask about.
+    /// Whether replicas or the map have changed since the founding, so that requests may be needed.
     fn may_ask(&self, cx: &Context) -> bool {
         self.founding.has_replaced() || cx.map_version() > 1
     }
 
-    /// When to ask next.
+    /// Returns the time of the next request.
     pub(crate) fn next_asking_at(&self, cx: &Context) -> Time {
         if self.has_begun() && self.may_ask(cx) { self.admissions.due } else { Time::NEVER }
     }
 
-    /// Asks all peers, if it is time and anything is to be asked for. A leader here answers itself.
+    /// Sends this node's replica requests, if any are due, to all peers and to the local leaders.
     pub(crate) fn ask_admission(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if now.time < self.next_asking_at(cx) {
             return;
@@ -120,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// The question about one shard, if this node has one.
+    /// Returns this node's request for one shard, if there is one.
     fn asked(&self, cx: &Context, shards: &Shards, shard: ShardId) -> Option<Asked> {
         let (living, is_wanted) = (self.founding.living(shard), cx.members.wants(shard, cx.me));
         let replica = shards.replicas.get(shard);
@@ -144,7 +145,7 @@ impl Cluster {
     }
 
     /// Deletes the replicas that the map does not want and that never became members: no leader
-    /// knows whether it may confirm their end.
+    /// knows whether it may confirm their removal.
     fn delete_unwanted_newborns(&mut self, cx: &mut Context, shards: &mut Shards) {
         let newborns = shards.replicas.values().filter(|replica| {
             !cx.members.wants(replica.shard, cx.me)
@@ -156,7 +157,7 @@ impl Cluster {
         }
     }
 
-    /// A leader has given this node a new replica.
+    /// Handles a leader's assignment of a new replica to this node.
     pub(crate) fn on_admitted(
         &mut self,
         cx: &mut Context,
@@ -165,8 +166,8 @@ impl Cluster {
         now: Now,
     ) {
         let Admitted { shard, replica } = admitted;
-        // All ids that come before the restart are taken: who gave one that is not would wait for
-        // ten election timeouts before it gives another.
+        // Accept all ids that arrive before the restart: a leader whose id is ignored would wait
+        // ten election timeouts before it assigns another.
         if node_in(replica) != Some(cx.me)
             || (self.founding.is_renewing() && !self.founding.is_renaming())
         {
@@ -187,7 +188,7 @@ impl Cluster {
                 self.founding.set_replica(shard, Some(replica.0));
                 shards.revive_replica(cx, shard, replica, now);
             }
-            // The id it has came too late to be used: the same log goes on under another one.
+            // The current id arrived too late to be used: the same log continues under a new id.
             Here::Later(id) if replica > id => {
                 shards.replicas.remove(shard);
                 let reason = format!("shard {shard}: its replica here is {replica} from now on");
@@ -203,9 +204,9 @@ fn votes_here(cx: &Context, shard: ShardId) -> bool {
     cx.members.voters_of(shard).contains(&cx.me)
 }
 
-/// Whether the replica of a shard here is a member as it should be.
+/// Whether this node's replica of a shard is a committed member in its role.
 fn is_member(shards: &Shards, shard: ShardId, id: ReplicaId, votes: bool) -> bool {
-    // A leader that only it believes in may be none any more, and its change void.
+    // The leader that this replica follows may be deposed, and its change discarded.
     let settled = |replica: &Replica| {
         replica.raft.is_configuration_committed() && is_settled(replica, id, votes)
     };
@@ -213,13 +214,13 @@ fn is_member(shards: &Shards, shard: ShardId, id: ReplicaId, votes: bool) -> boo
 }
 
 impl Admissions {
-    /// The next question goes at once.
+    /// Makes the next request due at once.
     pub(crate) fn ask_at_once(&mut self) {
         self.due = Time(0);
     }
 
-    /// Whether somebody asks for the second time in a term. The first time may be one of long ago,
-    /// on a link with a backlog, and answered since by the leader before.
+    /// Whether a node repeats its request in this term. The first request may be a stale one from a
+    /// link with a backlog, which the previous leader has answered since.
     fn is_asked_again(&mut self, who: (ShardId, NodeId), term: Term, now: Time) -> bool {
         let doubted = self.doubted.entry(who).or_insert((term, now));
         if doubted.0 != term {
@@ -229,12 +230,12 @@ impl Admissions {
     }
 }
 
-/// Whether it can begin a change of membership.
+/// Whether a replica can start a membership change.
 fn may_admit(replica: &Replica) -> bool {
     replica.raft.is_leader() && !replica.raft.configuration().is_joint()
 }
 
-/// Whether a new replica is a member as the one before was, and alone on its node.
+/// Whether a new replica has the role of its predecessor, and is the only member on its node.
 fn is_settled(replica: &Replica, id: ReplicaId, votes: bool) -> bool {
     let configuration = replica.raft.configuration();
     let members = if votes { &configuration.voters } else { &configuration.learners };
@@ -244,9 +245,9 @@ fn is_settled(replica: &Replica, id: ReplicaId, votes: bool) -> bool {
         && node.is_some_and(|node| replica.on_node(node) == [id])
 }
 
-/// Giving.
+/// Assigning replicas.
 impl Cluster {
-    /// A node asks for new replicas, or for what it was given to become a member.
+    /// Handles a node's request for new replicas, or for membership of its assigned replicas.
     pub(crate) fn on_asking(
         &mut self,
         cx: &mut Context,
@@ -270,7 +271,8 @@ impl Cluster {
         }
     }
 
-    /// Answers a question of one boot of a node, if the shard is led here. Returns a new id for it.
+    /// Answers the request of one boot of a node, if this node leads the shard. Returns a new id
+    /// for the requester.
     fn answer(
         &mut self,
         cx: &mut Context,
@@ -314,7 +316,7 @@ impl Cluster {
         given
     }
 
-    /// A new replica id for a node that has none, once the change to it has begun.
+    /// Returns a new replica id for a node without a replica, once the membership change has begun.
     fn give(
         &mut self,
         cx: &mut Context,
@@ -330,7 +332,7 @@ impl Cluster {
         {
             return Some(given.replica);
         }
-        // The one that counts, if there are several.
+        // Of several members on the node, replace the voter, or else the last one.
         let here = replica.on_node(node);
         let votes = |id: &&ReplicaId| replica.raft.configuration().is_voter(**id);
         let dead = here.iter().find(votes).or(here.last()).copied();
@@ -364,8 +366,8 @@ impl Cluster {
         Some(by)
     }
 
-    /// Goes on with making a living replica the only member on its node. Gives another id for it,
-    /// if it can't become one under its own any more.
+    /// Takes the next step to make a live replica the only member on its node. Returns another id
+    /// if the replica can no longer become a member under its own id.
     fn settle_member(
         &mut self,
         cx: &mut Context,
@@ -415,7 +417,7 @@ mod tests {
     use super::*;
     use crate::single_node::Host;
 
-    /// The second id was ignored, and a restart for each of them came seconds apart.
+    /// Ignoring the second id would cost a restart for each replica, seconds apart.
     #[test]
     fn replicas_that_are_renamed_together_cost_one_restart() {
         let mut host = Host::with_shards(2, None, BTreeMap::new());
@@ -434,7 +436,7 @@ mod tests {
         }
     }
 
-    /// It had waited on a busy link, and was answered meanwhile by the leader before.
+    /// The request waited on a busy link, and the previous leader answered it meanwhile.
     #[test]
     fn a_request_of_long_ago_replaces_nobody() {
         let (mut admissions, who) = (Admissions::default(), (ShardId(1), NodeId(2)));
@@ -442,6 +444,6 @@ mod tests {
             |term, micros| admissions.is_asked_again(who, Term(term), Time(micros));
         assert!(!is_asked_again(3, 0) && !is_asked_again(3, 1_000), "both came at once");
         assert!(is_asked_again(3, ASK_EVERY));
-        assert!(!is_asked_again(4, ASK_EVERY), "another leader has heard nothing yet");
+        assert!(!is_asked_again(4, ASK_EVERY), "a new term starts over");
     }
 }

@@ -7,7 +7,7 @@ use crate::shards::max_memory::memory_bytes;
 
 const USAGE: &str = "ERR say FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY node… | SET name value";
 
-/// The request, and whether it is a dry run; or the text of an error reply.
+/// Returns the request and whether it is a dry run, or the text of an error reply.
 pub(crate) fn change_request(args: Args<'_>) -> Result<(Request, bool), String> {
     let words = args.iter().skip(2).map(|word| String::from_utf8_lossy(word).to_lowercase());
     let words: Vec<String> = words.collect();
@@ -26,7 +26,7 @@ fn numbers(nodes: &[&str]) -> Result<Vec<NodeId>, String> {
     nodes.iter().map(|node| node.parse().map(NodeId).map_err(|_| USAGE.to_owned())).collect()
 }
 
-/// A setting by its name and value; or the text of an error reply.
+/// Parses a setting from its name and value, or returns the text of an error reply.
 pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
     let either = |yes: &str, no: &str| (value == yes || value == no).then_some(value == yes);
     let (setting, expected) = match name {
@@ -52,7 +52,7 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
     setting.ok_or_else(|| format!("ERR {name} is {expected}"))
 }
 
-/// A number with a unit; seconds without one.
+/// Parses a duration into milliseconds; a number without a unit means seconds.
 fn millis(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit = match unit {

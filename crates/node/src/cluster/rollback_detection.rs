@@ -1,14 +1,15 @@
-//! What nodes see of each other's disks, and say back (P4): a disk that has less than was seen of
-//! it is an older image, or has lost what it acknowledged, and has forgotten promises.
+//! Rollback detection (P4): peers remember each node's highest durable log position and report it
+//! on reconnect. A disk behind that position was restored from an older image or lost acknowledged
+//! writes, and has forgotten promises (votes and acknowledgements).
 //!
-//! Every packet between replicas names how far the sender's log is durable, ahead of all that may
-//! rest on it. The receiver keeps the highest, per boot of the sender, and every hello says it back
-//! before anything else. Who is told more than it found at its start becomes another disk, whose
-//! replicas are new.
+//! Every packet between replicas carries the durable position of the sender's log, ahead of all
+//! messages that may depend on it. The receiver keeps the highest position per boot of the sender,
+//! and every hello reports that position back before anything else. A node that is behind the
+//! reported position at its start renews its disk and gets new replicas.
 //!
-//! After a boot nothing is promised before all peers have answered, or two election timeouts are
-//! over, in which a peer that is there has dialled again: what no reachable peer knows can't be
-//! noticed.
+//! After a boot a node promises nothing until all peers have answered or two election timeouts have
+//! passed, in which a running peer has dialled again. A rollback that no reachable peer knows of
+//! can't be detected.
 
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
@@ -23,14 +24,14 @@ use crate::shards::Shards;
 use crate::transport::codec::{Hello, KnownDisk, Sighting};
 use crate::transport::peers::REDIAL_MICROS_MAX;
 
-/// What was seen is written to disk at most this often while there is something else to be
-/// written, microseconds. Boots are written at once.
+/// The minimum interval at which observed positions are persisted along with other writes,
+/// microseconds. Boots are persisted at once.
 const REMEMBER_EVERY: u64 = 5_000_000;
 
 impl Cluster {
-    /// From now on peers are waited for before the first promise of this boot, unless nothing was
-    /// promised before: a disk that never held anything, and a node without peers, have nobody to
-    /// ask. Before this boot is durable nobody can be asked at all.
+    /// Starts to wait for peers before the first promise of this boot. A disk that never held data
+    /// and a node without peers have promised nothing, and skip the wait. No peer can be asked
+    /// before this boot is durable.
     pub(crate) fn begin_asking_peers(&mut self, cx: &mut Context, now: Now) {
         let may_ask = cx.record.is_some() && !cx.peers.map.is_empty();
         if cx.recovered_through > 0 && may_ask && !self.has_begun() {
@@ -39,7 +40,7 @@ impl Cluster {
         }
     }
 
-    /// What peers have said of this disk before there was a cluster counts from now on.
+    /// Checks this disk against the hellos that arrived before the cluster was founded.
     pub(crate) fn hear_earlier_hellos(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         let hellos = cx.peers.map.values().filter(|peer| peer.link.is_some());
         let hellos: Vec<Hello> = hellos.filter_map(|peer| peer.hello.clone()).collect();
@@ -51,12 +52,12 @@ impl Cluster {
         }
     }
 
-    /// Whether the replicas here have come to life.
+    /// Whether this node's replicas have started.
     pub(crate) fn has_begun(&self) -> bool {
         self.revived_at.is_some()
     }
 
-    /// Begins to take part once all peers have said what they know, or it was waited long enough.
+    /// Starts the replicas once all peers have reported on this disk, or the wait has timed out.
     pub(crate) fn revive_if_sure(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if cx.record.is_none() || self.founding.is_renewing() || !shards.replicas.is_empty() {
             return;
@@ -72,7 +73,7 @@ impl Cluster {
         }
     }
 
-    /// What this node knows of the disk of another, for a hello.
+    /// Returns this node's knowledge of another node's disk, for a hello.
     pub(crate) fn known_disk(
         &self,
         cx: &Context,
@@ -89,7 +90,7 @@ impl Cluster {
         Some(KnownDisk { number, storage_id, alive, needed, seen })
     }
 
-    /// A peer says what it knows of this node's disk. An error closes the link.
+    /// Checks this node's disk against a peer's hello. An error closes the link.
     pub(crate) fn hear_of_own_disk(
         &mut self,
         cx: &mut Context,
@@ -128,12 +129,11 @@ impl Cluster {
                     format!("node {from} is linked with another disk of this node")
                 };
                 if self.has_begun() {
-                    // What the replicas here know by now is in the log: the next start finds it
-                    // there.
+                    // The replicas' current state is in the log, where the next start finds it.
                     cx.notice(Notice::Restart(reason));
                     return Ok(());
                 }
-                // As long as it is told so it takes part in nothing.
+                // The node stays passive as long as peers report this.
                 shards.replicas.clear();
                 self.revived_at = None;
                 self.unsure_until = Some(now.time + cx.asking_micros());
@@ -152,7 +152,7 @@ impl Cluster {
                 {
                     let reason = format!(
                         "node {from} has seen boot {} and frame {} of this disk, which has less: \
-                         it is an older image, or lost what it had acknowledged",
+                         the disk is an older image, or lost acknowledged writes",
                         seen.incarnation,
                         seen.durable_through.max(seen.earlier)
                     );
@@ -163,9 +163,8 @@ impl Cluster {
         }
     }
 
-    /// This disk has forgotten something, or is not the only one: its replicas take part in nothing
-    /// from this moment on, and it becomes another disk, above that number, whose boots count on
-    /// from that incarnation.
+    /// Renews a disk that has lost state or shares its number: stops its replicas at once, and
+    /// gives the disk a number greater than `above` and boots after `incarnation`.
     pub(crate) fn renew(
         &mut self,
         shards: &mut Shards,
@@ -180,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// A shard knows a later boot of this node.
+    /// Renews the disk, since a shard knows a later boot of this node.
     pub(crate) fn on_fenced(
         &mut self,
         cx: &Context,
@@ -188,7 +187,7 @@ impl Cluster {
         shard: ShardId,
         incarnation: u64,
     ) {
-        // Only this very boot hears this: another one has used its number, or a later one.
+        // Only this boot receives the reply: another boot has used its number, or a later one.
         let reason = format!(
             "shard {shard} knows boot {incarnation} of this node, and this is boot {}: its disk is \
              an older image of itself",
@@ -197,7 +196,7 @@ impl Cluster {
         self.renew(shards, self.founding.own_disk().0, incarnation, &reason);
     }
 
-    /// Writes down what was seen of others, now and then.
+    /// Periodically persists the observed disk positions of peers.
     pub(crate) fn remember_sightings(&mut self, cx: &Context, now: Now) {
         if now.time.since(self.remembered_at) >= REMEMBER_EVERY && cx.record.is_some() {
             self.remembered_at = now.time;
@@ -206,8 +205,8 @@ impl Cluster {
     }
 }
 
-/// Whether a shard with a voter on a node may be without a leader. Nobody is sure before a
-/// leader that has just lost its majority would have stepped down.
+/// Whether a shard with a voter on `node` may have no leader. That is assumed until a leader that
+/// has just lost its majority would have stepped down.
 fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
     let heard_at = cx.peers.map.get(&node).map_or(Time(0), |peer| peer.heard_at);
     let sure_at = heard_at.max(cx.started.time) + cx.asking_micros();
@@ -220,7 +219,7 @@ fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
 }
 
 impl Context {
-    /// Whether a peer has seen more of this disk than was on it at this boot.
+    /// Whether a peer has observed a later position than this disk had at boot.
     fn is_behind(&self, seen: &Sighting) -> bool {
         let own = (self.origin.incarnation, self.origin.nonce);
         let before = if (seen.incarnation, seen.nonce) == own {
@@ -233,13 +232,13 @@ impl Context {
         before > self.recovered_through
     }
 
-    /// So long, at least, that a peer that is there has dialled again.
+    /// Returns the time within which a running peer has dialled again, microseconds.
     pub(crate) fn asking_micros(&self) -> u64 {
         (2 * self.options.election_timeout_ms * 1_000).max(2 * REDIAL_MICROS_MAX)
     }
 }
 
-/// A newer disk of this node counts, and is needed.
+/// Returns the message that a newer disk of this node is current and needed.
 fn missed(witness: NodeId) -> String {
     format!(
         "node {witness} knows a newer disk of this node, and while that is away some shards have \
@@ -255,7 +254,7 @@ fn has_answered(peer: &crate::transport::peers::Peer) -> bool {
 }
 
 impl Founding {
-    /// A peer's disk has booted.
+    /// Records a new boot of a peer's disk.
     pub(crate) fn see_boot(&mut self, hello: &Hello) {
         let Some((number, id)) = self.disk_of(hello.from).filter(|_| self.record().is_some())
         else {

@@ -1,10 +1,11 @@
-//! A node that is told to stop transfers its leaderships, and asks whether it may go (P23).
+//! A node that is told to stop transfers its leaderships, and checks whether it may exit (P23).
 //!
-//! A node may go if every shard that has a majority now keeps one without this node and without the
-//! nodes that asked earlier. If all linked nodes ask, all may go. The order comes from tickets
-//! [Lamport 1974, the bakery algorithm]: a node draws one above all that it has seen, tells its
-//! peers, and judges only after all of them have answered. So of two nodes that stop at the same
-//! moment at least one knows of the other, and both agree which is first.
+//! A node may exit if every shard that has a majority now keeps one without this node and without
+//! the nodes that began to stop earlier. If all linked nodes stop, all may exit. The order comes
+//! from tickets [Lamport 1974, the bakery algorithm]: a node draws a ticket above all that it has
+//! seen, sends the ticket to its peers, and decides only after all peers have answered. So of two
+//! nodes that stop at the same moment at least one knows of the other, and both agree which is
+//! first.
 
 use std::collections::BTreeSet;
 
@@ -18,20 +19,20 @@ use crate::shards::Shards;
 use crate::transport::codec::Control;
 use crate::transport::peers::Peer;
 
-/// The stop of this node.
+/// The state of this node's graceful stop.
 #[derive(Debug)]
 pub(crate) struct Stopping {
     ticket: u64,
     /// The peers that have seen the ticket.
     seen_by: BTreeSet<NodeId>,
-    /// When leaderships are offered next.
+    /// The time of the next attempt to transfer leaderships.
     offer_at: Time,
-    /// Whether the last offer has begun a transfer.
+    /// Whether the last attempt has begun a transfer.
     is_transferring: bool,
 }
 
 impl Cluster {
-    /// The node is to stop.
+    /// Begins a graceful stop.
     pub(crate) fn begin_stop(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if std::mem::replace(&mut cx.is_stopping, true) {
             return;
@@ -44,7 +45,7 @@ impl Cluster {
         self.transfer_leaderships(cx, shards, now);
     }
 
-    /// Tells a peer this node's ticket, if this node stops.
+    /// Sends a peer this node's ticket, if this node is stopping.
     pub(crate) fn tell_stop(&mut self, cx: &mut Context, node: NodeId) {
         if let Some(stopping) = &mut self.stopping {
             stopping.seen_by.remove(&node);
@@ -52,14 +53,14 @@ impl Cluster {
         }
     }
 
-    /// A peer has seen this node's ticket.
+    /// Records that a peer has seen this node's ticket.
     pub(crate) fn on_stop_seen(&mut self, node: NodeId) {
         if let Some(stopping) = &mut self.stopping {
             stopping.seen_by.insert(node);
         }
     }
 
-    /// When leaderships are offered next.
+    /// Returns the time of the next attempt to transfer leaderships.
     pub(crate) fn next_offer_at(&self) -> Time {
         self.stopping.as_ref().map_or(Time::NEVER, |stopping| stopping.offer_at)
     }
@@ -77,13 +78,13 @@ impl Cluster {
         }
     }
 
-    /// Whether this node stops and still leads a shard that another node could lead.
+    /// Whether this node is stopping and still leads a shard that another node could lead.
     pub(crate) fn is_transferring(&self, shards: &Shards) -> bool {
         self.stopping.as_ref().is_some_and(|stopping| stopping.is_transferring)
             && !shards.shards_with_lead().is_empty()
     }
 
-    /// The reason for which this node may not go yet.
+    /// Returns the reason why this node may not exit yet.
     pub(crate) fn stop_waits_for(&self, cx: &Context) -> Option<String> {
         let stopping = self.stopping.as_ref()?;
         let linked = || cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());

@@ -1,33 +1,32 @@
-//! What a node has counted since its start, for monitors: beside its [`Status`](crate::Status).
+//! A node's counters since its start, for monitoring; they complement [`Status`](crate::Status).
 
 use crate::durations::Durations;
 use crate::node::Node;
 use crate::{CommandCount, Process, Traffic};
 
-/// Counts of a node since its start, and what the system says of its process.
+/// The counters of a node since its start, and the system's statistics of its process.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
-    /// What came from clients and went to them.
+    /// The traffic from and to clients.
     pub traffic: Traffic,
-    /// Clients that wait in a command such as `BLPOP`.
+    /// The number of clients blocked in a command such as `BLPOP`.
     pub blocked_clients: u64,
-    /// What is known of each command that came, by name.
+    /// The statistics of each command that was called, by name.
     pub commands: Vec<CommandCount>,
-    /// How many errors began with each code, such as `WRONGTYPE`.
+    /// The number of errors with each code, such as `WRONGTYPE`.
     pub errors: Vec<(String, u64)>,
-    /// How long clients waited for their answers, but for commands that block.
+    /// The latencies of commands, except blocking commands.
     pub command_times: Durations,
-    /// On a leader: how long entries took from their proposal until they were committed and
-    /// applied.
+    /// On a leader: the latencies of entries from proposal until committed and applied.
     pub commit_times: Durations,
-    /// How often a replica of this node has become its shard's leader.
+    /// The number of times that a replica of this node has become its shard's leader.
     pub elections_won: u64,
     /// The process that the node runs in.
     pub process: Process,
 }
 
 impl Node {
-    /// What this node has counted.
+    /// Returns this node's counters.
     pub fn figures(&self) -> Figures {
         let (clients, shards) = (&self.clients, &self.shards);
         let codes = clients.commands.errors_by_code().iter();

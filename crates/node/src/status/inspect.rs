@@ -1,4 +1,4 @@
-//! What a checker may look at that no client is told: the state of the replicas, at any moment.
+//! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
 use flotilla_raft::{Index, Raft, Term, Write};
 use flotilla_shard::{Membership, NodeId, ShardId};
@@ -9,35 +9,35 @@ use crate::shards::replica::{Replica, State};
 /// One replica of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// Its shard.
+    /// The replica's shard.
     pub shard: ShardId,
-    /// Its current term.
+    /// The current term.
     pub term: Term,
-    /// Whether it leads that term.
+    /// Whether the replica leads that term.
     pub leads: bool,
-    /// Its commit index.
+    /// The commit index.
     pub commit: Index,
-    /// The last entry of its log, durable or not.
+    /// The index of the last log entry, durable or not.
     pub last: Index,
-    /// The last entry its table has seen; the index of the snapshot while that is being loaded.
+    /// The applied index; the index of the snapshot while that is being loaded.
     pub applied: Index,
-    /// Whether its table can be read: not while a snapshot is being loaded, or when it is halted.
+    /// Whether the table can be read: not while a snapshot is being loaded, or after a halt.
     pub readable: bool,
-    /// The shard's clock as of the entry applied last, milliseconds since 1970; 0 while its table
+    /// The shard's clock as of the entry applied last, milliseconds since 1970; 0 while the table
     /// can't be read.
     pub clock_ms: u64,
-    /// By how much that was ahead of the median of its voters' wall clocks, milliseconds.
+    /// The lead of that clock over the median of the voters' wall clocks, milliseconds.
     pub ahead_ms: u64,
     /// Whether an entry could not be applied (P13).
     pub halted: bool,
-    /// Whether it takes no entries for now, since the log is full.
+    /// Whether the replica accepts no entries for now, since the log is full.
     pub has_full_log: bool,
-    /// Whether it has seen itself become a member, and its table has all that is committed.
+    /// Whether the replica has seen itself become a member, and has applied all committed entries.
     pub could_vote: bool,
 }
 
 impl Node {
-    /// Every replica of this node, in the order of shards.
+    /// Returns every replica of this node, ordered by shard.
     pub fn inspect(&self) -> impl Iterator<Item = Inspection> {
         self.shards.replicas.values().map(|replica| Inspection {
             shard: replica.shard,
@@ -55,12 +55,12 @@ impl Node {
         })
     }
 
-    /// The core of a replica, if there is such a replica here.
+    /// Returns the Raft core of this node's replica of a shard, if there is one.
     pub fn core(&self, shard: ShardId) -> Option<&Raft> {
         self.shards.replicas.get(shard).map(|replica| &replica.raft)
     }
 
-    /// The nodes whose replicas of a shard vote, as the replica here knows it.
+    /// Returns the nodes with a voter of a shard, according to the local replica.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         self.shards.replicas.get(shard).into_iter().flat_map(Replica::voters).collect()
     }
@@ -72,31 +72,31 @@ impl Node {
         open.filter(|it| matches!(it.share, flotilla_kv::Share::Held(_))).count()
     }
 
-    /// The nodes and placements of the newest map; empty before the founding.
+    /// Returns the nodes and placements of the newest map; empty before the founding.
     pub fn members(&self) -> &Membership {
         &self.cx.members
     }
 
-    /// What the cores want written and no batch has yet, in order within a shard.
+    /// Returns the writes of the Raft cores that are in no batch yet, in order within a shard.
     pub fn unwritten(&self) -> &[(ShardId, Write)] {
         &self.cx.writing.waiting
     }
 
-    /// A word that stands for a replica's table and its sessions; `None` while its table can't be
-    /// read, or if there is no such replica here. It costs some thousand cycles, so ask for it
-    /// when the applied index has changed, not at every look.
+    /// Returns a hash of a replica's table and sessions; `None` while the table can't be read, or
+    /// if this node has no such replica. The hash costs some thousand cycles, so call this only
+    /// when the applied index has changed.
     pub fn state_hash(&self, shard: ShardId) -> Option<u64> {
         self.shards.replicas.get(shard)?.machine().map(flotilla_kv::Machine::state_hash)
     }
 
-    /// Whether every replica that this node had at the founding, or one in its place, is a member
-    /// as it should be; `None` before it knows what its peers have seen of its disk.
+    /// Whether every replica that this node had at the founding, or its replacement, is a member in
+    /// its role; `None` before the node has checked its disk with its peers.
     pub fn is_settled(&self) -> Option<bool> {
         self.cluster.has_begun().then(|| self.cluster.has_settled(&self.cx, &self.shards))
     }
 
-    /// Whether every replica that this node had at the founding, or one in its place, is a member
-    /// as it should be and can be read, and nothing of it is damaged.
+    /// Whether every replica that this node had at the founding, or its replacement, is a member in
+    /// its role, readable and undamaged.
     pub fn is_whole(&self) -> bool {
         let whole = |replica: &Replica| {
             replica.machine().is_some()
@@ -108,13 +108,13 @@ impl Node {
             && self.shards.replicas.values().all(whole)
     }
 
-    /// Whether the snapshot of a replica here can't be read any more, and has no successor yet.
+    /// Whether the snapshot of a local replica is unreadable and has no successor yet.
     pub fn lacks_snapshot(&self) -> bool {
         self.shards.replicas.glance().lacks_snapshot
     }
 
-    /// Checks every invariant that one replica can see, of all replicas, in time linear in their
-    /// logs. Panics with the claim that is broken.
+    /// Checks all local invariants of all replicas, in time linear in their logs. Panics with the
+    /// violated invariant.
     pub fn check_invariants(&self) {
         self.shards.replicas.check();
         self.clients.streams.check();

@@ -1,4 +1,4 @@
-//! What a node says about itself and the cluster: for INFO, CLUSTER, `flotilla status`.
+//! A node's status of itself and the cluster: for INFO, CLUSTER, `flotilla status`.
 
 pub(crate) mod figures;
 pub(crate) mod inspect;
@@ -20,18 +20,18 @@ pub struct Status {
     /// The cluster's feature level, as the node knows it.
     #[serde(default)]
     pub level: u8,
-    /// The highest feature level that the node's program knows.
+    /// The highest feature level that the node's binary supports.
     #[serde(default)]
     pub known_level: u8,
-    /// The node that speaks: its number, from 1.
+    /// The number of the reporting node, from 1.
     pub me: u32,
-    /// Boots of this node.
+    /// The number of boots of this node.
     pub incarnation: u64,
     /// Whether every shard with a replica here has a leader and is readable.
     pub ready: bool,
-    /// Why not, in words.
+    /// The reasons why the node is not ready, as text.
     pub waiting_for: Vec<String>,
-    /// The reasons that lie with this node itself, for which it should get no clients.
+    /// The subset of these reasons that concern this node itself, which should then get no clients.
     #[serde(default)]
     pub unready: Vec<String>,
     /// The version of the cluster map.
@@ -46,53 +46,53 @@ pub struct Status {
     /// On meta's leader: why the planner does less than an operator may expect.
     #[serde(default)]
     pub planner_notes: Vec<String>,
-    /// The snapshots that this node has received since this boot.
+    /// The number of snapshots that this node has received since this boot.
     #[serde(default)]
     pub snapshots_received: u64,
-    /// Whether every key can be read and written by way of this node, as far as it knows.
+    /// Whether every key can be read and written through this node, as far as the node knows.
     #[serde(default)]
     pub serves: bool,
-    /// How much of what was found on disk is loaded; `None` once all of it is.
+    /// The loaded share of the data on disk; `None` once all data is loaded.
     #[serde(default)]
     pub loaded_percent: Option<u8>,
-    /// Whether the disk has no room for more data: writes that need some are refused.
+    /// Whether the disk is full: writes that need space are refused.
     #[serde(default)]
     pub disk_full: bool,
-    /// What is free of the disk, bytes, and its size; 0 if that is not known.
+    /// The free disk space, bytes; 0 if unknown.
     #[serde(default)]
     pub disk_free_bytes: u64,
-    /// Its size, bytes.
+    /// The size of the disk, bytes; 0 if unknown.
     #[serde(default)]
     pub disk_total_bytes: u64,
-    /// Whether all memory is used that may be: writes that need some are refused.
+    /// Whether the memory limit is reached: writes that need memory are refused.
     #[serde(default)]
     pub memory_full: bool,
-    /// What the node's process uses of memory, bytes, with all its nodes; 0 if that is not known.
+    /// The memory used by the process with all its nodes, bytes; 0 if unknown.
     #[serde(default)]
     pub used_memory: u64,
-    /// The most that it was, of what was measured several times a second, bytes.
+    /// The peak of the used memory, sampled several times a second, bytes.
     #[serde(default)]
     pub used_memory_peak: u64,
-    /// The most memory that the process may use, bytes; 0 if there is no limit.
+    /// The memory limit of the process, bytes; 0 if there is no limit.
     #[serde(default)]
     pub max_memory: u64,
-    /// What there is little or nothing left of here, in words.
+    /// The resources of this node that are low or exhausted, as text.
     #[serde(default)]
     pub shortages: Vec<String>,
     /// Milliseconds since this boot.
     pub uptime_ms: u64,
-    /// By how many milliseconds the wall clock was set ahead since this boot; below 0, back.
+    /// The total shift of the wall clock since this boot, milliseconds; negative if set back.
     #[serde(default)]
     pub wall_clock_shift_ms: i64,
-    /// By how many milliseconds the clock of a shard with a replica here is ahead of the wall
-    /// clocks, which were set back; of several shards the most.
+    /// The largest lead of a local replica's shard clock over the wall clocks, after these were set
+    /// back, milliseconds.
     #[serde(default)]
     pub shard_clock_ahead_ms: u64,
-    /// The id of its process, 0 if it is not known.
+    /// The process id; 0 if unknown.
     #[serde(default)]
     pub process: u32,
-    /// Which of the node's disks this is: 0 is the one it was founded with, and each that took the
-    /// place of one that may have forgotten something has a higher number.
+    /// The number of the node's disk: 0 is the disk from the founding, and each replacement of a
+    /// disk that may have lost state has a higher number.
     pub disk: u64,
     /// Damaged entries whose payload came back from a peer, or from memory, since this boot.
     pub repaired: u64,
@@ -103,13 +103,14 @@ pub struct Status {
     pub connections: u64,
     /// Commands processed since this boot.
     pub commands: u64,
-    /// Errors that clients were answered with since this boot.
+    /// Error replies to clients since this boot.
     #[serde(default)]
     pub errors: u64,
-    /// The longest turn of the node's loop since this boot, microseconds: all others waited for it.
+    /// The longest turn of the node's loop since this boot, microseconds: all clients waited for
+    /// it.
     #[serde(default)]
     pub longest_turn_micros: u64,
-    /// The longest of this minute and the one before, microseconds.
+    /// The longest turn of this minute and the one before, microseconds.
     #[serde(default)]
     pub longest_turn_lately_micros: u64,
     /// Every node of the cluster, ascending.
@@ -121,12 +122,13 @@ pub struct Status {
 }
 
 impl Status {
-    /// The replicas on this node that hold keys.
+    /// Returns the replicas on this node that hold keys.
     pub fn data_replicas(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.replicas.iter().filter(|replica| replica.shard != META.0)
     }
 
-    /// Each database that has keys in these replicas: how many, and how many of them expire.
+    /// Returns, for each non-empty database in these replicas, the numbers of keys and expiring
+    /// keys.
     pub fn databases(
         &self,
         is_counted: impl Fn(&ReplicaStatus) -> bool,
@@ -147,23 +149,23 @@ impl Status {
     }
 }
 
-/// What the system says of the process that a node runs in.
+/// The system's statistics of the process that a node runs in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Process {
-    /// Its id, 0 if it is not known.
+    /// The process id; 0 if unknown.
     pub id: u32,
-    /// The time it has computed, microseconds.
+    /// The user CPU time, microseconds.
     pub user_micros: u64,
-    /// The time the system has computed for it, microseconds.
+    /// The system CPU time, microseconds.
     pub system_micros: u64,
-    /// What the system counts as its memory, bytes; 0 if it is not known.
+    /// The resident memory, bytes; 0 if unknown.
     pub resident_bytes: u64,
 }
 
 /// A node as seen by another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its number, from 1.
+    /// The node's number, from 1.
     pub id: u32,
     /// 40 hex digits, the name in CLUSTER replies.
     pub name: String,
@@ -175,12 +177,12 @@ pub struct NodeStatus {
     pub cluster_port: u16,
     /// The HTTP port, 0 if off.
     pub http_port: u16,
-    /// Whether a link to it is up (true for the node that speaks).
+    /// Whether a link to the node is up (true for the reporting node).
     pub linked: bool,
-    /// Whether it stays.
+    /// Whether the node is active, is leaving or has left.
     #[serde(default)]
     pub state: MemberState,
-    /// Its zone; empty if it has none.
+    /// The node's zone; empty if it has none.
     #[serde(default)]
     pub zone: String,
 }
@@ -192,79 +194,79 @@ pub struct MoveStatus {
     pub shard: u32,
     /// The nodes that lose their voter.
     pub from: Vec<u32>,
-    /// The nodes that get one.
+    /// The nodes that get a voter.
     pub to: Vec<u32>,
-    /// Why.
+    /// The reason for the move.
     pub reason: Reason,
-    /// On the shard's leader: how much of the snapshot is sent, while it is being sent.
+    /// On the shard's leader: the sent share of the snapshot, during the transfer.
     pub copied_percent: Option<u8>,
 }
 
-/// A shard as known to the node that speaks.
+/// A shard as known to the reporting node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardStatus {
-    /// Its number; 0 is meta.
+    /// The shard's number; 0 is meta.
     pub id: u32,
-    /// Its slots, ascending, both ends inclusive.
+    /// The shard's slots, ascending, both ends inclusive.
     pub ranges: Vec<(u16, u16)>,
     /// The nodes with a voting replica.
     pub voters: Vec<u32>,
     /// The nodes with a learner.
     pub learners: Vec<u32>,
-    /// Its leader's node, if known.
+    /// The leader's node, if known.
     pub leader: Option<u32>,
-    /// The term in which it was last known to lead.
+    /// The term of the last known leader.
     pub term: u64,
 }
 
-/// A replica on the node that speaks.
+/// A replica on the reporting node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// Its shard.
+    /// The replica's shard.
     pub shard: u32,
-    /// Its id; one that took the place of another has a higher one.
+    /// The replica's id; a replacement has a higher id than its predecessor.
     pub id: u64,
-    /// Entries of its log whose payload is damaged on disk and not repaired yet.
+    /// The number of log entries whose payload is damaged on disk and not repaired yet.
     pub damaged: u64,
     /// `leader`, `follower`, `candidate`, `pre-candidate`, `learner` or `halted`.
     pub role: String,
-    /// Its current term.
+    /// The current term.
     pub term: u64,
-    /// Its commit index.
+    /// The commit index.
     pub commit: u64,
-    /// Its applied index.
+    /// The applied index.
     pub applied: u64,
-    /// Its last index.
+    /// The last index.
     pub last: u64,
-    /// Its last durable index.
+    /// The last durable index.
     pub durable: u64,
     /// The last applied index at which a transaction over several shards may have been open.
     #[serde(default)]
     pub last_transaction: u64,
-    /// The index of its snapshot.
+    /// The index of the snapshot.
     pub snapshot: u64,
-    /// Keys in its table.
+    /// The number of keys in the table.
     pub keys: u64,
-    /// Those of them that expire.
+    /// The number of keys with an expiry.
     #[serde(default)]
     pub expiring_keys: u64,
-    /// The databases above 0 that have keys: number, keys, and those of them that expire.
+    /// The databases above 0 that have keys: number, keys, and keys with an expiry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<(u8, u64, u64)>,
-    /// Bytes of keys and values in its table.
+    /// The size of the keys and values in the table, bytes.
     pub bytes: u64,
-    /// Keys that reads have looked up in its table since this boot.
+    /// The number of key lookups by reads since this boot.
     #[serde(default)]
     pub lookups: u64,
-    /// How many of them were there.
+    /// The number of lookups that found their key.
     #[serde(default)]
     pub found: u64,
-    /// Keys that were removed while it led since they had expired, since this boot.
+    /// The number of expired keys that the replica has removed as leader since this boot.
     #[serde(default)]
     pub expired: u64,
-    /// On a leader: how many entries each follower's node lags behind.
+    /// On a leader: the number of entries by which each follower's node lags.
     pub lag: Vec<(u32, u64)>,
-    /// On a leader: how many of the shard's voters can be lost before it stops.
+    /// On a leader: the number of voters that the shard can lose and stay available.
     #[serde(default)]
     pub survivable_losses: Option<u32>,
 }

@@ -27,17 +27,18 @@ use crate::{
     Durability, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status, Traffic,
 };
 
-/// The cluster port and the HTTP port of a node that has not said otherwise, above its plain port.
+/// The default offset of a node's cluster port from its plain port.
 const CLUSTER_PORT_OFFSET: u16 = 1_000;
 
-/// A follower that has said nothing for so many election timeouts counts as lost.
+/// A follower that is silent for this many election timeouts counts as lost.
 const SILENT_TIMEOUTS: u64 = 2;
 
-/// What the shortest reply to a local command counts as, bytes.
+/// The minimum size that a reply to a local command counts as, bytes.
 const LOCAL_BYTES_MIN: usize = 128;
 
 impl Clients {
-    /// A command that the node answers by itself. Not inlined: commands of shards go by there too.
+    /// Executes a command that the node answers itself. Not inlined: the caller also handles shard
+    /// commands.
     #[inline(never)]
     pub(crate) fn execute_local(
         &mut self,
@@ -69,7 +70,7 @@ impl Clients {
         }
     }
 
-    /// The answer to such a command, and what is still to be changed of its connection.
+    /// Returns the reply to a local command, and the pending change to its connection.
     pub(crate) fn answer_local(
         &mut self,
         cx: &mut Context,
@@ -108,7 +109,7 @@ impl Clients {
             &Overview { cx, shards, cluster, clients: self, now },
             &mut reply,
         );
-        // Even the shortest is some work.
+        // Even the shortest reply costs some work.
         self.local_bytes += reply.len().max(LOCAL_BYTES_MIN);
         if change.wishes_next_level {
             cluster.wish_next_level(cx, now);
@@ -133,7 +134,7 @@ impl Clients {
     }
 }
 
-/// All parts of a node, to be looked at together.
+/// A read-only view of all parts of a node.
 #[derive(Clone, Copy)]
 pub(crate) struct Overview<'a> {
     cx: &'a Context,
@@ -144,13 +145,13 @@ pub(crate) struct Overview<'a> {
 }
 
 impl<'a> Overview<'a> {
-    /// That of a node now.
+    /// Returns the view of a node at `now`.
     pub(crate) fn of(node: &'a Node, now: Now) -> Self {
         let Node { cx, shards, cluster, clients } = node;
         Self { cx, shards, cluster, clients, now }
     }
 
-    /// What `FLOTILLA STATUS` says.
+    /// Returns the reply of `FLOTILLA STATUS`.
     pub(crate) fn report(&self) -> Status {
         let now = self.now;
         let unready = self.unready(now.time);
@@ -198,8 +199,8 @@ impl<'a> Overview<'a> {
         }
     }
 
-    /// Whether every key can be read and written by way of this node: who leads its shard is within
-    /// reach and, if it is this node, has its table.
+    /// Whether every key can be read and written through this node: each shard's leader is
+    /// reachable and, if the leader is this node, has loaded its table.
     fn serves(&self) -> bool {
         let is_loaded = |shard| self.shards.replicas.get(shard).is_some_and(|it| !it.is_loading());
         let is_served = |shard: &ShardId| {
@@ -209,7 +210,7 @@ impl<'a> Overview<'a> {
         self.cx.map.is_some() && self.cx.data_shards.iter().all(is_served)
     }
 
-    /// Why this node is not ready, a line each; empty if it is.
+    /// Returns the reasons why this node is not ready, a line each; empty if the node is ready.
     fn unready(&self, now: Time) -> Vec<String> {
         if self.cx.map.is_none() {
             if let Some(obstacle) = self.cluster.founding.obstacle() {
@@ -225,13 +226,13 @@ impl<'a> Overview<'a> {
             reasons.push("this node leaves the cluster, or has left it".to_owned());
         }
         if self.cluster.revived_at.is_none() {
-            let unknown = || "what the other nodes have seen of this disk is not known yet".into();
+            let unknown = || "waiting for the other nodes to confirm this disk's state".into();
             reasons.push(self.cluster.waits_because.clone().unwrap_or_else(unknown));
         }
         for (shard, living) in self.cluster.unsettled(self.cx, self.shards) {
             reasons.push(match living {
                 None => {
-                    format!("shard {shard}: the replica here is dead, and a new one is asked for")
+                    format!("shard {shard}: the local replica is dead, a new one is requested")
                 }
                 Some(id) => format!("shard {shard}: the new replica {id} is not a member yet"),
             });
@@ -242,13 +243,13 @@ impl<'a> Overview<'a> {
             replica.shard == META || self.cx.members.voters_of(replica.shard).contains(&self.cx.me)
         };
         for replica in self.shards.replicas.values().filter(counts) {
-            // Without a leader nobody knows how much of the log is to be applied.
+            // Without a leader the node does not know how much of the log to apply.
             let is_led = self.shards.target_of(self.cx, replica.shard).is_some();
             let percent = replica.loaded_percent().filter(|_| is_led || replica.is_loading());
             is_loading |= percent.is_some();
             match &replica.state {
                 State::Serving(_) if self.shards.snapshots.is_receiving(replica.shard) => {
-                    reasons.push(format!("shard {}: a snapshot arrives", replica.shard));
+                    reasons.push(format!("shard {}: receiving a snapshot", replica.shard));
                 }
                 State::Serving(_) => {
                     if let Some(percent) = percent {
@@ -279,7 +280,8 @@ impl<'a> Overview<'a> {
         reasons
     }
 
-    /// The shards without a leader, a line each. They are no reason to send clients elsewhere.
+    /// Returns the shards without a leader, a line each. They are no reason to send clients
+    /// elsewhere.
     fn alerts(&self) -> Vec<String> {
         let shards = self.cx.members.placements().map(|(shard, _)| shard);
         let leaderless = shards.filter(|shard| self.shards.target_of(self.cx, *shard).is_none());
@@ -328,7 +330,7 @@ impl<'a> Overview<'a> {
 }
 
 impl Cluster {
-    /// For whom the founding waits: who has not answered, and who has with another list.
+    /// Returns the reasons why the founding waits: nodes that are silent or have another list.
     fn unfounded_for(&self, cx: &Context, now: Time) -> Vec<String> {
         let objections: Vec<&str> = self.objections.present(now).collect();
         let answers =
@@ -376,18 +378,19 @@ impl Context {
         self.node_ids().map(status).collect()
     }
 
-    /// 40 hex digits: from the first storage id of a member; before the founding, from the address.
+    /// Returns 40 hex digits: from a member's first storage id; before the founding, from the
+    /// address.
     fn node_name(&self, node: NodeId, address: &str) -> String {
         if let Some(member) = self.members.member(node) {
             return member.storage_id.node_name();
         }
-        // Any name will do that is the same everywhere: the address's bytes in hex, cut to length.
+        // Any name that all nodes agree on will do: the address's bytes in hex, cut to length.
         let digits = address.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
         let hex = digits.filter_map(|digit| char::from_digit(u32::from(digit), 16));
         format!("{:0>40}", hex.take(40).collect::<String>())
     }
 
-    /// Where cluster clients reach a node; `None` if its cluster port is off.
+    /// Returns a node's address for cluster clients; `None` if its cluster port is off.
     pub(crate) fn cluster_address(&self, node: NodeId) -> Option<(String, u16)> {
         let status = self.node_statuses().into_iter().find(|status| status.id == node.0)?;
         (status.cluster_port > 0).then_some((status.ip, status.cluster_port))
@@ -435,8 +438,8 @@ impl Overview<'_> {
         }
     }
 
-    /// How many voters of a shard led here can be lost before it stops: those beyond a majority
-    /// that answer and need no snapshot.
+    /// Returns the number of voters that a shard led by this node can lose: the voters beyond a
+    /// majority that answer and need no snapshot.
     fn survivable_losses(&self, replica: &Replica, raft: &RaftStatus) -> Option<u32> {
         if raft.role != RoleName::Leader || replica.is_halted() {
             return None;
@@ -542,7 +545,8 @@ mod tests {
     use crate::event::Event;
     use crate::single_node::{CLIENT, Host};
 
-    /// A quarter of a megabyte of them took a turn of minutes.
+    /// Without a limit per turn, a quarter of a megabyte of local commands takes minutes in one
+    /// turn.
     #[test]
     fn commands_that_need_no_shard_share_turns_with_others() {
         let mut host = Host::start(None, std::collections::BTreeMap::new());
@@ -562,7 +566,7 @@ mod tests {
         assert!((4..10).contains(&turns), "{turns}");
     }
 
-    /// They are kept as long as the client is there, and copied with each listing.
+    /// Names are kept as long as the client is connected, and copied with each listing.
     #[test]
     fn names_of_clients_are_short() {
         let mut host = Host::start(None, std::collections::BTreeMap::new());

@@ -1,22 +1,22 @@
-//! How long the driver's turns take: in one that is long, everybody else waits.
+//! The durations of the driver's turns: a long turn delays all clients and peers.
 
 use flotilla_raft::Time;
 
-/// The longest of a minute is known for that minute and the next one, microseconds.
+/// The length of a window, microseconds. A window's longest turn is also reported in the next one.
 const MINUTE_MICROS: u64 = 60_000_000;
 
 /// The longest turns.
 #[derive(Debug, Default)]
 pub(crate) struct TurnTimes {
     longest: u64,
-    /// Of the present minute, and of the one before.
+    /// The longest turns of the current and the previous minute.
     recent: [u64; 2],
-    /// Which minute that is.
+    /// The number of the current minute.
     minute: u64,
 }
 
 impl TurnTimes {
-    /// A turn that has ended took so many microseconds.
+    /// Records the duration of a finished turn.
     pub(crate) fn note(&mut self, now: Time, micros: u64) {
         let minute = now.0 / MINUTE_MICROS;
         self.recent = self.recent_at(minute);
@@ -25,12 +25,12 @@ impl TurnTimes {
         self.longest = self.longest.max(micros);
     }
 
-    /// The longest since the boot, microseconds.
+    /// Returns the longest turn since the boot, microseconds.
     pub(crate) fn longest(&self) -> u64 {
         self.longest
     }
 
-    /// The longest of this minute and the one before, microseconds.
+    /// Returns the longest turn of this minute and the one before, microseconds.
     pub(crate) fn longest_lately(&self, now: Time) -> u64 {
         let [present, former] = self.recent_at(now.0 / MINUTE_MICROS);
         present.max(former)

@@ -21,7 +21,7 @@ use crate::transport::links::Link;
 /// The length of a nonce, in hexadecimal digits.
 const NONCE_BYTES: usize = 32;
 
-/// The nonces of a link; each is empty until it was sent.
+/// The nonces of a link; each is empty until it is sent or received.
 #[derive(Debug, Default)]
 pub(crate) struct Nonces {
     own: Vec<u8>,
@@ -39,7 +39,7 @@ impl Context {
         is_open
     }
 
-    /// Takes the other side's challenge. Returns whether this node's hello is due.
+    /// Handles the other side's challenge. Returns whether this node's hello is due.
     pub(crate) fn on_challenge(
         &mut self,
         conn: ConnId,
@@ -77,7 +77,7 @@ impl Context {
         hello.extend(self.options.link_secrets.prove(&parts).into_iter().flatten());
     }
 
-    /// The hello in the body of a packet, once its proof is checked.
+    /// Checks the proof in the body of a packet, and returns the hello.
     pub(crate) fn verify_hello<'a>(
         &mut self,
         conn: ConnId,
@@ -104,7 +104,7 @@ impl Context {
         }
     }
 
-    /// Tells the other side that it is refused. Returns the reason for this node's log.
+    /// Sends the other side a refusal. Returns the reason for this node's log.
     fn refuse_link(&mut self, conn: ConnId, reason: &str, now: Now) -> String {
         self.send_packet(conn, PacketKind::Challenge, now, |_| {});
         format!("{reason}; give all nodes the same --secret-file")

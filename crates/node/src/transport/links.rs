@@ -1,4 +1,4 @@
-//! Connections with other nodes, and those that may become some.
+//! Links with other nodes, and new connections that may become links.
 
 use std::collections::BTreeMap;
 
@@ -8,44 +8,44 @@ use crate::event::{ConnId, Connected};
 use crate::transport::authentication::Nonces;
 use crate::transport::codec::{Directory, FrameNumber, FrameReader, Hello, Purpose};
 
-/// A connection accepted on the plain port, whose first bytes will tell what it is.
+/// A connection accepted on the plain port, whose first bytes will show whether it is a link.
 #[derive(Debug)]
 pub(crate) struct Newcomer {
-    /// What is known of it.
+    /// The connection's properties.
     pub(crate) connected: Connected,
-    /// What it sent so far.
+    /// The bytes received so far.
     pub(crate) buffer: Vec<u8>,
 }
 
 /// A connection with another node.
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// Puts its packets together.
+    /// The reader that reassembles the received packets.
     pub(crate) reader: FrameReader,
     /// The number of the frame that this side sends next.
     pub(crate) next_frame: FrameNumber,
-    /// To which node: known at once where this node dialled, else from its hello.
+    /// The peer: known at once if this node dialled, else from the peer's hello.
     pub(crate) node: Option<NodeId>,
-    /// What it is for.
+    /// The purpose of the link.
     pub(crate) purpose: Purpose,
     /// The other side's hello.
     pub(crate) hello: Option<Hello>,
-    /// Whether the other side is no node of this node's list or cluster.
+    /// Whether the other side is not in this node's list or cluster.
     pub(crate) stranger: bool,
-    /// Bytes that came before its hello was whole.
+    /// The number of bytes received before the other side's hello was complete.
     pub(crate) unproven: usize,
     /// Whether this node dialled.
     pub(crate) dialed: bool,
     /// Whether the other side has dialled from a loopback address.
     pub(crate) is_local: bool,
-    /// The nonces that authenticate it.
+    /// The nonces that authenticate the link.
     pub(crate) nonces: Nonces,
     /// The directory that a founded node has sent to this blank one, ahead of the record.
     pub(crate) directory: Directory,
 }
 
 impl Link {
-    /// A link over which nothing has been said yet: to this node, if this side has dialled it.
+    /// Creates a new link; `node` is the peer if this side has dialled it.
     pub(crate) fn new(node: Option<NodeId>, purpose: Purpose) -> Self {
         Self {
             reader: FrameReader::default(),
@@ -68,7 +68,7 @@ impl Link {
     }
 }
 
-/// The links to other nodes, and the connections that may become some.
+/// The links to other nodes, and the new connections that may become links.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     all: BTreeMap<ConnId, Box<Link>>,
@@ -81,42 +81,42 @@ impl Links {
         self.all.insert(id, Box::new(link));
     }
 
-    /// Forgets a link.
+    /// Removes a link.
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Link>> {
         self.all.remove(&id)
     }
 
-    /// Forgets a link or a newcomer; says whether there was one.
+    /// Removes a link or a new connection. Returns whether there was one.
     pub(crate) fn forget(&mut self, id: ConnId) -> bool {
         self.remove(id).is_some() || self.newcomers.remove(&id).is_some()
     }
 
-    /// The link of a connection.
+    /// Returns the link of a connection.
     pub(crate) fn get(&self, id: ConnId) -> Option<&Link> {
         self.all.get(&id).map(|link| &**link)
     }
 
-    /// The link of a connection, to be changed.
+    /// Returns the link of a connection, mutably.
     pub(crate) fn get_mut(&mut self, id: ConnId) -> Option<&mut Link> {
         self.all.get_mut(&id).map(|link| &mut **link)
     }
 
-    /// All links, or those to strangers only.
+    /// Returns all links, or only the links to strangers.
     pub(crate) fn ids(&self, strangers_only: bool) -> Vec<ConnId> {
         self.ids_of(|link| link.stranger || !strangers_only)
     }
 
-    /// The links with a node that are for snapshots.
+    /// Returns the snapshot links with a node.
     pub(crate) fn snapshot_links(&self, node: NodeId) -> Vec<ConnId> {
         self.ids_of(|link| link.node == Some(node) && link.purpose == Purpose::Snapshots)
     }
 
-    /// All links with a node.
+    /// Returns all links with a node.
     pub(crate) fn links_with(&self, node: NodeId) -> Vec<ConnId> {
         self.ids_of(|link| link.node == Some(node))
     }
 
-    /// The links that this node has dialled and at whose other end is a member of a cluster.
+    /// Returns the links that this node has dialled and whose other end is a member of a cluster.
     pub(crate) fn dialed_to_members(&self) -> Vec<ConnId> {
         self.ids_of(|link| link.dialed && link.reaches_a_member())
     }
@@ -126,7 +126,7 @@ impl Links {
         self.all.values().any(|link| link.reaches_a_member())
     }
 
-    /// The links with programs that don't know a feature level.
+    /// Returns the links with binaries that don't support a feature level.
     pub(crate) fn links_below(&self, level: u8) -> Vec<ConnId> {
         self.ids_of(|link| link.hello.as_ref().is_some_and(|hello| hello.levels.known < level))
     }

@@ -34,7 +34,7 @@ impl Context {
         conn
     }
 
-    /// Dials the peers whose turn it is.
+    /// Dials the peers that are due.
     pub(crate) fn dial_peers(&mut self, now: Time) {
         let dials_all = self.dials_all(now);
         let is_due = |peer: &Peer| {
@@ -53,13 +53,13 @@ impl Context {
         }
     }
 
-    /// The links that were dialled and are not up although it is time.
+    /// Returns the dialled links that did not come up in time.
     pub(crate) fn late_dials(&self, now: Time) -> Vec<ConnId> {
         let attempts = self.peers.map.values().filter(|peer| peer.dial_until <= now);
         attempts.filter_map(|peer| peer.dialing).collect()
     }
 
-    /// When the next peer is to be dialled.
+    /// Returns the time of the next dial or dial timeout.
     pub(crate) fn next_dial_at(&self) -> Time {
         if !self.booted {
             return Time::NEVER;
@@ -74,13 +74,13 @@ impl Context {
         waiting.map(due).min().unwrap_or(Time::NEVER)
     }
 
-    /// Whether this node also dials the peers that should dial it: while nothing is founded and
-    /// they have not for a while. In their list it may have another address, or none.
+    /// Whether this node also dials the peers that should dial it: before the founding, once they
+    /// have been silent for a while. Their list may have another address for this node, or none.
     fn dials_all(&self, now: Time) -> bool {
         self.map.is_none() && now.since(self.started.time) >= UNHEARD_MICROS
     }
 
-    /// Sends a packet on a link, if that is still there.
+    /// Sends a packet on a link, if the link still exists.
     pub(crate) fn send_packet(
         &mut self,
         conn: ConnId,
@@ -113,13 +113,14 @@ impl Context {
         !self.peers.map.is_empty() && self.peers.map.values().all(|peer| peer.link.is_none())
     }
 
-    /// The nodes whose links are up.
+    /// Returns the nodes whose links are up.
     pub(crate) fn linked_nodes(&self) -> Vec<NodeId> {
         let linked = self.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
         linked.map(|(node, _)| *node).collect()
     }
 
-    /// Whether a packet of a peer's is on its way: what it answers may be in there, or behind it.
+    /// Whether a packet from a peer is partly received: the peer's replies may be in that packet,
+    /// or behind it.
     pub(crate) fn is_hearing(&self, node: NodeId, now: Now) -> bool {
         let link = |peer: &Peer| self.links.get(peer.link?);
         self.peers.map.get(&node).is_some_and(|peer| {
@@ -128,7 +129,7 @@ impl Context {
         })
     }
 
-    /// The link of a peer that has said nothing at all for too long.
+    /// Returns the link of a peer that has been silent for too long.
     pub(crate) fn silent_link(&self, node: NodeId, now: Now) -> Option<ConnId> {
         let peer = self.peers.map.get(&node)?;
         peer.link.filter(|_| now.time.since(peer.heard_at) >= SILENT_MICROS)

@@ -1,10 +1,10 @@
-//! The other nodes: one link each, what waits to leave on it, and when to dial again.
+//! The other nodes: one link each, the outgoing packets, and the time of the next dial.
 //!
-//! Of two members the lower number dials. Until a cluster is founded the lower address does, and
-//! the other node too if it hears nothing for two seconds, since the first may have another list.
+//! Of two members the lower number dials. Until a cluster is founded the lower address dials, and
+//! the other node too after two seconds of silence, since the first node may have another list.
 //!
-//! All that a turn has for a peer leaves as one row of packets: claims, Raft, replies, requests
-//! (P15), so that a heartbeat never waits behind somebody's value.
+//! A turn's output for a peer is sent as one sequence of packets: leader announcement, Raft,
+//! replies, requests (P15), so that a heartbeat never waits behind a client's value.
 
 use flotilla_kv::entry::Origin;
 use flotilla_raft::{Message, Time};
@@ -20,33 +20,33 @@ use crate::transport::codec::{
 /// The first pause before a peer is dialled again, microseconds; doubles up to the longest.
 const REDIAL_MICROS: u64 = 20_000;
 pub(crate) const REDIAL_MICROS_MAX: u64 = 300_000;
-/// A link that has not said hello by then is given up, microseconds.
+/// The time limit for the hello on a dialled link, microseconds.
 pub(crate) const DIAL_MICROS_MAX: u64 = 3_000_000;
-/// A peer that should dial and has not is dialled after this time, and again and again,
-/// microseconds.
+/// The interval at which this node dials a peer that should dial but has not, microseconds.
 pub(crate) const UNHEARD_MICROS: u64 = 2_000_000;
-/// A peer that owes answers and has said nothing for so long is taken to be out of reach.
+/// The silence after which a peer with outstanding replies counts as unreachable, microseconds.
 pub(crate) const SILENT_MICROS: u64 = 1_000_000;
-/// A row of a packet is closed at this size, bytes; the next item begins another.
+/// The size at which a packet's body is closed, bytes; the next item begins another packet.
 const ROW_BYTES: usize = 4 << 20;
 
-/// What a turn has for a peer.
+/// A turn's output for a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// What cores say. It is encoded where it leaves, so that entries are copied once.
+    /// The Raft messages. They are encoded when they are sent, so that entries are copied once.
     raft: Vec<(ShardId, Message)>,
-    /// About how many bytes that will be.
+    /// The estimated encoded size of the Raft messages, bytes.
     raft_bytes: usize,
     /// The body of a Replies packet.
     pub(crate) replies: Vec<u8>,
     /// The body of a Requests packet.
     pub(crate) requests: Vec<u8>,
-    /// Packets that are complete: about new replicas, and rows that grew long.
+    /// The packets that are sent first: those of other kinds, and bodies that reached the size
+    /// limit.
     pub(crate) first: Vec<(PacketKind, Vec<u8>)>,
 }
 
 impl Outbox {
-    /// Adds what a core says.
+    /// Adds a Raft message.
     pub(crate) fn say(&mut self, shard: ShardId, message: Message) {
         self.raft_bytes += length_of(&message);
         self.raft.push((shard, message));
@@ -57,21 +57,21 @@ impl Outbox {
         }
     }
 
-    /// Moves what cores say to the end of `out`.
+    /// Encodes the Raft messages to the end of `out`, and removes them.
     fn encode_raft(&mut self, out: &mut Vec<u8>) {
         let mut encoder = RaftEncoder::new(out);
         self.raft.drain(..).for_each(|(shard, message)| encoder.push(shard, &message));
         self.raft_bytes = 0;
     }
 
-    /// About how much waits, bytes.
+    /// Estimates the size of the queued output, bytes.
     pub(crate) fn bytes(&self) -> usize {
         let Self { raft: _, raft_bytes, replies, requests, first } = self;
         let long: usize = first.iter().map(|(_, body)| body.len()).sum();
         long + raft_bytes + replies.len() + requests.len()
     }
 
-    /// Adds to a packet of this kind, which leaves before the rows of requests and replies.
+    /// Appends to a packet of this kind, which is sent before the open requests and replies.
     pub(crate) fn add(&mut self, kind: PacketKind, encode: impl FnOnce(&mut Vec<u8>)) {
         match self.first.last_mut() {
             Some((last, body)) if *last == kind && body.len() < ROW_BYTES => encode(body),
@@ -83,14 +83,14 @@ impl Outbox {
         }
     }
 
-    /// Whether answers to requests wait in rows that grew long, which go ahead of all others.
+    /// Whether replies wait in closed packets, which are sent ahead of the open ones.
     fn has_long_answers(&self) -> bool {
         self.first.iter().any(|(kind, _)| *kind == PacketKind::Replies)
     }
 
-    /// Closes rows that have grown long, so that no packet comes near the limit of the wire. Where
-    /// the last item is `joined` to the next one they may grow twice as long: both are to arrive at
-    /// one moment.
+    /// Closes bodies that have reached the size limit, so that no packet comes near the limit of
+    /// the wire. If the last item is `joined` to the next one, a body may grow twice as long: both
+    /// items must arrive together.
     pub(crate) fn close_long_rows(&mut self, joined: bool) {
         let most = if joined { 2 * ROW_BYTES } else { ROW_BYTES };
         let rows =
@@ -106,48 +106,48 @@ impl Outbox {
 /// A node other than this one.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Where it listens, `host:port`.
+    /// The peer's address, `host:port`.
     pub(crate) address: String,
-    /// Whether this node dials it, and not it this one. Before the founding addresses decide: in
-    /// lists of different orders nodes have different numbers.
+    /// Whether this node dials the peer, and not the reverse. Before the founding addresses decide:
+    /// lists in different orders give nodes different numbers.
     pub(crate) is_dialed: bool,
-    /// The link, once both sides have said hello.
+    /// The link, once both sides have sent their hellos.
     pub(crate) link: Option<ConnId>,
     /// A link that this node dialled and that is not up yet.
     pub(crate) dialing: Option<ConnId>,
-    /// When that attempt is given up.
+    /// The deadline of that attempt.
     pub(crate) dial_until: Time,
-    /// When the last bytes came.
+    /// The time at which the last bytes arrived.
     pub(crate) heard_at: Time,
-    /// When the cores were last told that part of a packet had come.
+    /// The time at which the Raft cores were last notified of a partly received packet.
     pub(crate) told_at: Time,
-    /// When to dial next, if this node dials.
+    /// The time of the next dial, if this node dials.
     pub(crate) redial_at: Time,
-    /// Its last hello; kept when the link breaks, for its ports.
+    /// The peer's last hello; kept when the link breaks, for the ports.
     pub(crate) hello: Option<Hello>,
-    /// What waits to leave.
+    /// The queued output.
     pub(crate) outbox: Outbox,
-    /// The generation of the claims it was sent last.
+    /// The generation of the last leader announcement sent to the peer.
     pub(crate) claims_sent: u64,
-    /// The generation of the latest claims that came on this link.
+    /// The generation of the latest leader announcement received on this link.
     pub(crate) claims_heard: u64,
-    /// Whether these say that it could lead more.
+    /// Whether that announcement says that the peer could lead more shards.
     pub(crate) is_fit: bool,
-    /// Its ticket, if it has said on this link that it stops.
+    /// The peer's ticket, if the peer has announced its stop on this link.
     pub(crate) stop_ticket: Option<u64>,
-    /// Its room for growth, as it said last.
+    /// The peer's last reported free capacity.
     pub(crate) rooms: Rooms,
-    /// Which file system its data is on, as it said last; 0 if that is not known.
+    /// The peer's last reported file system id; 0 if unknown.
     pub(crate) place: u64,
-    /// What it has said last on this link of the cluster map; its own map is not kept.
+    /// The peer's last map update on this link, without the map itself.
     pub(crate) map_news: MapNews,
-    /// Up to which frame it was told on this link that the log here is durable.
+    /// The durable frame of this node's log that was last sent on this link.
     durable_told: u64,
     pause: u64,
 }
 
 impl Peer {
-    /// A peer that was not heard of yet.
+    /// Creates a peer that has not connected yet.
     pub(crate) fn new(address: String, is_dialed: bool) -> Self {
         Self {
             address,
@@ -172,7 +172,7 @@ impl Peer {
         }
     }
 
-    /// The link is up.
+    /// Records that the link is up.
     pub(crate) fn on_up(&mut self, conn: ConnId, hello: Hello) {
         self.link = Some(conn);
         self.dialing = None;
@@ -188,13 +188,13 @@ impl Peer {
         self.outbox = Outbox::default();
     }
 
-    /// The peer has another address: an attempt at the former one is given up.
+    /// Changes the peer's address, and abandons a dial of the former address.
     pub(crate) fn move_to(&mut self, address: String, now: Time) {
         self.address = address;
         (self.dial_until, self.redial_at, self.pause) = (now, now, REDIAL_MICROS);
     }
 
-    /// The link, or the attempt, is gone.
+    /// Records that the link, or the attempt to dial, is gone.
     pub(crate) fn on_down(&mut self, now: Time) {
         self.link = None;
         self.dialing = None;
@@ -204,7 +204,7 @@ impl Peer {
         self.pause = (self.pause * 2).min(REDIAL_MICROS_MAX);
     }
 
-    /// Who its requests come from.
+    /// Returns the origin of the peer's requests.
     pub(crate) fn origin(&self) -> Option<Origin> {
         let hello = self.hello.as_ref()?;
         Some(Origin {
@@ -215,14 +215,14 @@ impl Peer {
         })
     }
 
-    /// Whether anything waits to leave.
+    /// Whether any output is queued.
     pub(crate) fn has_news(&self, claims: &Claims) -> bool {
         self.outbox.bytes() > 0 || self.claims_sent != claims.generation
     }
 
-    /// The bytes of everything that waits, in the order of the wire, from frame `next_frame` of the
-    /// link on, in that memory. `durable_through` goes before everything that may rest on it: what
-    /// cores say, and answers to writes, since a leader's own disk counts for a commit.
+    /// Encodes all queued output into `memory`, in wire order, starting at frame `next_frame` of
+    /// the link. `durable_through` precedes everything that may depend on it: Raft messages, and
+    /// replies to writes, since a leader's own disk counts for a commit.
     pub(crate) fn flush(
         &mut self,
         memory: Vec<u8>,
@@ -278,12 +278,12 @@ impl Peer {
 /// All other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// By their numbers.
+    /// The peers by node number.
     pub(crate) map: SmallMap<NodeId, Peer>,
 }
 
 impl Peers {
-    /// All nodes of `layout` but `me`, none of them heard of yet.
+    /// Returns all nodes of `layout` but `me`, none of them connected yet.
     pub(crate) fn of(layout: &Layout, me: NodeId) -> Self {
         let address = |node| layout.address(node).unwrap_or_default();
         let peer = |node| Peer::new(address(node).to_string(), address(me) < address(node));
@@ -291,18 +291,18 @@ impl Peers {
         Self { map: others.map(|node| (node, peer(node))).collect() }
     }
 
-    /// Whether `origin` is the present boot of a peer: to one that is over nothing is answered.
+    /// Whether `origin` is the current boot of a peer: an earlier boot gets no replies.
     pub(crate) fn is_present(&self, origin: Origin) -> bool {
         self.map.get(&NodeId(origin.node)).and_then(Peer::origin) == Some(origin)
     }
 
-    /// The outbox of a peer whose link is up.
+    /// Returns the outbox of a peer whose link is up.
     pub(crate) fn outbox(&mut self, node: NodeId) -> Option<&mut Outbox> {
         let peer = self.map.get_mut(&node)?;
         peer.link.is_some().then_some(&mut peer.outbox)
     }
 
-    /// The link to a node, if that is up.
+    /// Returns the link to a node, if the link is up.
     pub(crate) fn link(&self, node: NodeId) -> Option<ConnId> {
         self.map.get(&node)?.link
     }
@@ -318,13 +318,13 @@ mod tests {
     use super::*;
     use crate::transport::codec::{FrameReader, decode_raft};
 
-    /// What of a row of packets is from cores: how far a log is durable.
+    /// Returns the durable log positions in the Raft packets of `bytes`.
     fn durable_in(bytes: &[u8], reader: &mut FrameReader) -> Vec<u64> {
         reader.feed(bytes);
         let mut told = Vec::new();
         while let Some(packet) = reader.next_packet().expect("the bytes are sound") {
             if packet.kind == PacketKind::Raft {
-                let packet = decode_raft(&packet.body).expect("it is sound");
+                let packet = decode_raft(&packet.body).expect("the packet is valid");
                 told.push(packet.durable_through);
             }
         }
@@ -337,8 +337,8 @@ mod tests {
         let [one, other] = addresses.clone();
         for lists in [[[&one, &other], [&other, &one]], [[&other, &one]; 2]] {
             let dials = addresses.iter().zip(lists).filter(|(address, list)| {
-                let layout = Layout::local(&list.map(Clone::clone), 1, 2).expect("it is valid");
-                let peers = Peers::of(&layout, layout.node_at(address).expect("it is there"));
+                let layout = Layout::local(&list.map(Clone::clone), 1, 2).expect("valid layout");
+                let peers = Peers::of(&layout, layout.node_at(address).expect("listed node"));
                 peers.map.values().all(|peer| peer.is_dialed)
             });
             assert_eq!(dials.count(), 1);
@@ -357,15 +357,15 @@ mod tests {
         peer.outbox.replies.push(0);
         assert_eq!(flush(&mut peer, 7), [7]);
         peer.outbox.replies.push(0);
-        assert!(flush(&mut peer, 7).is_empty(), "it knows that");
+        assert!(flush(&mut peer, 7).is_empty(), "the position was sent before");
         peer.outbox.requests.push(0);
-        assert!(flush(&mut peer, 8).is_empty(), "nothing rests on it");
+        assert!(flush(&mut peer, 8).is_empty(), "requests don't depend on the position");
         peer.outbox.first.push((PacketKind::Replies, vec![0]));
         assert_eq!(flush(&mut peer, 8), [8]);
     }
 
-    /// The parts of an `MGET` were read at two moments where another client's long value had filled
-    /// the row between them.
+    /// The parts of an `MGET` must be read at one moment, even if another client's long value fills
+    /// the packet between them.
     #[test]
     fn what_is_joined_is_not_parted_by_what_others_ask() {
         let mut outbox = Outbox { requests: vec![0; ROW_BYTES], ..Outbox::default() };
@@ -375,6 +375,6 @@ mod tests {
         assert_eq!((outbox.requests.len(), outbox.first.len()), (0, 1));
         outbox.requests = vec![0; 2 * ROW_BYTES];
         outbox.close_long_rows(true);
-        assert_eq!(outbox.first.len(), 2, "no row grows without end");
+        assert_eq!(outbox.first.len(), 2, "no body grows without limit");
     }
 }

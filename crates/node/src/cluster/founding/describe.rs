@@ -1,4 +1,4 @@
-//! What an operator is told about the founding, in words: which node, and what to do.
+//! Messages for the operator about the founding: which node is affected, and what to do.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use flotilla_shard::{ClusterId, FoundingRecord, Layout, Membership, NodeId, Shar
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::transport::codec::Hello;
 
-/// A disk that is not the one the cluster knows was found under this node's address.
+/// The cluster knows another disk at this node's address.
 pub(super) fn wiped(
     (record, members): (&FoundingRecord, &Membership),
     me: NodeId,
@@ -27,12 +27,12 @@ pub(super) fn wiped(
     let alone: Vec<ShardId> =
         members.votes_of(me).filter(|&it| members.has_one_replica(it)).collect();
     if !alone.is_empty() {
-        let _ = write!(text, ". Nobody else had {}, which is lost for good", name_shards(&alone));
+        let _ = write!(text, ". No other node had {}, which is lost", name_shards(&alone));
     }
     text
 }
 
-/// A cluster that knows this node's address has none of its list.
+/// A cluster knows this node's address, but the reporting member is not in this node's list.
 pub(super) fn other_founded(record: &FoundingRecord, witness: &str, address: &str) -> String {
     format!(
         "{witness} knows {address} as a member of cluster {}, and is not in the list this node was \
@@ -43,16 +43,16 @@ pub(super) fn other_founded(record: &FoundingRecord, witness: &str, address: &st
     )
 }
 
-/// Shards that nobody else has go on with what is on a disk that may lack something.
+/// Shards without another replica continue from a disk that may lack writes.
 pub(super) fn goes_on_alone(alone: &[ShardId], reason: &str) -> String {
     format!(
-        "{reason}. There is no other replica of {}: it goes on with what is on this disk, \
-         and writes that were acknowledged may be missing",
+        "{reason}. There is no other replica of {}: the node continues with the data on this disk, \
+         and acknowledged writes may be missing",
         name_shards(alone)
     )
 }
 
-/// The disk of this node that the cluster knows is needed: without it some shards have no leader.
+/// The cluster needs this node's former disk: without that disk some shards have no leader.
 pub(super) fn kept_out(
     (record, members): (&FoundingRecord, &Membership),
     me: NodeId,
@@ -64,7 +64,7 @@ pub(super) fn kept_out(
     let advice = if alone.is_empty() {
         "start more of the other nodes; if they are lost too, ".to_string()
     } else {
-        format!("so is {}, which nobody else had: to go on without, ", name_shards(&alone))
+        format!("so is {}, which no other node had: to continue anyway, ", name_shards(&alone))
     };
     format!(
         "{} knows {} as a member of cluster {} with the disk {}, and this data folder is another \
@@ -80,31 +80,31 @@ pub(super) fn kept_out(
     )
 }
 
-/// This disk was of a cluster, and nobody has told of which.
+/// This disk belonged to a cluster, and no peer has identified that cluster yet.
 pub(super) fn forgot(layout: &Layout, me: NodeId) -> String {
     let others = layout.node_ids().filter(|&node| node != me);
     let others: Vec<String> = others.map(|node| name(layout, node)).collect();
     let ask = if others.is_empty() {
-        "There is no other node that could tell".to_string()
+        "No other node can identify the cluster".to_string()
     } else {
-        format!("Start {}, which can tell", others.join(" or "))
+        format!("Start {}, which can identify the cluster", others.join(" or "))
     };
     format!(
-        "the log in this data folder is damaged where it says what node this is, and nothing of it \
-         can be used. {ask}. To begin a new cluster without what was stored here, empty the folder"
+        "the log in this data folder is damaged where it identifies the node, and cannot be used. \
+         {ask}. To begin a new cluster without the stored data, empty the folder"
     )
 }
 
-/// A peer has come with another disk than before.
+/// A peer has connected with another disk than before.
 pub(super) fn newer_disk(hello: &Hello) -> String {
     format!(
-        "{} has another disk now, {}: the one before is not heard any more",
+        "{} has another disk now, {}: its former disk is ignored from now on",
         sender(hello),
         hello.storage_id,
     )
 }
 
-/// The cluster numbers this node otherwise.
+/// The cluster gives this node another number.
 pub(super) fn renumbered(record: &FoundingRecord, me: NodeId) -> String {
     format!(
         "in cluster {} this is {}: start it with the list the cluster was founded with, {}",
@@ -114,18 +114,18 @@ pub(super) fn renumbered(record: &FoundingRecord, me: NodeId) -> String {
     )
 }
 
-/// The cluster was founded with this disk, but this disk has agreed to something else.
+/// The cluster was founded with this disk, but this disk has agreed to another record.
 pub(super) fn other_promise(record: &FoundingRecord, witness: NodeId) -> String {
     format!(
         "{} is in cluster {}, which was founded with this disk, but this disk has agreed to \
-         another founding: an older image of it was put back. Start the node with the disk as it \
-         was last",
+         another founding: an older disk image was restored. Start the node with the latest state \
+         of its disk",
         name(&record.layout, witness),
         record.cluster_id(),
     )
 }
 
-/// The address is no member of the cluster that was met.
+/// The address is not a member of the cluster that answered.
 pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
     format!(
         "cluster {} is founded already and {address} is not in it; it has {}. To join it, start \
@@ -135,7 +135,7 @@ pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
     )
 }
 
-/// What was asked for at the start is not what counts.
+/// The start arguments differ from the founded layout.
 pub(super) fn other_arguments(counts: &Layout, asked: &Layout) -> String {
     format!(
         "the list this node was started with is not the one the cluster is founded with, which \
@@ -144,7 +144,7 @@ pub(super) fn other_arguments(counts: &Layout, asked: &Layout) -> String {
     )
 }
 
-/// A node was started with another list; nothing can be founded with it.
+/// A node was started with another list, which blocks the founding.
 pub(super) fn other_list(ours: &Layout, theirs: &Layout, hello: &Hello) -> String {
     format!(
         "{} was started with another list: {}. The cluster can be founded only when all nodes are \
@@ -154,13 +154,13 @@ pub(super) fn other_list(ours: &Layout, theirs: &Layout, hello: &Hello) -> Strin
     )
 }
 
-/// The same in a few words, for whoever asks why nothing is founded.
+/// The short form of [`other_list`], for the node's status.
 pub(super) fn answers_with_other_list(ours: &Layout, theirs: &Layout, hello: &Hello) -> String {
     let who = theirs.address(hello.from).unwrap_or("a node");
     format!("{who} answers, but {}", difference(ours, theirs, "this node's", "its"))
 }
 
-/// Somebody who is not one of the cluster's nodes said hello to a founded node.
+/// A node that is not a member sent a hello to a founded node.
 pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
     if hello.layout_digest != layout.digest() {
         return "a node that was started with another list was told which cluster this is"
@@ -174,21 +174,21 @@ pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
     )
 }
 
-/// A member of another cluster.
+/// The peer is a member of another cluster.
 pub(super) fn other_cluster(ours: ClusterId, theirs: ClusterId, hello: &Hello) -> String {
     format!("node {} belongs to cluster {theirs}, this one to {ours}: refused", hello.from)
 }
 
-/// This very disk at the other end.
+/// The peer has this node's own disk id.
 pub(super) fn own_disk(layout: &Layout, hello: &Hello) -> String {
     format!(
-        "{} has come with this node's own disk: its data folder is a copy of this one, or the node \
-         has dialled itself",
+        "{} has connected with this node's own disk id: its data folder is a copy of this node's, \
+         or this node has dialled itself",
         name(layout, hello.from),
     )
 }
 
-/// The other end took this node for another one.
+/// The peer expected another node at this address.
 pub(super) fn wrong_number(me: NodeId, hello: &Hello) -> String {
     format!(
         "a link from node {} to node {} has arrived at node {me}: an address leads to the wrong \
@@ -207,8 +207,8 @@ pub(super) fn twins(layout: &Layout, (one, other): (NodeId, NodeId)) -> String {
     )
 }
 
-/// Every node is there, none is founded, and what was agreed to can't be fulfilled. A proposal
-/// names every disk, so emptying the folder of one that proposed spoils all proposals: all go.
+/// All nodes are up, none is founded, and the proposals can't be fulfilled. A proposal names every
+/// disk, so emptying one proposer's folder invalidates all proposals: all must be emptied.
 pub(super) fn obstacle(
     layout: &Layout,
     ids: &[StorageId],
@@ -236,7 +236,7 @@ pub(super) fn obstacle(
     )
 }
 
-/// How two lists differ, in a few words.
+/// Describes briefly how two lists differ.
 fn difference(one: &Layout, other: &Layout, ours: &str, theirs: &str) -> String {
     let lacks = |from: &Layout, of: &Layout| {
         let missing = of.nodes.iter().filter(|address| from.node_at(address).is_none());
@@ -261,7 +261,7 @@ fn difference(one: &Layout, other: &Layout, ours: &str, theirs: &str) -> String 
     parts.join(", ")
 }
 
-/// The nodes of every shard, `[1 2 3] [2 3 4]`.
+/// Formats the nodes of every shard: `[1 2 3] [2 3 4]`.
 fn shards(layout: &Layout) -> String {
     let shard = |nodes: &Vec<NodeId>| {
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -286,7 +286,7 @@ fn name_shards(shards: &[ShardId]) -> String {
     list(shards.iter().map(|shard| format!("shard {shard}")))
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Formats a list: `a`, `a and b`, `a, b and c`.
 fn list(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     match items.split_last() {

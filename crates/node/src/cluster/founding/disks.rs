@@ -1,18 +1,18 @@
-//! Which disk of a node counts (P4).
+//! Decides which disk of a node is current (P4).
 //!
-//! A disk that may have forgotten a promise is another disk from then on: it gets a new id and a
-//! higher number, and every replica that was on it is dead, but for one that is the only one of its
-//! shard: it has promised nothing to anybody, and nobody could take its place. Peers take the disk
-//! with the highest number they have met, durably, and treat older ones as strangers.
+//! A disk that may have forgotten a promise (a vote or an acknowledgement) is *renewed*: the disk
+//! gets a new id and a higher number, and all its replicas are dead. The only replica of a shard is
+//! exempt: that replica has promised nothing to others, and cannot be replaced. Peers durably store
+//! the highest disk number they have seen, and treat older disks as strangers.
 //!
-//! | this disk is | found by | becomes |
+//! | this disk is | found by | its new number |
 //! |---|---|---|
-//! | blank, and the record names another one | a founded peer's record | one higher than known there |
-//! | an older image, or one that pretended to sync | what a peer saw of it before this boot | the same |
-//! | replaced by a newer one, which is not alive | a peer that knows the newer one | the same, once no shard waits for that one |
-//! | not the only one with its number | a peer that met the other one | one higher |
+//! | blank, and the record names another one | a founded peer's record | one above the peer's |
+//! | an older image, or one that pretended to sync | a peer's observed position | the same |
+//! | replaced by a newer one, which is not alive | a peer that knows the newer disk | the same, once no shard needs the newer disk |
+//! | not the only one with its number | a peer that has seen the other disk | one higher |
 //!
-//! Invariants: a number goes up only; a disk is told under a number only after that is durable.
+//! Invariants: a disk number only increases; a node announces a number only once that is durable.
 
 use flotilla_raft::ReplicaId;
 use flotilla_shard::{FoundingRecord, NodeId, ShardId, StorageId};
@@ -21,36 +21,37 @@ use super::state::NewerDisk;
 use super::{Founding, Witness, describe};
 use crate::transport::codec::{Hello, KnownDisk, Sighting};
 
-/// A disk is booted less often than two to the power of this.
+/// A disk boots fewer than 2^`BOOTS_BITS` times.
 const BOOTS_BITS: u32 = 32;
 
-/// What a peer's knowledge says of this disk.
+/// The status of this disk according to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is the one that counts.
+    /// This disk is the current one.
     Fine,
-    /// Another one counts, and is alive: this one has to wait.
+    /// Another disk is current and connected: this disk must wait.
     Superseded,
-    /// Another one counts, and nobody can do without it: this one has to wait.
+    /// Another disk is current, and a shard needs that disk: this disk must wait.
     Missed,
-    /// It may have forgotten promises, or is not alone: it has to become another one, above this
-    /// number.
+    /// This disk may have forgotten promises, or shares its number with another disk: it must be
+    /// renewed with a number above this one.
     Renew(u64),
 }
 
-/// Which replica of a shard a disk has.
+/// The replica of a shard on this disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Here {
-    /// The one that it was founded with.
+    /// The replica from the founding.
     Founder(ReplicaId),
-    /// None: it never had one, or that may have forgotten a promise, or was deleted.
+    /// No replica: the disk never had one, or the replica may have forgotten a promise, or was
+    /// deleted.
     Dead,
-    /// One that a leader has given it since.
+    /// A replica that a leader assigned after the founding.
     Later(ReplicaId),
 }
 
 impl Founding {
-    /// Number and id of the newest disk of a node that is known here.
+    /// Returns the number and id of the newest known disk of a node.
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<(u64, StorageId)> {
         if let Some(newer) = self.state.disks.get(&node) {
             return Some((newer.number, newer.storage_id));
@@ -60,13 +61,13 @@ impl Founding {
         Some((0, first.or_else(|| joined().map(|member| member.storage_id))?))
     }
 
-    /// Number and id of this disk, as they are durable.
+    /// Returns the durable number and id of this disk.
     pub(crate) fn own_disk(&self) -> (u64, StorageId) {
         let state = self.durable.as_ref().unwrap_or(&self.state);
         (state.disk, state.storage_id)
     }
 
-    /// Which replica of a shard is here.
+    /// Returns this disk's replica of a shard.
     pub(crate) fn replica(&self, shard: ShardId) -> Here {
         match self.state.replicas.get(&shard) {
             None => {
@@ -79,7 +80,7 @@ impl Founding {
         }
     }
 
-    /// The living replica of a shard here.
+    /// Returns the id of this disk's live replica of a shard.
     pub(crate) fn living(&self, shard: ShardId) -> Option<ReplicaId> {
         match self.replica(shard) {
             Here::Founder(id) | Here::Later(id) => Some(id),
@@ -87,63 +88,63 @@ impl Founding {
         }
     }
 
-    /// All living replicas here, in the order of their shards.
+    /// Returns all live replicas on this disk, ordered by shard.
     pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         self.state.living_replicas()
     }
 
-    /// The shards of which only this node has a replica.
+    /// Returns the shards of which only this node has a replica.
     pub(crate) fn sole_replicas(&self) -> Vec<ShardId> {
         let members = self.members().unwrap_or_default();
         let sole = members.votes_of(self.state.me).filter(|shard| members.has_one_replica(*shard));
         sole.filter(|shard| self.living(*shard).is_some()).collect()
     }
 
-    /// From now on this is the replica of a shard here, or the one that was here is dead.
+    /// Records this disk's replica of a shard; `None` marks the previous replica as dead.
     pub(crate) fn set_replica(&mut self, shard: ShardId, replica: Option<u64>) {
         if self.state.replicas.insert(shard, replica) != Some(replica) {
             self.log();
         }
     }
 
-    /// Whether any replica here is not the record's.
+    /// Whether any replica on this disk differs from the founding record.
     pub(crate) fn has_replaced(&self) -> bool {
         !self.state.replicas.is_empty()
     }
 
-    /// A living replica goes on under another id, from the next start on, which comes as soon as
-    /// that is durable.
+    /// Gives a live replica another id. The node restarts with that id as soon as the change is
+    /// durable.
     pub(crate) fn rename_replica(&mut self, shard: ShardId, replica: u64, reason: String) {
         self.renewing = Some(reason);
         self.set_replica(shard, Some(replica));
     }
 
-    /// What is remembered of the boots of another node's disk.
+    /// Returns the observed position of another node's disk.
     pub(crate) fn seen(&self, node: NodeId) -> Option<Sighting> {
         self.sightings.get(&node).copied()
     }
 
-    /// What is to be remembered of them.
+    /// Stores the observed position of another node's disk.
     pub(crate) fn set_seen(&mut self, node: NodeId, seen: Sighting) {
         self.sightings.insert(node, seen);
         self.remember();
     }
 
-    /// A peer has said that its log is durable up to this frame. In memory; on disk from time to
-    /// time.
+    /// Records that a peer's log is durable up to this frame. The position is kept in memory and
+    /// persisted periodically.
     pub(crate) fn note_durable(&mut self, node: NodeId, durable_through: u64) {
         if let Some(seen) = self.sightings.get_mut(&node) {
             seen.durable_through = seen.durable_through.max(durable_through);
         }
     }
 
-    /// What is only in memory goes to disk.
+    /// Persists the observed disk positions.
     pub(crate) fn remember(&mut self) {
         self.state.seen.clone_from(&self.sightings);
         self.log();
     }
 
-    /// What a peer knows of this node's disks, told by a hello of the same cluster.
+    /// Checks this disk against the newest disk of this node that a peer's hello reports.
     pub(crate) fn judge(&self, known: &KnownDisk) -> Verdict {
         let (number, id) = self.own_disk();
         match known.number.cmp(&number) {
@@ -155,11 +156,11 @@ impl Founding {
         }
     }
 
-    /// This disk becomes another one with the id `fresh`, above a number: whatever was promised
-    /// here was promised by another. It counts once it is durable, and the node begins anew then,
-    /// with a boot above `incarnation`.
+    /// Renews this disk with the id `fresh` and a number greater than `above`: all earlier promises
+    /// belong to the former disk. Once that is durable the node restarts, with a boot above
+    /// `incarnation`.
     ///
-    /// A shard that has no other replica goes on with what is here.
+    /// A shard without another replica keeps its data.
     pub(crate) fn renew(
         &mut self,
         (above, mut fresh): (u64, StorageId),
@@ -177,7 +178,7 @@ impl Founding {
         }
         self.state.replicas.extend(others.into_iter().map(|shard| (shard, None)));
         self.state.disk = above.max(self.state.disk) + 1;
-        // In its first boot the disk has the boot's id itself.
+        // In the disk's first boot, `fresh` equals the current id.
         fresh.0[0] ^= u8::from(fresh == self.state.storage_id);
         self.state.storage_id = fresh;
         self.raise_incarnation(incarnation);
@@ -185,29 +186,29 @@ impl Founding {
         self.log();
     }
 
-    /// The boots of a disk count on from above those of all disks before it, whoever has seen them:
-    /// nobody boots so often.
+    /// Raises the incarnation above those of all earlier disks, whichever peer has seen them: no
+    /// disk boots often enough to reach the next disk's range.
     fn raise_incarnation(&mut self, seen: u64) {
         let above = self.state.disk << BOOTS_BITS;
         let seen = seen.min(u64::MAX >> 1);
         self.state.incarnation = self.state.incarnation.max(seen).max(above);
     }
 
-    /// Whether this disk is becoming another one.
+    /// Whether this disk is being renewed.
     pub(crate) fn is_renewing(&self) -> bool {
         self.renewing.is_some()
     }
 
-    /// Whether only replicas here get other ids, and the disk stays the one it is.
+    /// Whether only replicas get new ids, while the disk keeps its number and id.
     pub(crate) fn is_renaming(&self) -> bool {
         self.is_renewing() && self.own_disk() == (self.state.disk, self.state.storage_id)
     }
 
-    /// A blank disk under the address of a founded node: it takes the place of the one before, and
-    /// the node begins anew once that is durable.
+    /// Lets a blank disk at the address of a founded node replace the former disk. The node
+    /// restarts once that is durable.
     ///
-    /// Not while a shard that would lose a voter by it has no leader: nobody could give it a new
-    /// one, and the disk before, which may only not be mounted, is needed for that very shard.
+    /// Refuses while a shard that would lose a voter has no leader: no leader could add a new
+    /// voter, and that shard needs the former disk, which may merely be unmounted.
     pub(super) fn replace_wiped(
         &mut self,
         me: NodeId,
@@ -243,7 +244,8 @@ impl Founding {
         self.become_member(me, record, witness);
     }
 
-    /// Whether a later boot of that disk has been met already: it is an older image, and hears so.
+    /// Whether a later boot of the sender's disk was already seen: the disk is an older image, and
+    /// the reply says so.
     pub(super) fn is_older_boot(&self, hello: &Hello) -> bool {
         self.seen(hello.from).is_some_and(|seen| {
             let later = seen.incarnation > hello.incarnation;
@@ -251,7 +253,7 @@ impl Founding {
         })
     }
 
-    /// A node of this cluster has another disk, above all that were known.
+    /// Stores a member's new disk if its number is above all known ones.
     pub(super) fn take_newer_disk(&mut self, hello: &Hello) {
         let same_cluster = hello.cluster.is_some()
             && hello.cluster == self.record().map(FoundingRecord::cluster_id)

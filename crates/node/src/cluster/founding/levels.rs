@@ -1,8 +1,8 @@
-//! What a disk remembers of feature levels (P12): the least that it takes, and the cluster map.
+//! The feature level state on disk (P12): the minimum level of binaries, and the cluster map.
 //!
-//! Before the level of a cluster rises, each disk has durably said that it takes no program below
-//! the next one. From then on the node is linked with no such program either, whatever disk that
-//! has: so nobody who does not know what is written from now on can get it.
+//! Before the level of a cluster rises, each disk durably records that it accepts no binary below
+//! the next level. From then on the node also refuses links with such binaries, whatever their
+//! disk. So no binary receives data in a format that it does not know.
 
 use flotilla_shard::ClusterMap;
 
@@ -10,53 +10,54 @@ use super::{Founding, Peer};
 use crate::transport::codec::{Hello, Levels};
 
 impl Founding {
-    /// What this node says of levels in its hellos: what is durable.
+    /// Returns the levels for this node's hellos; the minimum is the durable one.
     pub(crate) fn levels(&self) -> Levels {
         let least = self.durable.as_ref().map_or(0, |state| state.least_level);
         Levels { known: self.known_level, least }
     }
 
-    /// The least level that the disk takes, durable or not yet.
+    /// Returns the disk's minimum level, which may not be durable yet.
     pub(crate) fn least_level(&self) -> u8 {
         self.state.least_level
     }
 
-    /// The disk takes no program from now on that knows less than this level.
+    /// Makes the disk reject binaries below `level` from now on.
     pub(crate) fn take_no_less_than(&mut self, level: u8) {
         self.state.take_no_less_than(level);
         self.log();
     }
 
-    /// The newest cluster map that the disk knows, once there is a record.
+    /// Returns the newest cluster map on the disk, once there is a record.
     pub(crate) fn cluster_map(&self) -> Option<ClusterMap> {
         self.state.cluster_map()
     }
 
-    /// Stores a newer one.
+    /// Stores a newer cluster map.
     pub(crate) fn store_map(&mut self, map: ClusterMap) {
         self.state.take_no_less_than(map.level);
         self.state.map = Some(map);
         self.log();
     }
 
-    /// The newest version of the users that the disk knows of.
+    /// Returns the newest version of the users that the disk has recorded.
     pub(crate) fn users(&self) -> u64 {
         self.state.users
     }
 
-    /// There is a newer one.
+    /// Records a newer version of the users.
     pub(crate) fn note_users(&mut self, version: u64) {
         self.state.users = version;
         self.log();
     }
 
-    /// Whether the disk came after the founding, and may not know what the others knew by then.
+    /// Whether the disk was added after the founding, and may lack state that the other nodes had
+    /// then.
     pub(crate) fn has_other_disk(&self) -> bool {
         self.state.disk > 0 || self.layout.address(self.state.me).is_none()
     }
 
-    /// Whether the programs at both ends of a link can be of one cluster. An error says which one
-    /// can't, and what to do.
+    /// Checks that the binaries at both ends of a link can be in one cluster. An error names the
+    /// incompatible binary and the remedy.
     pub(crate) fn check_levels(&self, hello: &Hello) -> Result<(), String> {
         let (own, least) = (self.known_level, self.state.least_level);
         let Levels { known, least: their_least } = hello.levels;
@@ -82,8 +83,8 @@ impl Founding {
         Ok(())
     }
 
-    /// The level of a record that is built now: the highest that all programs know, or the one that
-    /// others have agreed to already.
+    /// Returns the level for a new record: the level that other nodes have already proposed, or
+    /// else the highest that all binaries support.
     pub(super) fn founding_level(&self) -> u8 {
         let proposed = self.peers.values().find_map(Peer::proposal).map(|record| record.level);
         let known = self.peers.values().map(|peer| peer.known_level);

@@ -1,8 +1,8 @@
 //! Founding a cluster (P1): how nodes that were given the same list agree, once, on one record.
 //!
-//! A node is *blank*, then *proposed*, then *founded*; each step is durable before anybody hears of
-//! it, and none is ever taken back. R is the record that follows from the list and all storage ids:
-//! a pure function of these, at the highest feature level that all programs know.
+//! A node is *blank*, then *proposed*, then *founded*; each step is durable before the node
+//! announces it, and is never undone. R is the record that follows from the list and all storage
+//! ids: a pure function of these, at the highest feature level that all binaries support.
 //!
 //! | is | and | becomes |
 //! |---|---|---|
@@ -14,18 +14,17 @@
 //!
 //! Invariants:
 //! - A disk agrees to one record at most. As a record needs the agreement of every disk in it, two
-//!   clusters can't have one disk, and a wiped node can't found a second cluster: the disks that
-//!   remember the first never agree to it.
-//! - What [`Founding::message`] gives is durable, so nothing is told that a crash takes back.
-//! - Node numbers mean something only between nodes whose layouts are the same; to others a node
-//!   is a [`Standing::Stranger`], from whom a founded record is taken, by address, and no more.
+//!   clusters can't share a disk, and a wiped node can't found a second cluster: the disks that
+//!   remember the first cluster never agree to the second.
+//! - [`Founding::message`] returns only durable state, so a crash never undoes a message.
+//! - Node numbers are comparable only between nodes with the same layout. Any other node is a
+//!   [`Standing::Stranger`], from which only a founded record is accepted, matched by address.
 //!
-//! Differs: in one point from P1. A blank node that hears of a proposal with another disk than
-//! those that are there stays blank instead of adding a second proposal that can never found
-//! either.
+//! Differs: in one point from P1. A blank node that receives a proposal with other disks than the
+//! present ones stays blank, instead of adding a second proposal that could never succeed either.
 //!
-//! The host logs the state that it hands to [`Founding::new`], calls the inputs, and carries out
-//! the [`Output`]s after each.
+//! The host logs the state that it passes to [`Founding::new`], calls the inputs, and carries out
+//! the [`Output`]s after each input.
 
 mod describe;
 mod disks;
@@ -50,83 +49,84 @@ pub(crate) use disks::{Here, Verdict};
 pub(crate) use start::{Start, Witness, is_name};
 pub(crate) use state::NodeState;
 
-/// A warning that is among the last so many is not repeated.
+/// The number of recent warnings that are not repeated.
 const REMEMBERED_WARNINGS: usize = 16;
 
 /// The founding, as one node sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Founding {
-    /// What is to be durable.
+    /// The latest state, which may not be durable yet.
     state: NodeState,
-    /// What is durable of this boot.
+    /// The last state that became durable in this boot.
     durable: Option<NodeState>,
-    /// What is being made durable.
+    /// The state that is being written.
     logging: Option<NodeState>,
     /// The layout in force: that of the record, once there is one.
     layout: Layout,
     /// The other nodes of the layout.
     peers: BTreeMap<NodeId, Peer>,
-    /// The highest feature level that this program knows.
+    /// The highest feature level that this binary supports.
     known_level: u8,
-    /// How this boot was started.
+    /// The start options of this boot.
     start: Start,
-    /// A founded node has told of its cluster, and this node is no member of it.
+    /// Whether a founded node has reported a cluster of which this node is not a member.
     wants_to_join: bool,
     stopped: bool,
-    /// The newest that was seen of the other nodes' disks; the state has it from time to time.
+    /// The observed positions of the other nodes' disks; copied to `state` periodically.
     sightings: BTreeMap<NodeId, Sighting>,
-    /// This disk has become another one, which is to be durable before anything else is done.
+    /// The reason for a pending renewal of this disk, which must be durable before anything else
+    /// happens.
     renewing: Option<String>,
-    /// Why this disk can't take the place of the one before it now.
+    /// The reason why this disk can't replace the former disk now.
     kept_out: Option<String>,
-    /// The founded record's name, once somebody has asked: every hello and every packet of a link
-    /// is admitted by it, and it is a hash of the whole record.
+    /// The cached id of the founded record: every hello and every packet of a link is checked
+    /// against this id, which is a hash of the whole record.
     cluster: OnceCell<ClusterId>,
     outputs: Vec<Output>,
     warned: VecDeque<String>,
-    /// Why no cluster can be founded with whoever has sent the last message, nor one be joined.
+    /// The reason why the sender of the last message prevents a founding or a join.
     objection: Option<String>,
 }
 
-/// What the host has to do.
+/// An action for the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Output {
-    /// Make this durable in place of the last, then call [`Founding::on_durable`]. Another one
-    /// comes only after that.
+    /// Persist this state in place of the last one, then call [`Founding::on_durable`]. The next
+    /// `Log` comes only after that call.
     Log(Box<NodeState>),
-    /// Send [`Founding::message`] over every link whose hellos have been said.
+    /// Send [`Founding::message`] over every link on which hellos were exchanged.
     Announce,
     /// The cluster is founded, and this node durably knows it.
     Founded(FoundingRecord),
-    /// An operator should know.
+    /// A warning for the operator.
     Warning(String),
-    /// This node must not go on.
+    /// This node must stop.
     Fatal(String),
-    /// This disk is durably another one now: the node has to begin anew.
+    /// The renewal of this disk is durable: the node must restart.
     Renewed(String),
 }
 
-/// What may pass over a link.
+/// The role of a link's other end, which decides the packets that may pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// The other end is the node it says it is. Founding messages may pass, and everything else as
-    /// soon as [`Founding::admits`] says so.
+    /// The other end is the node that its hello names. Founding messages may pass, and all other
+    /// packets once [`Founding::admits`] allows them.
     Peer,
-    /// The other end is none of this node's list or cluster: this node's message is sent to it, so
-    /// that it knows, its founding messages are taken, and nothing else.
+    /// The other end is not in this node's list or cluster: only founding messages pass, in both
+    /// directions, so that the stranger learns this node's state.
     Stranger,
 }
 
 /// Another node of the layout.
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// How many of its links are up.
+    /// The number of open links with the peer.
     links: u32,
-    /// The disk it last said hello with.
+    /// The disk in the peer's last hello.
     storage_id: Option<StorageId>,
-    /// The highest feature level that its program knows, as it said then.
+    /// The highest feature level of the peer's binary, from the same hello.
     known_level: u8,
-    /// What that disk has told of itself.
+    /// The founding phase that this disk has reported.
     claim: Option<Claim>,
 }
 
@@ -137,7 +137,7 @@ enum Claim {
 }
 
 impl Peer {
-    /// Its disk, if the node is there now and has told how far it is.
+    /// Returns the peer's disk, if the peer is connected and has reported its phase.
     fn answered(&self) -> Option<StorageId> {
         self.storage_id.filter(|_| self.links > 0 && self.claim.is_some())
     }
@@ -152,10 +152,10 @@ impl Peer {
 
 /// Inputs.
 impl Founding {
-    /// Node `me` of `layout`, with `state`, which the host is making durable as it is here, run by
-    /// a program that knows this feature level and the one below.
+    /// Creates the founding of node `me` of `layout`. The host is persisting `state` unchanged. The
+    /// binary supports `known_level` and the level below.
     ///
-    /// Panics if `state` is of another node than the layout's `me`.
+    /// Panics if `state` belongs to another node than `me`.
     pub(crate) fn new(layout: &Layout, me: NodeId, state: NodeState, known_level: u8) -> Self {
         assert!(state.me == me, "a node is started with its own state");
         let in_force = state.layout_in_force(layout).clone();
@@ -180,7 +180,7 @@ impl Founding {
             state,
             layout: in_force,
         };
-        // A founded node takes a list of the same shape for the new addresses of its cluster.
+        // A founded node treats a list of the same shape as the new addresses of its cluster.
         if founding.layout.shards != layout.shards
             || (!founding.state.founded && founding.layout != *layout)
         {
@@ -189,7 +189,7 @@ impl Founding {
         founding
     }
 
-    /// The last state that was to be logged is durable.
+    /// Records that the state of the last [`Output::Log`] is durable.
     pub(crate) fn on_durable(&mut self) {
         let Some(state) = self.logging.take() else { return };
         let before = self.message();
@@ -207,7 +207,7 @@ impl Founding {
         self.advance();
     }
 
-    /// The first packet of a link has arrived. An error says why the link must be closed.
+    /// Handles the first packet of a link. An error says why the link must be closed.
     pub(crate) fn on_hello(&mut self, hello: &Hello) -> Result<Standing, String> {
         self.take_newer_disk(hello);
         let standing = self.standing(hello)?;
@@ -232,7 +232,7 @@ impl Founding {
         Ok(standing)
     }
 
-    /// A link that [`Founding::on_hello`] took with this hello is gone.
+    /// Handles the loss of a link that [`Founding::on_hello`] accepted with this hello.
     pub(crate) fn on_link_down(&mut self, hello: &Hello) {
         if hello.layout_digest == self.layout_digest()
             && hello.purpose != Purpose::Introduction
@@ -242,7 +242,7 @@ impl Founding {
         }
     }
 
-    /// A founding packet has arrived over a link that began with this hello.
+    /// Handles a founding packet from a link that began with this hello.
     pub(crate) fn on_message(
         &mut self,
         hello: &Hello,
@@ -272,14 +272,14 @@ impl Founding {
             Claim::Proposed(record) => record.storage_id(hello.from) == Some(hello.storage_id),
             Claim::Blank => true,
         };
-        // A link that a disk since replaced has left behind tells nothing of the present one.
+        // A stale link of a replaced disk says nothing about the current disk.
         if of_its_disk && peer.storage_id == Some(hello.storage_id) {
             peer.claim = Some(claim);
             self.advance();
         }
     }
 
-    /// What stands in the way of a cluster with whoever has sent the last message, if anything.
+    /// Takes the reason, if any, why the sender of the last message prevents a founding or a join.
     pub(crate) fn take_objection(&mut self) -> Option<String> {
         self.objection.take()
     }
@@ -297,9 +297,9 @@ impl Founding {
 
 /// Getters.
 impl Founding {
-    /// What this node tells over a link, right after its hello; which shards have no leader is the
-    /// host's to add. `None` before its state is durable, when it must not send a byte, and when it
-    /// has stopped.
+    /// Returns the message that this node sends right after its hello; the host adds the leaderless
+    /// shards. `None` before the state is durable, when the node must not send a byte, and after
+    /// the node has stopped.
     pub(crate) fn message(&self) -> Option<FoundingMessage> {
         let durable = self.durable.as_ref().filter(|state| !self.stopped && !state.forgot)?;
         Some(match (&durable.proposed, durable.founded) {
@@ -309,25 +309,25 @@ impl Founding {
         })
     }
 
-    /// The record, once the cluster is founded and this node durably knows it: at once after a boot
-    /// of a founded node, else from [`Output::Founded`] on.
+    /// Returns the record, once this node durably knows that the cluster is founded: right after
+    /// the boot of a founded node, else from [`Output::Founded`] on.
     pub(crate) fn record(&self) -> Option<&FoundingRecord> {
-        // Before the first write of this boot is durable, what was read from the disk counts.
+        // Until the first write of this boot is durable, the state read from the disk counts.
         self.durable.as_ref().or(self.logging.as_ref()).and_then(NodeState::record)
     }
 
-    /// Whether a founding message can still change anything here.
+    /// Whether a founding message can still change this node's state.
     pub(crate) fn listens(&self) -> bool {
         !self.stopped && self.record().is_none()
     }
 
-    /// The digest of the layout in force, for the hello.
+    /// Returns the digest of the layout in force, for the hello.
     pub(crate) fn layout_digest(&self) -> [u8; 32] {
         self.layout.digest()
     }
 
-    /// Whether what is no founding message may pass over a link that began with this hello: both
-    /// ends are nodes of one founded cluster, on the newest disks that are known of them.
+    /// Whether packets other than founding messages may pass over a link that began with this
+    /// hello: both ends are nodes of one founded cluster, on their newest known disks.
     pub(crate) fn admits(&self, hello: &Hello) -> bool {
         self.record().is_some_and(|record| {
             self.disk_of(hello.from) == Some((hello.disk, hello.storage_id))
@@ -335,27 +335,27 @@ impl Founding {
         })
     }
 
-    /// The cluster's name, once there is a record.
+    /// Returns the cluster id, once there is a record.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.record().map(|record| self.cluster_of(record))
     }
 
-    /// The name of the founded record, computed once.
+    /// Returns the id of the founded record, computed once.
     fn cluster_of(&self, record: &FoundingRecord) -> ClusterId {
         *self.cluster.get_or_init(|| record.cluster_id())
     }
 
-    /// The nodes and placements that the disk knows, once there is a record.
+    /// Returns the stored nodes and placements, once there is a record.
     pub(crate) fn members(&self) -> Option<Membership> {
         self.state.members()
     }
 
-    /// Whether the disk has all that this node remembers.
+    /// Whether the node state is durable.
     pub(crate) fn is_durable(&self) -> bool {
         self.logging.is_none() && self.durable.is_some()
     }
 
-    /// The nodes that have not answered yet; none once founded.
+    /// Returns the nodes that have not answered yet; none once founded.
     pub(crate) fn waiting_for(&self) -> Vec<NodeId> {
         if self.state.founded {
             return Vec::new();
@@ -368,8 +368,8 @@ impl Founding {
         waits.map(|(&node, _)| node).collect()
     }
 
-    /// Why the cluster can't be founded although every node is there, and what to do, for the
-    /// console. It may be over in a moment, when a peer that is founded already has told so.
+    /// Explains for the console why the cluster can't be founded although every node is up, and
+    /// what to do. The obstacle may vanish in a moment, when a founded peer sends its record.
     pub(crate) fn obstacle(&self) -> Option<String> {
         if self.state.founded || self.durable.is_none() {
             return None;
@@ -419,7 +419,7 @@ impl Founding {
         self.log();
     }
 
-    /// A founded peer's record counts, if it names this disk.
+    /// Adopts a founded peer's record if the record names this disk.
     fn meet_founded(
         &mut self,
         (hello, witness): (&Hello, &Witness),
@@ -457,7 +457,8 @@ impl Founding {
         }
     }
 
-    /// Every node's disk, in the layout's order, if all nodes are there and have told.
+    /// Returns every node's disk, in the layout's order, if all nodes are connected and have
+    /// answered.
     fn storage_ids(&self) -> Option<Vec<StorageId>> {
         let id = |node: NodeId| match self.peers.get(&node) {
             Some(peer) => peer.answered(),
@@ -466,7 +467,7 @@ impl Founding {
         self.layout.node_ids().map(id).collect()
     }
 
-    /// Who is at the other end of a link, or why it must be closed.
+    /// Classifies the other end of a link. An error says why the link must be closed.
     fn standing(&self, hello: &Hello) -> Result<Standing, String> {
         if hello.storage_id == self.state.storage_id {
             return Err(describe::own_disk(&self.layout, hello));
@@ -497,7 +498,7 @@ impl Founding {
         }
     }
 
-    /// Logs the state if it changed; one at a time, so that it is clear which one is durable.
+    /// Logs the state if it changed; one write at a time, so that the durable state is known.
     fn log(&mut self) {
         if self.logging.is_none() && self.durable.as_ref() != Some(&self.state) {
             self.logging = Some(self.state.clone());
@@ -510,7 +511,7 @@ impl Founding {
         self.outputs.push(Output::Fatal(reason));
     }
 
-    /// An operator should know; what was said lately is not said again.
+    /// Emits a warning for the operator, unless the same warning was emitted recently.
     pub(crate) fn warn(&mut self, text: String) {
         if self.warned.contains(&text) {
             return;
@@ -521,7 +522,7 @@ impl Founding {
     }
 }
 
-/// Two nodes with one disk: somebody copied a folder.
+/// Returns two nodes with the same disk id, which means that a data folder was copied.
 fn twins(ids: &[StorageId]) -> Option<(NodeId, NodeId)> {
     let mut seen = BTreeMap::new();
     ids.iter().enumerate().find_map(|(position, &id)| {

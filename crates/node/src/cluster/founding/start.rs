@@ -1,4 +1,4 @@
-//! How a boot was started, and which member a blank node is by that (P21, P22).
+//! The start options of a boot, and the member whose place a blank node takes (P21, P22).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::{Founding, Output};
 use crate::options::Options;
 use crate::transport::codec::{Announced, Directory, Hello};
 
-/// What the command line says of this boot.
+/// The command line options of this boot.
 #[derive(Clone, Debug)]
 pub(crate) struct Start {
     /// The node's address in this boot.
@@ -21,12 +21,12 @@ pub(crate) struct Start {
     seeds: Vec<String>,
 }
 
-/// The founded node from which a blank one hears of the cluster.
+/// The founded node from which a blank node learns of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Witness {
-    /// Its directory.
+    /// The witness's directory.
     pub(crate) directory: Directory,
-    /// Whether the blank node has dialled it, at an address from its own command line.
+    /// Whether the blank node dialled the witness, at an address from its own command line.
     pub(crate) was_dialed: bool,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn is_name(address: &str) -> bool {
 }
 
 impl Start {
-    /// That of a node at this address.
+    /// Returns the start options of a node at this address.
     pub(crate) fn of(options: &Options, address: &str) -> Self {
         let listed = Self::listed(address.to_owned());
         match &options.serve {
@@ -47,13 +47,13 @@ impl Start {
         }
     }
 
-    /// That of a node that was given a list with its address.
+    /// Returns the start options of a node that was given a list with its address.
     pub(super) fn listed(address: String) -> Self {
         Self { address, may_found: true, joins: false, seeds: Vec::new() }
     }
 
-    /// The member whose place a blank node at this address takes. An IP address may have been
-    /// handed to a stranger, so it counts only where a list of the operator names it.
+    /// Returns the member whose place a blank node at this address takes. An IP address may have
+    /// been reassigned to another machine, so it counts only if a list of the operator names it.
     pub(super) fn place_in(
         &self,
         members: &Membership,
@@ -71,7 +71,7 @@ impl Start {
 }
 
 impl Witness {
-    /// The membership as the witness knows it.
+    /// Returns the membership as the witness knows it.
     pub(super) fn members(&self, record: &FoundingRecord) -> Membership {
         let stored = self.directory.map.as_ref().and_then(|map| map.membership.clone());
         stored.unwrap_or_else(|| Membership::founded(record))
@@ -79,7 +79,7 @@ impl Witness {
 }
 
 impl Founding {
-    /// The same for a boot that was started so.
+    /// Sets the start options of this boot.
     pub(crate) fn at(mut self, start: Start) -> Self {
         if start.joins {
             // Seeds are no list of all nodes: there is nothing to compare.
@@ -88,7 +88,7 @@ impl Founding {
         Self { start, ..self }
     }
 
-    /// Lets a blank node propose a founding from now on, or not.
+    /// Allows or forbids a blank node to propose a founding.
     pub(crate) fn allow_founding(&mut self, may_found: bool) {
         self.start.may_found = may_found;
         self.advance();
@@ -105,12 +105,12 @@ impl Founding {
         hello.cluster.is_none() && members.is_some_and(|it| it.node_of(hello.storage_id).is_some())
     }
 
-    /// The addresses that nodes have announced.
+    /// Returns the addresses that nodes have announced.
     pub(crate) fn addresses(&self) -> &BTreeMap<NodeId, Announced> {
         &self.state.addresses
     }
 
-    /// The latest address of a member.
+    /// Returns the latest address of a member.
     pub(crate) fn address_of<'a>(&'a self, members: &'a Membership, node: NodeId) -> &'a str {
         address_in(&self.state.addresses, members, node)
     }
@@ -121,12 +121,12 @@ impl Founding {
         self.log();
     }
 
-    /// The node starts anew as soon as all that it remembers is durable.
+    /// Restarts the node as soon as its state is durable.
     pub(crate) fn restart(&mut self, reason: String) {
         self.renewing = Some(reason);
     }
 
-    /// The map names this blank disk: the node starts anew under its number.
+    /// Restarts this blank node as member `me`, since the map names its disk.
     pub(super) fn join_as(&mut self, me: NodeId, record: FoundingRecord, witness: &Witness) {
         if !self.state.founded {
             self.restart(format!("joined cluster {} as node {me}", record.cluster_id()));
@@ -138,7 +138,7 @@ impl Founding {
     pub(super) fn become_member(&mut self, me: NodeId, record: FoundingRecord, witness: &Witness) {
         let members = witness.members(&record);
         self.state.me = me;
-        self.state.address.clone_from(&members.member(me).expect("it was found there").address);
+        self.state.address.clone_from(&members.member(me).expect("`me` is a member").address);
         self.state.addresses.clone_from(&witness.directory.addresses);
         self.layout = record.layout.clone();
         self.state.agree_to(record);
@@ -152,7 +152,7 @@ impl Founding {
     }
 }
 
-/// The address that a member has announced last, or else the one that it joined with.
+/// Returns the address that a member announced last, or else the address that it joined with.
 pub(super) fn address_in<'a>(
     addresses: &'a BTreeMap<NodeId, Announced>,
     members: &'a Membership,

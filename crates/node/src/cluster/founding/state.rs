@@ -1,4 +1,4 @@
-//! What the log remembers of the node itself.
+//! The node's own persistent state, stored in the log.
 
 use std::collections::BTreeMap;
 
@@ -11,54 +11,55 @@ use super::start::address_in;
 use crate::Boot;
 use crate::transport::codec::{Announced, Sighting};
 
-/// The format of a disk that takes every program: that of feature level 0.
+/// The format of a disk that accepts every binary: that of feature level 0.
 const FORMAT: u32 = 2;
-/// That of one that does not, which may have the fields from `least_level` on.
+/// The format of a disk with a minimum level, which may have the fields from `least_level` on.
 const LEVELLED_FORMAT: u32 = 3;
 
-/// What a node must not forget: who it is, how often it booted, and what it promised at the
-/// founding. It is logged whole whenever a part changes.
+/// The persistent state of a node: its identity, its boot count, and its promise at the founding.
+/// The whole state is logged whenever a part changes.
 ///
-/// Invariants, checked when it is read: a founded node has a record; the record or the map names
-/// this node's first address under its number, and its disk, unless that took the place of another.
+/// Invariants, checked by `decode`: a founded node has a record; the record or the map names this
+/// node's first address under its number, and its disk, unless that disk replaced another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeState {
     format: u32,
-    /// Random, drawn at the first boot; who loses the log loses it.
+    /// The disk's random id, drawn at the first boot and lost with the log.
     pub(crate) storage_id: StorageId,
     /// The node's number.
     pub(crate) me: NodeId,
     /// The address with which the node founded or joined the cluster, `host:port`.
     pub(crate) address: String,
-    /// Counts the boots; 0 before the first.
+    /// The number of boots; 0 before the first.
     pub(crate) incarnation: u64,
-    /// The record this node has agreed to. It is never replaced by another.
+    /// The record that this node has agreed to. The record is never replaced.
     pub(crate) proposed: Option<FoundingRecord>,
-    /// Whether `proposed` is what the cluster was founded with.
+    /// Whether the cluster was founded with `proposed`.
     pub(crate) founded: bool,
-    /// The log had a past that can't be read: it may be told of the cluster it was of, and never
-    /// found one.
+    /// Whether the log had an unreadable node state: the node may learn its former cluster from a
+    /// peer, but never founds a cluster.
     pub(crate) forgot: bool,
-    /// It was told since: what is left in the log of what it was goes at the next boot.
+    /// Whether the node has learned its cluster since: the next boot clears the rest of the old
+    /// log.
     pub(crate) clears: bool,
-    /// Which of the node's disks this is: 0 is the one that the record names.
+    /// The number of this disk among the node's disks: 0 is the disk that the record names.
     pub(crate) disk: u64,
-    /// The replicas here that are not those of the record: the new one, or none yet in the place
-    /// of one that is dead (P4).
+    /// The replicas on this disk that differ from the record: a new replica, or `None` for a dead
+    /// replica without a successor (P4).
     pub(crate) replicas: BTreeMap<ShardId, Option<u64>>,
     /// The other nodes' newest disks, where they are not those of the record.
     pub(crate) disks: BTreeMap<NodeId, NewerDisk>,
-    /// The newest that was seen of the other nodes' disks; what this node has in memory is newer.
+    /// The observed positions of the other nodes' disks; the copy in memory is newer.
     pub(crate) seen: BTreeMap<NodeId, Sighting>,
-    /// No program that knows less than this feature level may use this disk, nor be linked with.
+    /// The minimum feature level of binaries that may use this disk or link with this node.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) least_level: u8,
     /// The newest committed cluster map, if one came after the founding's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) map: Option<ClusterMap>,
-    /// The newest version of the users that this node has followed: with an older one, or none, it
-    /// serves nobody.
+    /// The newest version of the users that this node has applied: with an older version, or none,
+    /// the node serves no clients.
     #[serde(default, skip_serializing_if = "is_none")]
     pub(crate) users: u64,
     /// The addresses that nodes have announced since. A disk of feature level 0 does not keep them.
@@ -76,18 +77,18 @@ fn is_zero(level: &u8) -> bool {
     *level == 0
 }
 
-/// A disk that took the place of another.
+/// A disk that replaced another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewerDisk {
-    /// Counts the disks of the node, from 1.
+    /// The number of the disk among the node's disks, from 1.
     pub(crate) number: u64,
-    /// Its id.
+    /// The disk's id.
     pub(crate) storage_id: StorageId,
 }
 
 impl NodeState {
-    /// Of a fresh disk, before its first boot.
+    /// Creates the state of a fresh disk, before its first boot.
     pub(crate) fn new(storage_id: StorageId, me: NodeId, address: String) -> Self {
         let format = FORMAT;
         Self {
@@ -111,25 +112,25 @@ impl NodeState {
         }
     }
 
-    /// Agrees to a record: the disk takes no program below its level from now on.
+    /// Agrees to a record: from now on the disk rejects binaries below the record's level.
     pub(crate) fn agree_to(&mut self, record: FoundingRecord) {
         self.take_no_less_than(record.level);
         self.proposed = Some(record);
     }
 
-    /// The disk takes no program from now on that knows less than this level.
+    /// Makes the disk reject binaries below `level` from now on.
     pub(crate) fn take_no_less_than(&mut self, level: u8) {
         self.least_level = self.least_level.max(level);
         self.format = if self.least_level == 0 { FORMAT } else { LEVELLED_FORMAT };
     }
 
-    /// The newest cluster map that it knows, once there is a record.
+    /// Returns the newest known cluster map, once there is a record.
     pub(crate) fn cluster_map(&self) -> Option<ClusterMap> {
         let founded = || self.proposed.as_ref().map(ClusterMap::founded);
         self.map.clone().or_else(founded)
     }
 
-    /// The nodes and placements of the newest map that it knows, once there is a record.
+    /// Returns the nodes and placements of the newest known map, once there is a record.
     pub(crate) fn members(&self) -> Option<Membership> {
         let stored = self.map.as_ref().and_then(|map| map.membership.clone());
         stored.or_else(|| self.proposed.as_ref().map(Membership::founded))
@@ -148,7 +149,7 @@ impl NodeState {
         has_moved
     }
 
-    /// The replicas that live on this disk, in the order of their shards.
+    /// Returns the live replicas on this disk, ordered by shard.
     pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         let founders = self.record().into_iter().flat_map(|record| record.replicas_on(self.me));
         let mut all: BTreeMap<_, _> = founders.map(|(shard, it)| (shard, Some(it.id))).collect();
@@ -156,7 +157,7 @@ impl NodeState {
         all.into_iter().filter_map(|(shard, id)| Some((shard, ReplicaId(id?)))).collect()
     }
 
-    /// The one encoding: JSON without white space.
+    /// Encodes the state canonically: JSON without white space.
     pub(crate) fn encode(&self) -> Vec<u8> {
         if self.format == FORMAT && !self.addresses.is_empty() {
             return Self { addresses: BTreeMap::new(), ..self.clone() }.encode();
@@ -164,8 +165,8 @@ impl NodeState {
         serde_json::to_vec(self).expect("a state has only strings, numbers and flags")
     }
 
-    /// Reads what was logged and checks that its parts fit together, and that a program which knows
-    /// feature level `known` and the one below may go on with it.
+    /// Decodes a logged state. Checks that its parts are consistent, and that a binary which
+    /// supports feature level `known` and the level below may use the state.
     pub(crate) fn decode(bytes: &[u8], known: u8) -> Result<Self, NodeStateError> {
         let malformed =
             |error: serde_json::Error| NodeStateError::Malformed { reason: error.to_string() };
@@ -183,7 +184,7 @@ impl NodeState {
             return Err(NodeStateError::EarlierLevel { level, known });
         }
         if let Some(record) = &state.proposed {
-            // Reading it as a record checks it as a record.
+            // Decoding the record validates it.
             FoundingRecord::decode(&record.encode())?;
             let members = state.members().unwrap_or_default();
             let is_named = members.member(state.me).is_some_and(|member| {
@@ -199,8 +200,8 @@ impl NodeState {
         Ok(state)
     }
 
-    /// The replicas that may have forgotten a promise are dead from this boot on: those lost, and,
-    /// where anything may be missing, those of which nothing is left.
+    /// Marks as dead the replicas that may have forgotten a promise: lost replicas and, if the log
+    /// is incomplete, replicas without any remaining data.
     pub(crate) fn bury(&mut self, boot: &Boot) {
         let here = self.living_replicas().into_iter().map(|(shard, _)| shard);
         for shard in here.filter(|shard| is_lost(boot, *shard)) {
@@ -208,8 +209,8 @@ impl NodeState {
         }
     }
 
-    /// Where a shard has no other replica there is nobody to repair it: what is damaged of it is
-    /// not gone on with, since it may be read another time, or from a copy of the disk.
+    /// Refuses to start if the only replica of a shard is damaged: no peer can repair that replica,
+    /// and the data may be readable later, or from a copy of the disk.
     pub(crate) fn check_sole_replicas(&self, boot: &Boot) -> Result<(), String> {
         let members = self.members().unwrap_or_default();
         for (shard, _) in self.living_replicas() {
@@ -226,77 +227,77 @@ impl NodeState {
         Ok(())
     }
 
-    /// The layout in force for a node that was started with `asked`: what it has agreed to counts,
-    /// founded or not.
+    /// Returns the layout in force for a node that was started with `asked`: an agreed record takes
+    /// precedence, founded or not.
     pub(crate) fn layout_in_force<'a>(&'a self, asked: &'a Layout) -> &'a Layout {
         self.proposed.as_ref().map_or(asked, |record| &record.layout)
     }
 
-    /// The record of the founded cluster, if this node knows that it is founded.
+    /// Returns the founding record, if this node knows that the cluster is founded.
     pub(crate) fn record(&self) -> Option<&FoundingRecord> {
         self.proposed.as_ref().filter(|_| self.founded)
     }
 }
 
-/// Whether a replica may have forgotten a promise: it is lost, or nothing is left of it where
-/// anything may be missing.
+/// Whether a replica may have forgotten a promise: the replica is lost, or has no remaining data in
+/// an incomplete log.
 fn is_lost(boot: &Boot, shard: ShardId) -> bool {
     boot.lost.contains_key(&shard) || boot.incomplete && !boot.shards.contains_key(&shard)
 }
 
-/// Why bytes are not the state of a node.
+/// An error from decoding a node state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NodeStateError {
     /// The bytes are not the JSON of a state.
-    #[error("what the log remembers of the node can't be read: {reason}")]
+    #[error("the node state in the log can't be read: {reason}")]
     Malformed {
-        /// What the JSON reader says.
+        /// The JSON parser's error.
         reason: String,
     },
-    /// The program is too old for the cluster.
+    /// The binary is too old for the cluster.
     #[error(
         "this cluster is at feature level {level} and this program knows {known}: install a later \
          one"
     )]
     LaterLevel {
-        /// The least that the disk takes.
+        /// The disk's minimum level.
         level: u8,
-        /// The highest that the program knows.
+        /// The highest level that the binary supports.
         known: u8,
     },
-    /// The program is too new for the cluster.
+    /// The binary is too new for the cluster.
     #[error(
         "this cluster is at feature level {level} and this program knows {} and {known}: install \
          the version whose highest level is {} on all nodes first, and run \"flotilla upgrade \
          --finish\"", known - 1, level + 1
     )]
     EarlierLevel {
-        /// The cluster's.
+        /// The cluster's level.
         level: u8,
-        /// The highest that the program knows.
+        /// The highest level that the binary supports.
         known: u8,
     },
     /// A version this code does not know.
     #[error(
-        "the log's state of the node has format {found}, this program knows formats {FORMAT} and \
+        "the node state in the log has format {found}, this program knows formats {FORMAT} and \
          {LEVELLED_FORMAT}"
     )]
     Format {
         /// The version found.
         found: u32,
     },
-    /// The record in it is wrong.
-    #[error("in what the log remembers of the node: {0}")]
+    /// The state's founding record is invalid.
+    #[error("the node state in the log is invalid: {0}")]
     Record(#[from] flotilla_shard::FoundingError),
     /// The record does not name this node.
     #[error("the founding record in the log does not name this node and its disk")]
     NotNamed,
-    /// Founded, but with what?
+    /// The state is founded but has no record.
     #[error("the log says that the cluster is founded, but has no founding record")]
     NoRecord,
 }
 
-/// What every version of the state begins with; the rest is passed over.
+/// The fields that every version of the state has; other fields are ignored.
 #[derive(Deserialize)]
 struct Version {
     format: u32,
@@ -366,11 +367,11 @@ mod tests {
         assert!(NodeState::decode(b"", 1).is_err());
     }
 
-    /// What a program wrote that knows less is as that program wrote it.
+    /// State written at a lower level keeps the format of that level.
     #[test]
     fn a_disk_takes_programs_of_its_level_and_the_next() {
         let mut state = founded();
-        assert!(!String::from_utf8(state.encode()).expect("it is text").contains("level"));
+        assert!(!String::from_utf8(state.encode()).expect("JSON is text").contains("level"));
         let said = |state: &NodeState, known| {
             NodeState::decode(&state.encode(), known).map_err(|error| error.to_string()).map(|_| ())
         };
@@ -381,7 +382,7 @@ mod tests {
 
         state.take_no_less_than(1);
         assert_eq!(said(&state, 1), Ok(()));
-        let old = said(&state, 0).expect_err("it has given its word");
+        let old = said(&state, 0).expect_err("the disk requires level 1");
         assert_eq!(
             old,
             "this cluster is at feature level 1 and this program knows 0: install a later one"
@@ -392,7 +393,7 @@ mod tests {
         assert!(said(&state, 3).is_err());
     }
 
-    /// A later program may write what this one can't read at all.
+    /// A later binary may write a state that this binary can't parse.
     #[test]
     fn a_later_level_is_told_whatever_else_is_there() {
         let later = br#"{"format":9,"least_level":4,"shards":[]}"#;

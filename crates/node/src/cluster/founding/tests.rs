@@ -1,4 +1,4 @@
-//! Stories of foundings, every order for few nodes, and random faults for more.
+//! Founding tests: scenarios, every interleaving for few nodes, and random faults for more.
 
 mod world;
 
@@ -15,7 +15,7 @@ use crate::transport::codec::{KnownDisk, LinkError};
 use world::{Step, World, layout};
 
 impl World {
-    /// Runs `steps`, each followed by all writes that it asks for.
+    /// Runs `steps`, each followed by all writes that the step causes.
     fn run(&mut self, steps: &[Step]) {
         for &step in steps {
             self.step(step);
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    /// Delivers everything, starting and linking nobody.
+    /// Delivers all packets and completes all writes, without starting or linking nodes.
     fn settle(&mut self) {
         self.write();
         let arrives = |step: &Step| matches!(step, Step::Deliver(..) | Step::Written(_));
@@ -114,7 +114,7 @@ fn who_has_answered_and_gone_is_waited_for() {
     world.run(&[Step::Disconnect(0, 1), Step::Connect(0, 2)]);
     world.settle();
     assert_eq!(world.node(0).waiting_for(), [NodeId(2)]);
-    assert_eq!(world.node(0).state.proposed, None, "its disk may be another by now");
+    assert_eq!(world.node(0).state.proposed, None, "the peer's disk may have changed");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_link_left_behind_by_a_wiped_disk_is_not_heard() {
     let old = world.hello(1, 0);
     let mut new = old.clone();
     new.storage_id.0[0] ^= 1;
-    let node = world.machines[0].running.as_mut().expect("it runs");
+    let node = world.machines[0].running.as_mut().expect("the node runs");
     assert_eq!(node.on_hello(&old), Ok(Standing::Peer));
     assert_eq!(node.on_hello(&new), Ok(Standing::Peer));
     node.on_message(&old, FoundingMessage::Blank(layout(2)), &Witness::default());
@@ -152,7 +152,7 @@ fn a_blank_node_that_comes_late_joins_by_its_disk() {
 
 #[test]
 fn founded_proposed_and_blank_meet() {
-    // Nodes 1 and 2 have each other's and node 3's proposal; node 3 hears of nothing.
+    // Nodes 1 and 2 have each other's and node 3's proposal; node 3 receives nothing.
     let mut world = World::start_all(3);
     world.run(&[Step::Connect(0, 1), Step::Connect(0, 2), Step::Connect(1, 2)]);
     for _ in 0..2 {
@@ -179,7 +179,7 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
     world.wipe(1);
     world.run(&[Step::Start(1), Step::Connect(0, 1), Step::Deliver(1, 0)]);
     world.settle();
-    let reason = world.machines[1].renewed.clone().expect("it becomes another one");
+    let reason = world.machines[1].renewed.clone().expect("the disk is renewed");
     let cluster = world.founded.as_ref().expect("founded").cluster_id();
     let (old, new) = ("02".repeat(16), "04".repeat(16));
     assert_eq!(
@@ -201,20 +201,20 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
     );
     world.heal();
     assert!(world.all_founded());
-    let disk = world.machines[1].disk.as_ref().expect("it has booted");
+    let disk = world.machines[1].disk.as_ref().expect("the node has booted");
     assert_eq!((disk.disk, disk.storage_id), (1, StorageId([4; 16])));
     assert_eq!(disk.replicas.values().copied().collect::<Vec<_>>(), [None, None], "all are dead");
     let known = world.node(0).disk_of(NodeId(2));
-    assert_eq!(known, Some((1, StorageId([4; 16]))), "its peers know it now");
+    assert_eq!(known, Some((1, StorageId([4; 16]))), "peers know the new disk");
     // The disk that was replaced is a stranger from then on.
     let mut older = world.hello(1, 0);
     (older.disk, older.storage_id) = (0, StorageId([2; 16]));
-    let node = world.machines[0].running.as_mut().expect("it runs");
+    let node = world.machines[0].running.as_mut().expect("the node runs");
     assert_eq!(node.on_hello(&older), Ok(Standing::Stranger));
     assert!(!node.admits(&older));
 }
 
-/// The disk before may only not be mounted, and is needed for that very shard.
+/// The former disk may merely be unmounted, and that shard needs it.
 #[test]
 fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     let mut world = World::founded(3);
@@ -222,7 +222,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     world.run(&[Step::Start(1), Step::Connect(0, 1), Step::Deliver(1, 0)]);
     let record = world.founded.clone().expect("founded");
     let hello = world.hello(0, 1);
-    let node = world.machines[1].running.as_mut().expect("it runs");
+    let node = world.machines[1].running.as_mut().expect("the node runs");
     assert_eq!(node.on_hello(&hello), Ok(Standing::Peer));
     node.on_message(
         &hello,
@@ -230,7 +230,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
         &Witness::default(),
     );
     assert!(!node.is_renewing() && node.record().is_none());
-    let said = node.obstacle().expect("it says why it waits");
+    let said = node.obstacle().expect("the node reports why it waits");
     assert!(said.contains("for want of a leader of shard 1"), "{said}");
     node.on_message(
         &hello,
@@ -240,7 +240,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     assert!(node.is_renewing() && node.obstacle().is_none());
 }
 
-/// Nobody could take its place, and what is on the disk is all there is.
+/// No other replica could replace this one, and the disk holds the only copy.
 #[test]
 fn the_only_replica_of_a_shard_outlives_its_disk_becoming_another() {
     let mut world = World::new(3);
@@ -249,7 +249,7 @@ fn the_only_replica_of_a_shard_outlives_its_disk_becoming_another() {
     world.layouts = vec![Layout::from_lists(&lists).expect("valid"); 3];
     world.heal();
     assert!(world.all_founded());
-    let node = world.machines[2].running.as_mut().expect("it runs");
+    let node = world.machines[2].running.as_mut().expect("the node runs");
     node.renew((0, StorageId([9; 16])), 1, "it is an older image".to_string());
     assert_eq!(node.replica(META), Here::Dead);
     assert!(matches!(node.replica(ShardId(2)), Here::Founder(_)));
@@ -257,14 +257,14 @@ fn the_only_replica_of_a_shard_outlives_its_disk_becoming_another() {
     assert!(said.contains("no other replica of shard 2"), "{said}");
 }
 
-/// It kept its id, and no later start took what it had logged for a node's state.
+/// A renewed disk must get a new id, or the next start rejects the logged node state.
 #[test]
 fn a_disk_can_become_another_one_in_its_first_boot() {
     let mut world = World::founded(3);
-    let node = world.machines[2].running.as_mut().expect("it runs");
+    let node = world.machines[2].running.as_mut().expect("the node runs");
     let own = node.state.storage_id;
     node.renew((1, own), 1, "another one was there meanwhile".to_string());
-    let state = NodeState::decode(&node.state.encode(), FEATURE_LEVEL).expect("it can be started");
+    let state = NodeState::decode(&node.state.encode(), FEATURE_LEVEL).expect("the state is valid");
     assert!(state.storage_id != own && state.disk == 2);
 }
 
@@ -278,10 +278,10 @@ fn what_peers_know_of_a_disk_judges_it() {
     let other = StorageId([9; 16]);
     assert_eq!(node.judge(&known(0, own, false)), Verdict::Fine);
     assert_eq!(node.judge(&known(0, other, false)), Verdict::Renew(0), "two with one number");
-    assert_eq!(node.judge(&known(3, other, false)), Verdict::Renew(3), "it was replaced");
-    assert_eq!(node.judge(&known(3, other, true)), Verdict::Superseded, "by one that is alive");
+    assert_eq!(node.judge(&known(3, other, false)), Verdict::Renew(3), "the disk was replaced");
+    assert_eq!(node.judge(&known(3, other, true)), Verdict::Superseded, "the newer disk is up");
     let needed = KnownDisk { needed: true, ..known(3, other, false) };
-    assert_eq!(node.judge(&needed), Verdict::Missed, "that one may only not be mounted");
+    assert_eq!(node.judge(&needed), Verdict::Missed, "the newer disk may be unmounted");
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn different_lists_found_nothing_and_are_compared() {
         world.heal();
         assert_eq!(world.founded, None);
         assert_eq!(world.node(0).waiting_for().len(), world.layouts[0].nodes.len() - 1);
-        assert_eq!(world.machines[0].warnings.len(), 1, "said once");
+        assert_eq!(world.machines[0].warnings.len(), 1, "one warning");
         world.machines[0].warnings[0].clone()
     };
     let begin = "127.0.0.1:5002 was started with another list: ";
@@ -401,7 +401,7 @@ fn a_wiped_node_with_another_list_is_recognised_by_its_address() {
     assert_eq!(world.machines[1].disk.as_ref().map(|disk| disk.disk), Some(1));
 }
 
-/// It had a node at this address once, and goes on looking for it.
+/// The cluster once had a node at this address, and keeps dialling it.
 #[test]
 fn a_cluster_of_which_the_list_has_nobody_is_left_alone() {
     let mut world = World::founded(2);
@@ -427,7 +427,7 @@ fn who_is_at_the_other_end_is_checked() {
         world.hello(at, to)
     };
     let good = hello(&mut world, 1, 0);
-    let node = world.machines[0].running.as_mut().expect("it runs");
+    let node = world.machines[0].running.as_mut().expect("the node runs");
     assert_eq!(node.on_hello(&good), Ok(Standing::Peer));
     assert!(node.admits(&good));
 
@@ -447,7 +447,7 @@ fn who_is_at_the_other_end_is_checked() {
     assert!(!node.admits(&wiped));
 }
 
-/// Each packet of a link asks, and the record of many shards is long.
+/// Each packet of a link is checked, and the record of many shards is long.
 #[test]
 fn who_may_come_in_is_asked_without_hashing_the_record_again() {
     let mut world = World::founded(2);
@@ -455,9 +455,9 @@ fn who_may_come_in_is_asked_without_hashing_the_record_again() {
     world.step(Step::Crash(1));
     world.run(&[Step::Start(1), Step::Connect(0, 1)]);
     let hello = world.hello(1, 0);
-    let node = world.machines[0].running.as_mut().expect("it runs");
+    let node = world.machines[0].running.as_mut().expect("the node runs");
     assert!(node.admits(&hello));
-    // What counts now is the name that was computed then.
+    // From now on the cached id counts.
     node.cluster = OnceCell::from(ClusterId([7; 16]));
     assert!(!node.admits(&hello));
 }
@@ -487,14 +487,14 @@ fn messages_of_every_phase_are_checked_when_read() {
     assert!(FoundingMessage::decode(&body).is_err());
 }
 
-/// Visits every state that can be reached, and heals each one without a next step.
+/// Visits every reachable state, and checks that all nodes are founded in each final state.
 fn explore(world: World) -> usize {
     let mut seen = BTreeSet::new();
     let mut open = vec![world];
     while let Some(world) = open.pop() {
         let steps = world.steps();
         if steps.is_empty() {
-            assert!(world.all_founded(), "whoever can do no more is founded");
+            assert!(world.all_founded(), "all nodes are founded in a final state");
         }
         for step in steps {
             let mut next = world.clone();
@@ -552,7 +552,7 @@ proptest! {
                 .collect();
             for at in 0..3 {
                 let text = world.node(at).obstacle();
-                prop_assert!(text.is_some(), "nobody founded and nobody says why");
+                prop_assert!(text.is_some(), "not founded, and no obstacle reported");
             }
             for at in proposed {
                 world.wipe(at);

@@ -1,4 +1,4 @@
-//! Asking for new replicas in the place of those that are dead (P4), and the answer.
+//! Requests for new replicas in place of dead ones (P4), and the leader's answer.
 
 use flotilla_raft::ReplicaId;
 use flotilla_shard::ShardId;
@@ -6,8 +6,8 @@ use flotilla_shard::ShardId;
 use super::LinkError;
 use super::wire::{Reader, put_number};
 
-/// The shards in which a node's replica is missing, is no member as it should be, or is part of a
-/// change. Sent again and again until there is none.
+/// The shards in which a node's replica is missing, is not a member in its role, or is part of a
+/// change. The node repeats the packet until no such shard is left.
 ///
 /// | field | |
 /// |---|---|
@@ -17,7 +17,7 @@ use super::wire::{Reader, put_number};
 /// | is_ready | flag |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Asking {
-    /// Ascending by shard.
+    /// The requests, ascending by shard.
     pub(crate) shards: Vec<Asked>,
 }
 
@@ -26,16 +26,16 @@ pub(crate) struct Asking {
 pub(crate) struct Asked {
     /// The shard.
     pub(crate) shard: ShardId,
-    /// The living replica, if there is one.
+    /// The live replica, if there is one.
     pub(crate) living: Option<ReplicaId>,
     /// The last replica that the node has deleted in this boot, or 0: a new id must be higher.
     pub(crate) deleted: ReplicaId,
-    /// Whether the living replica could vote: its table is loaded, and its disk has room.
+    /// Whether the live replica could vote: its table is loaded, and its disk has free space.
     pub(crate) is_ready: bool,
 }
 
-/// A leader's answer: a replica id that was never used, for the disk at the other end of this very
-/// connection and no other.
+/// A leader's answer: an unused replica id, valid only for the disk at the other end of this
+/// connection.
 ///
 /// | field | |
 /// |---|---|
@@ -43,7 +43,7 @@ pub(crate) struct Asked {
 /// | replica | number, at least 1 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Admitted {
-    /// Of which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
     /// The new replica.
     pub(crate) replica: ReplicaId,

@@ -1,45 +1,46 @@
-//! Clients that wait until there is something in a key: what their nodes and the leaders of their
-//! shards tell each other.
+//! Wakeups of clients that are blocked on keys: the messages between their nodes and the leaders of
+//! their shards.
 
 use flotilla_shard::ShardId;
 
 use super::LinkError;
 use super::wire::{Reader, put_bytes, put_number};
 
-/// Names a client that waits, together with its node: the earlier one is served first.
+/// The id of a blocked client within its node: the earlier client is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Since {
-    /// When it began to wait by its node's wall clock, milliseconds.
+    /// The time at which the client blocked, by its node's wall clock, milliseconds.
     pub(crate) at_ms: u64,
-    /// A number of its node's that no other has.
+    /// A number that is unique within the node.
     pub(crate) number: u64,
 }
 
-/// One piece of news about a client that waits.
+/// One message about a blocked client.
 ///
 /// | field | |
 /// |---|---|
-/// | verb | u8: 1 hang, 2 hang again, 3 take down, 4 ring |
+/// | verb | u8: 1 register, 2 register again, 3 cancel, 4 wake |
 /// | shard | number, at most 32 bits |
-/// | since when | number |
-/// | which | number |
-/// | command | bytes, only behind 1 and 2 |
+/// | blocked since | number |
+/// | client | number |
+/// | command | bytes, only after 1 and 2 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BellNews<'a> {
-    /// The client wants to hear when one of the command's keys has something for it.
+    /// Requests a wakeup when one of the command's keys has data for the client.
     Hang {
-        /// Whether it has not looked yet: a value of another kind is an error then.
+        /// Whether the client has not tried the command yet: a value of another type is an error
+        /// then.
         is_first: bool,
-        /// The command, as [`flotilla_kv::Args`] has it.
+        /// The command, encoded as [`flotilla_kv::Args`].
         command: &'a [u8],
     },
-    /// It waits no more.
+    /// The client is no longer blocked.
     TakeDown,
-    /// There is something.
+    /// A key has data for the client.
     Ring,
 }
 
-/// The same with the shard and the client that it is about.
+/// A message with its shard and its client.
 pub(crate) type BellItem<'a> = (ShardId, Since, BellNews<'a>);
 
 /// Appends one item to the body of a packet.
@@ -63,25 +64,25 @@ pub(crate) fn put_bell(out: &mut Vec<u8>, (shard, since, news): BellItem<'_>) {
 pub(crate) struct BellItems<'a>(Reader<'a>);
 
 impl<'a> BellItems<'a> {
-    /// Those of this body.
+    /// Reads `body`.
     pub(crate) fn new(body: &'a [u8]) -> Self {
         Self(Reader::new(body))
     }
 
     fn read(&mut self) -> Result<BellItem<'a>, LinkError> {
         let reader = &mut self.0;
-        let verb = reader.byte("verb of a bell")?;
-        let shard = ShardId(reader.small("shard of a bell")?);
-        let at_ms = reader.number("time of a bell")?;
-        let since = Since { at_ms, number: reader.number("number of a bell")? };
+        let verb = reader.byte("verb of a wakeup")?;
+        let shard = ShardId(reader.small("shard of a wakeup")?);
+        let at_ms = reader.number("time of a wakeup")?;
+        let since = Since { at_ms, number: reader.number("number of a wakeup")? };
         let news = match verb {
             1 | 2 => {
-                let command = reader.bytes("command of a bell")?;
+                let command = reader.bytes("command of a wakeup")?;
                 BellNews::Hang { is_first: verb == 1, command }
             }
             3 => BellNews::TakeDown,
             4 => BellNews::Ring,
-            _ => return Err(LinkError::Value { field: "verb of a bell" }),
+            _ => return Err(LinkError::Value { field: "verb of a wakeup" }),
         };
         Ok((shard, since, news))
     }

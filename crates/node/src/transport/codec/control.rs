@@ -1,6 +1,6 @@
 //! Messages about the cluster's nodes: addresses, joins, stops, and reports for the planner.
 //!
-//! They are rare and small, so the body of a packet is the JSON of one [`Control`].
+//! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
 
 use std::collections::BTreeMap;
 
@@ -18,17 +18,17 @@ pub(crate) enum Control {
     Join(Applicant),
     /// The receiver may not join or take a member's place, for this reason.
     Refused(String),
-    /// The sender stops. Lower tickets go first.
+    /// The sender is stopping. Lower tickets go first.
     Stopping(u64),
     /// The sender has seen the receiver's ticket.
     StopSeen,
-    /// For meta's leader.
+    /// A report for meta's leader.
     Report(Report),
     /// This replica of the receiver is in no configuration of the shard any more, for good.
     Removed(ShardId, u64),
 }
 
-/// Who the nodes are, and where.
+/// The cluster's nodes and their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Directory {
     /// The newest committed cluster map; left out between linked members, who exchange it anyway.
@@ -42,22 +42,22 @@ pub(crate) struct Directory {
 pub(crate) struct Announced {
     /// `host:port`.
     pub(crate) address: String,
-    /// The boot that announced it; the highest counts.
+    /// The boot that announced the address; the highest wins.
     pub(crate) incarnation: u64,
 }
 
 /// A node's report to the planner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// The nodes that the sender has heard lately.
+    /// The nodes from which the sender has received data recently.
     pub(crate) hears: Vec<NodeId>,
-    /// The data that the sender can take in addition, bytes.
+    /// The sender's free capacity for more data, bytes.
     pub(crate) room_bytes: u64,
-    /// Whether the sender stops.
+    /// Whether the sender is stopping.
     pub(crate) is_stopping: bool,
-    /// Whether the sender leaves and has answered its last client.
+    /// Whether the sender is leaving and has answered its last client.
     pub(crate) is_drained: bool,
-    /// Where the sender runs.
+    /// The site where the sender runs.
     pub(crate) site: Site,
     /// The shards that the sender leads.
     pub(crate) shards: Vec<(ShardId, ShardFacts)>,

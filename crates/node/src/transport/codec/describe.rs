@@ -1,11 +1,11 @@
-//! A link's bytes in words, for the eyes of somebody who follows a run.
+//! Describes a link's bytes as text, for traces of a run.
 
 use flotilla_raft::{AppendOutcome, Body};
 
 use super::{FrameReader, PREFACE, PacketKind, decode_raft};
 
-/// What some bytes of a link say, in a few words. Bytes that begin or end within a packet, or make
-/// no sense, are told as what they are: so many bytes.
+/// Summarizes some bytes of a link. Bytes that begin or end within a packet, or are invalid, are
+/// described by their length.
 pub fn describe_link(bytes: &[u8]) -> String {
     let (opens, frames) = match bytes.strip_prefix(&PREFACE) {
         Some(rest) => (true, rest),

@@ -1,4 +1,4 @@
-//! What nodes tell each other about the founding.
+//! The messages of the founding.
 
 use flotilla_shard::{FoundingRecord, Layout, ShardId};
 
@@ -8,8 +8,8 @@ const BLANK: u8 = 1;
 const PROPOSED: u8 = 2;
 const FOUNDED: u8 = 3;
 
-/// How far the sender is; durable before it is sent. Sent when a link comes up and whenever it
-/// changes; to hear one twice does no harm. Whose disk it speaks of, the link's hello has said.
+/// The sender's founding phase, durable before it is sent. Sent when a link comes up and whenever
+/// the phase changes; duplicates do no harm. The link's hello names the sender's disk.
 ///
 /// | bytes | field | |
 /// |---|---|---|
@@ -18,12 +18,12 @@ const FOUNDED: u8 = 3;
 /// | rest | | JSON: of the layout if blank, else of the founding record |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FoundingMessage {
-    /// It agreed to nothing yet, and was started with this layout.
+    /// The sender has agreed to nothing yet, and was started with this layout.
     Blank(Layout),
-    /// It agreed to this record and will never agree to another.
+    /// The sender has agreed to this record and will never agree to another.
     Proposed(FoundingRecord),
-    /// Its cluster is founded with this record, and these shards have no leader within its reach: a
-    /// dead replica of theirs can't be replaced now.
+    /// The sender's cluster is founded with this record, and the sender reaches no leader of these
+    /// shards: their dead replicas can't be replaced now.
     Founded(FoundingRecord, Vec<ShardId>),
 }
 
@@ -76,7 +76,7 @@ impl FoundingMessage {
         }
     }
 
-    /// The layout that the sender has in force.
+    /// Returns the layout that the sender has in force.
     pub(crate) fn layout(&self) -> &Layout {
         match self {
             Self::Blank(layout) => layout,

@@ -4,24 +4,23 @@
 //! |---|---|---|
 //! | 0..2 | magic | u16, 0xF17A |
 //! | 2 | kind | u8, a [`PacketKind`]; the same in all frames of a packet |
-//! | 3 | flags | u8, bit 0 = MORE: the packet goes on in the next frame, and this body is full |
+//! | 3 | flags | u8, bit 0 = MORE: the packet continues in the next frame, and this body is full |
 //! | 4..8 | length | u32, of the body, at most [`MAX_BODY`] |
 //! | 8..16 | wall_ms | u64, the sender's wall clock when it made the packet, for P9 |
 //! | 16..20 | head | u32, CRC-32C of bytes 0..16, exclusive-or the frame's number |
 //! | 20..24 | crc | u32, CRC-32C of bytes 0..16 and the body |
 //! | 24.. | body | |
 //!
-//! The header has a checksum of its own, since its length is believed before the body is there: one
-//! flipped bit of it would make the receiver wait for 256 KiB that nobody sends, and be deaf to all
-//! that comes meanwhile.
+//! The header has its own checksum, since the receiver relies on the length before the body
+//! arrives: one flipped bit of the length would make the receiver wait for 256 KiB that are never
+//! sent, and ignore all packets meanwhile.
 //!
-//! Each direction of a connection numbers its frames from 0, modulo 2³² ([`FrameNumber`]). A number
-//! costs no byte: who receives knows which one is due, and what `head` says besides must be the
-//! checksum. So a frame that is missing, comes again or changes places with another is noticed by
-//! its first 24 bytes, as a wrong checksum is, and the connection is closed: that what is sent on
-//! one connection arrives in its order (P8) rests on these numbers, not on TCP alone. Frame 0, the
-//! hello's, looks as it did before frames had numbers, so that a program of another format is told
-//! that it is one.
+//! Each direction of a connection numbers its frames from 0, modulo 2³² ([`FrameNumber`]). The
+//! number costs no byte: the receiver knows the expected number, and `head` without that number
+//! must be the checksum. So the first 24 bytes reveal a missing, repeated or reordered frame, like
+//! a wrong checksum, and the connection is closed: in-order delivery on a connection (P8) rests on
+//! these numbers, not on TCP alone. Frame 0, the hello's, has a plain checksum as in formats
+//! without frame numbers, so that a binary of another format can be told about the mismatch.
 //!
 //! A packet is at most [`MAX_PACKET`] long; the frames of one packet follow each other.
 
@@ -38,11 +37,11 @@ pub(crate) const MAX_BODY: usize = 256 << 10;
 /// The longest packet, bytes.
 pub(crate) const MAX_PACKET: usize = 128 << 20;
 
-/// Memory of so many bytes is not worth being made smaller, and may be used again.
+/// The capacity up to which a buffer is not shrunk and may be reused, bytes.
 const SHORT_BODY: usize = 128;
 
-/// What a frame's header announces is given memory before it comes, but only so many times as much
-/// as has come.
+/// The reader reserves memory for a frame's declared length, but at most this multiple of the bytes
+/// received.
 const ROOM_FACTOR: usize = 8;
 
 const MAGIC: u16 = 0xF17A;
@@ -51,16 +50,16 @@ const CHECKED: usize = 16;
 const BODY_CHECKED: usize = 20;
 const MORE: u8 = 1;
 
-/// A damaged header seems to have a number too, most likely a wild one: only one that is at most so
-/// far from what is due is reported as that of a frame out of its turn.
+/// A damaged header also yields a frame number, most likely a random one: only a number within this
+/// distance of the expected one is reported as out of order.
 const NEAR: u32 = 1 << 16;
 
-/// The number of a frame on its way of a connection, from 0, modulo 2³².
+/// The sequence number of a frame in one direction of a connection, from 0, modulo 2³².
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FrameNumber(pub(crate) u32);
 
 impl FrameNumber {
-    /// This number, of which the next one takes the place.
+    /// Returns this number and increments it.
     fn take(&mut self) -> Self {
         let number = *self;
         self.0 = self.0.wrapping_add(1);
@@ -77,23 +76,23 @@ impl FrameNumber {
 #[derive(Debug)]
 pub(crate) struct FrameWriter<'a> {
     out: Vec<u8>,
-    /// Of the frame that is written next.
+    /// The number of the next frame.
     next: &'a mut FrameNumber,
 }
 
 impl<'a> FrameWriter<'a> {
-    /// A writer of what a connection sends after all before it; `next` is that connection's, and
-    /// goes on with each frame.
+    /// Creates a writer for the next frames of a connection; `next` is that connection's counter,
+    /// and advances with each frame.
     pub(crate) fn new(next: &'a mut FrameNumber) -> Self {
         Self { out: Vec::new(), next }
     }
 
-    /// The same, in memory that has no bytes, with room for packets of so many.
+    /// Like `new`, but writes into the empty buffer `memory`, with capacity for `bytes` of packets.
     pub(crate) fn with_room(next: &'a mut FrameNumber, mut memory: Vec<u8>, bytes: usize) -> Self {
         let frames = bytes / MAX_BODY + 4;
         let room = bytes + frames * HEADER;
         if memory.capacity() < room {
-            // Memory that grows is copied, whether or not there is anything in it.
+            // Growing a buffer copies it, even if the buffer is empty.
             memory = Vec::with_capacity(room);
         }
         Self { out: memory, next }
@@ -105,8 +104,8 @@ impl<'a> FrameWriter<'a> {
         self.packet_with(kind, wall_ms, |out| out.extend_from_slice(body));
     }
 
-    /// Appends a packet whose body `encode` appends to the buffer it is given, which already holds
-    /// other bytes. Panics if that is longer than [`MAX_PACKET`].
+    /// Appends a packet. `encode` appends the body to a buffer that already holds other bytes.
+    /// Panics if the body is longer than [`MAX_PACKET`].
     pub(crate) fn packet_with(
         &mut self,
         kind: PacketKind,
@@ -129,12 +128,12 @@ impl<'a> FrameWriter<'a> {
         }
     }
 
-    /// The bytes of all frames so far, and begins anew.
+    /// Returns the bytes of all frames so far, and empties the writer.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
-    /// Makes room for the headers of a long packet's other frames, moving the last piece first.
+    /// Makes space for the headers of a long packet's other frames, moving the last piece first.
     fn spread(&mut self, start: usize, length: usize, frames: usize) {
         self.out.resize(self.out.len() + (frames - 1) * HEADER, 0);
         for number in (1..frames).rev() {
@@ -155,12 +154,12 @@ impl<'a> FrameWriter<'a> {
     }
 }
 
-/// Puts packets together again from bytes that arrive in pieces of any length.
+/// Reassembles packets from bytes that arrive in pieces of any length.
 #[derive(Debug, Default)]
 pub(crate) struct FrameReader {
-    /// Of the frame that comes next.
+    /// The expected number of the next frame.
     due: FrameNumber,
-    /// Whether that is what the next frame says itself.
+    /// Whether the next frame may have any number.
     amid: bool,
     header: [u8; HEADER],
     header_length: usize,
@@ -168,23 +167,23 @@ pub(crate) struct FrameReader {
     frame: Option<FrameHeader>,
     /// The packet so far.
     body: Vec<u8>,
-    /// Where in `body` the frame being received begins.
+    /// The offset in `body` of the frame being received.
     frame_start: usize,
-    /// The kind of the packet that goes on with the next frame.
+    /// The kind of the packet that continues in the next frame.
     goes_on: Option<u8>,
     packets: VecDeque<Packet>,
-    /// Memory of a packet that nobody has kept, empty.
+    /// An empty, unshared buffer of an earlier packet, for reuse.
     spare: Option<Arc<Vec<u8>>>,
     failed: Option<LinkError>,
 }
 
 impl FrameReader {
-    /// A reader that begins amid a connection: the first frame may have any number.
+    /// Creates a reader that starts mid-connection: the first frame may have any number.
     pub(crate) fn amid() -> Self {
         Self { amid: true, ..Self::default() }
     }
 
-    /// Takes the next bytes received. After an error they are ignored.
+    /// Accepts the next received bytes. After an error they are ignored.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && self.failed.is_none() {
             let taken = match self.step(bytes) {
@@ -199,8 +198,8 @@ impl FrameReader {
         }
     }
 
-    /// Takes back a packet that was read: if it was short and nobody has kept its body, as is so
-    /// with every acknowledgement, its memory is for one to come.
+    /// Takes back a processed packet. Its buffer is reused if the packet was short and its body is
+    /// no longer shared, as with every acknowledgement.
     pub(crate) fn reuse(&mut self, packet: Packet) {
         let mut memory = packet.body;
         if let Some(body) = Arc::get_mut(&mut memory)
@@ -211,13 +210,13 @@ impl FrameReader {
         }
     }
 
-    /// Bytes of the packet being received.
+    /// Returns the number of bytes received of the current packet.
     pub(crate) fn unfinished(&self) -> usize {
         self.body.len()
     }
 
-    /// The next whole packet, if there is one. The error comes after all packets before it, and
-    /// then for ever.
+    /// Returns the next whole packet, if there is one. An error comes after all packets before it,
+    /// and then on every call.
     pub(crate) fn next_packet(&mut self) -> Result<Option<Packet>, LinkError> {
         match (self.packets.pop_front(), self.failed) {
             (Some(packet), _) => Ok(Some(packet)),
@@ -226,7 +225,7 @@ impl FrameReader {
         }
     }
 
-    /// Takes some of `bytes`, which is not empty: how many.
+    /// Consumes a prefix of `bytes`, which is not empty. Returns the length of the prefix.
     fn step(&mut self, bytes: &[u8]) -> Result<usize, LinkError> {
         let taken;
         if let Some(frame) = self.frame {
@@ -269,8 +268,8 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Looks at what is not to be believed before: whether this is the header of the frame that is
-    /// due, as it was sent.
+    /// Checks, before any field is used, that the header is intact and has the expected frame
+    /// number.
     fn check_header(&mut self) -> Result<(), LinkError> {
         if self.header[..2] != MAGIC.to_le_bytes() {
             return Err(LinkError::Magic);
@@ -306,7 +305,7 @@ impl FrameReader {
                 self.body.shrink_to_fit();
             }
             let mut body = self.spare.take().unwrap_or_default();
-            let memory = Arc::get_mut(&mut body).expect("nobody else knows of what is spare");
+            let memory = Arc::get_mut(&mut body).expect("a reused buffer is not shared");
             std::mem::swap(memory, &mut self.body);
             self.packets.push_back(Packet { kind, wall_ms: frame.wall_ms, body });
         }
@@ -351,7 +350,7 @@ impl FrameHeader {
     }
 }
 
-/// The checksum of the header's fields, and that of them and the body.
+/// Returns the checksum of the header's fields, and the checksum of the fields and the body.
 fn checksums(fields: &[u8], body: &[u8]) -> (u32, u32) {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     digest.update(fields);
@@ -389,7 +388,7 @@ mod tests {
         }
         assert_eq!(memory.len(), bodies.len());
         assert_eq!(memory[0], memory[1]);
-        assert_ne!(memory[1], memory[2], "somebody has kept that");
+        assert_ne!(memory[1], memory[2], "a shared body is not reused");
         assert_eq!((*kept[0]).as_slice(), &[2; 50]);
         assert!(reader.spare.is_some_and(|spare| spare.capacity() <= SHORT_BODY));
     }

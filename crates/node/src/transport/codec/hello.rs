@@ -1,4 +1,4 @@
-//! The first packet of either side of a link: who is there.
+//! The hello: the first packet of either side of a link, which identifies the sender.
 
 use flotilla_shard::{ClusterId, NodeId, StorageId};
 use serde::{Deserialize, Serialize};
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 use super::LinkError;
 use super::wire::{Reader, put_bytes};
 
-/// The latest version of the link's format that this code speaks.
+/// The latest version of the link's format that this code supports.
 pub(crate) const FORMAT: u16 = 13;
 
-/// The earliest one. Two nodes speak the latest that both know.
+/// The earliest supported version. Two nodes use the latest version that both support.
 pub(crate) const OLDEST_FORMAT: u16 = 13;
 
 /// The longest host name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 261;
 
-/// No node ever has more disks.
+/// The upper limit of a node's disk number.
 const DISKS_MAX: u64 = 1 << 24;
 
-/// Who is on this end of a link, and whom it believes on the other.
+/// The identity of the sender, and of the node that the sender expects at the other end.
 ///
-/// All integers have a fixed width, and the format comes first in every version of it. A later
-/// format adds fields at the end; whoever does not know them passes them over.
+/// All integers have a fixed width, and the format comes first in every version. A later format
+/// adds fields at the end; an older receiver skips them.
 ///
 /// | bytes | field | |
 /// |---|---|---|
-/// | 0..2 | format | u16, the latest that the sender speaks |
+/// | 0..2 | format | u16, the latest that the sender supports |
 /// | 2..4 | oldest_format | u16, the earliest |
-/// | 4 | purpose | u8: 0 turns, 1 snapshots, 2 introduction |
+/// | 4 | purpose | u8: 0 main, 1 snapshots, 2 introduction |
 /// | 5 | known level | u8 |
 /// | 6 | least level | u8 |
 /// | 7..15 | map_version | u64 |
@@ -50,92 +50,93 @@ const DISKS_MAX: u64 = 1 << 24;
 /// | | address, twin | bytes each, UTF-8 |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The latest version of the link's format that the sender speaks.
+    /// The latest version of the link's format that the sender supports.
     pub(crate) format: u16,
-    /// The earliest.
+    /// The earliest version that the sender supports.
     pub(crate) oldest_format: u16,
-    /// Which feature levels the sender's program and disk allow.
+    /// The feature levels that the sender's binary and disk allow.
     pub(crate) levels: Levels,
     /// The version of the newest cluster map that the sender knows; 0 before the founding.
     pub(crate) map_version: u64,
-    /// What the connection is for.
+    /// The purpose of the connection.
     pub(crate) purpose: Purpose,
-    /// Of the layout in force at the sender; node numbers compare only where these are equal.
+    /// The digest of the sender's layout; node numbers are comparable only if the digests are
+    /// equal.
     pub(crate) layout_digest: [u8; 32],
     /// The sender.
     pub(crate) from: NodeId,
-    /// Whom it believes to speak to.
+    /// The expected receiver.
     pub(crate) to: NodeId,
     /// The id of the sender's disk.
     pub(crate) storage_id: StorageId,
-    /// The boots of the sender's disk.
+    /// The number of boots of the sender's disk.
     pub(crate) incarnation: u64,
-    /// Random per boot: with the incarnation it names the boot.
+    /// A random number per boot; identifies the boot together with the incarnation.
     pub(crate) nonce: u64,
     /// The sender's lane.
     pub(crate) lane: u16,
-    /// The cluster it is a member of, once founded.
+    /// The sender's cluster, once founded.
     pub(crate) cluster: Option<ClusterId>,
     /// The sender's cluster port, 0 if off.
     pub(crate) cluster_port: u16,
     /// The sender's HTTP port, 0 if off.
     pub(crate) http_port: u16,
-    /// Which of the sender's disks this is: 0 is the one it was founded with, and each that takes
-    /// the place of another has a higher number.
+    /// The number of the sender's disk: 0 is the disk from the founding, and each replacement has a
+    /// higher number.
     pub(crate) disk: u64,
-    /// What the sender knows of the receiver, once founded.
+    /// The receiver's newest disk as the sender knows it, once founded.
     pub(crate) known: Option<KnownDisk>,
-    /// Where the sender is reached in this boot, `host:port`.
+    /// The sender's address in this boot, `host:port`.
     pub(crate) address: String,
-    /// Where another process runs with the receiver's disk; empty if none does.
+    /// The address of another process that runs with the receiver's disk; empty if there is none.
     pub(crate) twin: String,
 }
 
-/// What a node says of feature levels.
+/// The feature levels of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Levels {
-    /// The highest that its program knows. It knows the one below too.
+    /// The highest level that the binary supports. The binary also supports the level below.
     pub(crate) known: u8,
-    /// Its disk durably takes no program that knows less than this one.
+    /// The durable minimum level: the disk rejects binaries below this level.
     pub(crate) least: u8,
 }
 
 /// The newest disk of a node, as one of its peers knows it (P4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownDisk {
-    /// Its number.
+    /// The disk's number.
     pub(crate) number: u64,
-    /// Its id.
+    /// The disk's id.
     pub(crate) storage_id: StorageId,
-    /// Whether a link with it is up right now.
+    /// Whether a link with the disk is up right now.
     pub(crate) alive: bool,
-    /// Whether a shard with a voter on it may be without a leader: as long as that is so, no other
-    /// disk can take its place.
+    /// Whether a shard with a voter on the disk may have no leader: meanwhile no other disk can
+    /// replace this disk.
     pub(crate) needed: bool,
-    /// The newest that was seen of it.
+    /// The latest observed position of the disk.
     pub(crate) seen: Option<Sighting>,
 }
 
-/// The newest that a node has seen of a peer's disk.
+/// The latest position of a peer's disk that a node has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sighting {
-    /// Of its latest boot.
+    /// The incarnation of the disk's latest boot.
     pub(crate) incarnation: u64,
-    /// Of that boot.
+    /// The nonce of that boot.
     pub(crate) nonce: u64,
-    /// It said in that boot that its log was durable up to this frame.
+    /// The last log frame that the peer reported as durable in that boot.
     pub(crate) durable_through: u64,
-    /// The highest of these of all boots before.
+    /// The highest such frame of all earlier boots.
     pub(crate) earlier: u64,
 }
 
-/// What a link is for.
+/// The purpose of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
-    /// What a turn has for a peer: everything but snapshots.
+    /// The packets of each turn: everything but snapshots.
     Turns,
-    /// Snapshots, which must not hold up the turns (P15).
+    /// Snapshots, which must not delay the other packets (P15).
     Snapshots,
     /// Hellos and directories only, with whichever node is at an address (P21).
     Introduction,
@@ -175,8 +176,8 @@ impl Hello {
         put_bytes(out, self.twin.as_bytes());
     }
 
-    /// Reads the body of a packet. That there is no format that both sides speak is an error of its
-    /// own.
+    /// Reads the body of a packet. Fails with [`LinkError::Format`] if the two sides have no common
+    /// format.
     pub(crate) fn decode(body: &[u8]) -> Result<Self, LinkError> {
         let mut reader = Reader::new(body);
         let format = u16::from_le_bytes(reader.array("format")?);
@@ -215,7 +216,7 @@ impl Hello {
             disk: u64::from_le_bytes(reader.array("disk")?),
             known: known(&mut reader)?,
             address: address(&mut reader, "address")?,
-            twin: address(&mut reader, "address of the twin")?,
+            twin: address(&mut reader, "address of the duplicate")?,
         };
         if format <= FORMAT {
             reader.finish()?;
@@ -262,12 +263,12 @@ fn known(reader: &mut Reader<'_>) -> Result<Option<KnownDisk>, LinkError> {
     let mut known = KnownDisk {
         number: u64::from_le_bytes(reader.array("number of the known disk")?),
         storage_id: StorageId(reader.array("id of the known disk")?),
-        alive: reader.flag("life of the known disk")?,
-        needed: reader.flag("need of the known disk")?,
+        alive: reader.flag("alive flag of the known disk")?,
+        needed: reader.flag("needed flag of the known disk")?,
         seen: None,
     };
-    if reader.flag("sighting")? {
-        let mut number = || reader.array("sighting").map(u64::from_le_bytes);
+    if reader.flag("disk position")? {
+        let mut number = || reader.array("disk position").map(u64::from_le_bytes);
         known.seen = Some(Sighting {
             incarnation: number()?,
             nonce: number()?,

@@ -1,4 +1,4 @@
-//! What must hold of any bytes that a link receives, for the tests and for the fuzz targets.
+//! Properties that hold for any bytes received on a link, for the tests and the fuzz targets.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use super::{
     decode_raft, put_bell, put_channel,
 };
 
-/// Frames made of one input, at most: each may be long.
+/// The maximum number of frames made of one input: each may be long.
 const FRAMES_MAX: usize = 6;
-/// Pieces that one input is cut into, at most.
+/// The maximum number of pieces that one input is cut into.
 const PIECES_MAX: usize = 2_048;
 
-/// The packets and the error that come of bytes which arrive in pieces of this size.
+/// Returns the packets and the error from bytes that arrive in pieces of this size.
 fn read(bytes: &[u8], piece: usize) -> (Vec<Packet>, Option<LinkError>) {
     read_on(FrameReader::default(), bytes, piece)
 }
@@ -46,14 +46,14 @@ fn read_on(
 fn is_read_alike(bytes: &[u8], piece: usize) -> (Vec<Packet>, Option<LinkError>) {
     let piece = piece.max(bytes.len().div_ceil(PIECES_MAX));
     let whole = read(bytes, bytes.len().max(1));
-    assert_eq!(whole, read(bytes, piece), "pieces of {piece} bytes give something else");
+    assert_eq!(whole, read(bytes, piece), "pieces of {piece} bytes give another result");
     whole
 }
 
-/// The numbers that an input is made of; zeros after its end.
+/// An input read as numbers; zeros after its end.
 struct Numbers<'a> {
     bytes: std::slice::Iter<'a, u8>,
-    /// Whether a long length may come: one is enough, and takes its time.
+    /// Whether a long length may still come: one is enough, and is slow.
     long: bool,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Numbers<'a> {
         self.bytes.next().copied().unwrap_or(0)
     }
 
-    /// A length: mostly short, now and then about as long as a frame's body can be.
+    /// Returns a length: mostly short, sometimes near the maximum of a frame's body.
     fn length(&mut self) -> usize {
         let (kind, number) = (self.next(), usize::from(self.next()));
         if kind < 254 || !std::mem::take(&mut self.long) {
@@ -81,9 +81,9 @@ impl<'a> Numbers<'a> {
     }
 }
 
-/// Packets are the same however their bytes are cut, of noise, of frames with the right checksum
-/// and anything else wrong, and of what this code writes, which is read back as it was, up to the
-/// first frame that is not in its turn.
+/// Checks that packets do not depend on how their bytes are split: for noise, for frames with valid
+/// checksums and wrong fields, and for written frames. Written frames are read back unchanged, up
+/// to the first frame that is out of order.
 pub(crate) fn frames(input: &[u8]) {
     let Some((&first, bytes)) = input.split_first() else { return };
     let piece = usize::from(first) + 1;
@@ -107,11 +107,11 @@ fn forged(bytes: &[u8], piece: usize) {
     }
     let (packets, error) = is_read_alike(&stream, piece);
     let received: usize = packets.iter().map(|packet| packet.body.len()).sum();
-    assert!(received <= stream.len(), "packets are made of what was received");
+    assert!(received <= stream.len(), "packets are made of received bytes");
     assert!(packets.len() <= FRAMES_MAX, "no packet without a frame: {error:?}");
 }
 
-/// The frame of this number with the right checksums and whatever else.
+/// Returns a frame with this number, valid checksums, and arbitrary other fields.
 pub(crate) fn forged_frame(number: u32, kind: u8, flags: u8, body: &[u8]) -> Vec<u8> {
     let mut number = FrameNumber(number);
     let mut writer = FrameWriter::new(&mut number);
@@ -122,7 +122,7 @@ pub(crate) fn forged_frame(number: u32, kind: u8, flags: u8, body: &[u8]) -> Vec
     bytes
 }
 
-/// Makes the checksums of the frame of this number right, whatever its header says.
+/// Sets valid checksums for the frame of this number, whatever its header says.
 pub(crate) fn seal_forged(number: u32, bytes: &mut [u8]) {
     let crc = |bytes: &[u8]| crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32;
     let head = crc(&bytes[..16]) ^ number;
@@ -131,7 +131,7 @@ pub(crate) fn seal_forged(number: u32, bytes: &mut [u8]) {
     bytes[20..24].copy_from_slice(&whole.to_le_bytes());
 }
 
-/// How many kinds of packets there are.
+/// The number of packet kinds.
 const KINDS: u8 = 15;
 
 fn written(bytes: &[u8], piece: usize) {
@@ -144,7 +144,7 @@ fn written(bytes: &[u8], piece: usize) {
             break;
         }
         let kind =
-            PacketKind::from_byte(numbers.next() % KINDS + 1).expect("there are so many kinds");
+            PacketKind::from_byte(numbers.next() % KINDS + 1).expect("the kind is in range");
         let wall_ms = u64::from(numbers.next()) << 40;
         let fill = numbers.next();
         let body: Vec<u8> = (0..numbers.length()).map(|at| fill.wrapping_add(at as u8)).collect();
@@ -152,10 +152,10 @@ fn written(bytes: &[u8], piece: usize) {
         expected.push(Packet { kind, wall_ms, body: Arc::new(body) });
     }
     let read = is_read_alike(&writer.take(), piece);
-    assert_eq!(read, (expected, None), "what was written is read back");
+    assert_eq!(read, (expected, None), "written packets are read back");
 }
 
-/// One frame is lost, comes twice, or changes places with another.
+/// Checks that a lost, repeated or reordered frame is detected.
 fn out_of_turn(bytes: &[u8], piece: usize) {
     let mut numbers = Numbers::of(bytes);
     let (fault, place, other) = (numbers.next() % 3, numbers.next(), numbers.next());
@@ -168,7 +168,7 @@ fn out_of_turn(bytes: &[u8], piece: usize) {
             writer.take()
         })
         .collect();
-    // Not the first: who reads learns from it where this row begins.
+    // Not the first frame: the reader takes the initial number from that frame.
     let place = 1 + usize::from(place) % (FRAMES_MAX - 2);
     let other = place + 1 + usize::from(other) % (FRAMES_MAX - 1 - place);
     let wrong_at = match fault {
@@ -189,20 +189,20 @@ fn out_of_turn(bytes: &[u8], piece: usize) {
     let piece = piece.max(row.len().div_ceil(PIECES_MAX));
     for size in [row.len(), piece] {
         let (packets, error) = read_on(FrameReader::amid(), &row, size);
-        assert_eq!(packets.len(), wrong_at, "what comes in its turn is taken, and no more");
+        assert_eq!(packets.len(), wrong_at, "only frames in order are accepted");
         assert!(matches!(error, Some(LinkError::Turn { .. })), "{error:?}");
     }
 }
 
-/// A packet that is understood is written again with the same bytes: there is one way to say a
-/// thing. The first byte is the kind of the packet, the others are its body.
+/// Checks that a decoded packet encodes to the same bytes: the encoding is unique. The first byte
+/// of `input` is the kind of the packet, the others are its body.
 pub(crate) fn packets(input: &[u8]) {
     let Some((&first, body)) = input.split_first() else { return };
     let mut again = Vec::new();
     let understood = match PacketKind::from_byte(first % KINDS + 1)
-        .expect("there are so many kinds")
+        .expect("the kind is in range")
     {
-        // Of that of a later format some is passed over.
+        // The extra fields of a later format are skipped.
         PacketKind::Hello => match Hello::decode(body) {
             Ok(hello) if hello.format > FORMAT => return,
             hello => hello.map(|hello| hello.encode(&mut again)),
@@ -254,38 +254,38 @@ pub(crate) fn packets(input: &[u8]) {
         PacketKind::Admitted => Admitted::decode(body).map(|admitted| admitted.encode(&mut again)),
     };
     if understood.is_ok() {
-        assert_eq!(again, body, "what was understood is written in the same way");
+        assert_eq!(again, body, "a decoded packet encodes to the same bytes");
     }
 }
 
-/// The founding's JSON can be written in many ways, but says one thing.
+/// Checks the round trip of a founding message by value, since its JSON has many encodings.
 fn founding(body: &[u8]) {
     if let Ok(message) = FoundingMessage::decode(body) {
         let mut again = Vec::new();
         message.encode(&mut again);
-        assert_eq!(FoundingMessage::decode(&again), Ok(message), "it says the same again");
+        assert_eq!(FoundingMessage::decode(&again), Ok(message), "the round trip is equal");
     }
 }
 
-/// So can that of a map.
+/// Checks the round trip of a map update by value, for the same reason.
 fn map_news(body: &[u8]) {
     if let Ok(news) = MapNews::decode(body) {
         let mut again = Vec::new();
         news.encode(&mut again);
-        assert_eq!(MapNews::decode(&again), Ok(news), "it says the same again");
+        assert_eq!(MapNews::decode(&again), Ok(news), "the round trip is equal");
     }
 }
 
-/// The same holds for the JSON of a control message.
+/// Checks the round trip of a control message by value, for the same reason.
 fn control(body: &[u8]) {
     if let Ok(message) = super::Control::decode(body) {
         let mut again = Vec::new();
         message.encode(&mut again);
-        assert_eq!(super::Control::decode(&again), Ok(message), "it says the same again");
+        assert_eq!(super::Control::decode(&again), Ok(message), "the round trip is equal");
     }
 }
 
-/// What a leader looks at next in a forwarded request.
+/// Parses a forwarded request as a leader would.
 fn look_into(request: &Request<'_>) {
     match request {
         Request::Writes { chunk: bytes, .. } => {

@@ -1,12 +1,11 @@
-//! What nodes tell each other of the cluster map, and of a raise of its feature level.
+//! Updates between nodes on the cluster map, and on an upgrade of its feature level.
 
 use flotilla_shard::ClusterMap;
 
 use super::LinkError;
 use super::wire::{Reader, put_number};
 
-/// What the sender knows of the cluster map and does about its level. Sent when a link comes up and
-/// whenever it changes.
+/// The sender's map version and upgrade state. Sent when a link comes up and on every change.
 ///
 /// | field | |
 /// |---|---|
@@ -20,15 +19,14 @@ use super::wire::{Reader, put_number};
 pub(crate) struct MapNews {
     /// The version of the newest map that the sender knows.
     pub(crate) version: u64,
-    /// The sender's disk durably takes no program that knows less than this level.
+    /// The sender's durable minimum level: its disk rejects binaries below this level.
     pub(crate) least: u8,
-    /// An operator wants the cluster at this level; 0 if none has said so lately.
+    /// The level that an operator has requested recently; 0 if there is no request.
     pub(crate) wished: u8,
-    /// The sender leads meta, and asks the receiver never to run a program below this level again;
-    /// 0 if it asks nothing.
+    /// From meta's leader: the minimum level that the receiver must require of binaries from now
+    /// on; otherwise 0.
     pub(crate) asked: u8,
-    /// The sender leads meta, and raises nothing before this node is there and has answered; 0 if
-    /// it waits for nobody.
+    /// From meta's leader: the node that must be up and answer before the level rises; otherwise 0.
     pub(crate) waits_for: u32,
     /// The map, for a receiver that is behind.
     pub(crate) map: Option<ClusterMap>,
@@ -49,8 +47,8 @@ impl MapNews {
         let mut news = Self {
             version: reader.number("version of the cluster map")?,
             least: reader.byte("least level")?,
-            wished: reader.byte("wished level")?,
-            asked: reader.byte("asked level")?,
+            wished: reader.byte("requested level")?,
+            asked: reader.byte("required level")?,
             waits_for: reader.small("node that is waited for")?,
             map: None,
         };

@@ -1,9 +1,9 @@
-//! Messages of channels, and how many clients listen where.
+//! Pub/sub between nodes: published messages, and the subscriber counts of each node.
 
 use super::LinkError;
 use super::wire::{Reader, put_bytes, put_number};
 
-/// What clients listen to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Topic {
@@ -11,32 +11,32 @@ pub(crate) enum Topic {
     Channel = 1,
     /// All channels whose names match a pattern.
     Pattern = 2,
-    /// A shard channel, which is another one than the channel of the same name.
+    /// A shard channel, which is distinct from the channel of the same name.
     ShardChannel = 3,
 }
 
-/// One piece of news about channels.
+/// One pub/sub update.
 ///
 /// | field | |
 /// |---|---|
-/// | verb | u8: 1 message, 2 listeners, 3 anew, 4 wish |
+/// | verb | u8: 1 message, 2 subscribers, 3 reset, 4 request counts |
 /// | topic | u8: 1 channel, 2 pattern, 3 shard channel |
 /// | name | bytes |
-/// | message | bytes, behind 1 |
-/// | how many | number, behind 2 |
+/// | message | bytes, after 1 |
+/// | subscribers | number, after 2 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelNews<'a> {
-    /// Somebody has said this.
+    /// A published message.
     Message(&'a [u8]),
-    /// So many clients of the sender listen now.
+    /// The sender's current number of subscribers.
     Listeners(u64),
-    /// What was said of listeners is void. All of them follow. This is about no name.
+    /// Discards all earlier subscriber counts; the current counts follow. The name is unused.
     Anew,
-    /// Whoever receives this is to say who listens. It is about no name.
+    /// Requests the receiver's subscriber counts. The name is unused.
     Wish,
 }
 
-/// The same with what it is about.
+/// An update with its topic and name.
 pub(crate) type ChannelItem<'a> = (Topic, &'a [u8], ChannelNews<'a>);
 
 /// Appends an item to the body of a packet.
@@ -61,7 +61,7 @@ pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, news): ChannelItem<'_
 pub(crate) struct ChannelItems<'a>(Reader<'a>);
 
 impl<'a> ChannelItems<'a> {
-    /// Those of this body.
+    /// Reads `body`.
     pub(crate) fn new(body: &'a [u8]) -> Self {
         Self(Reader::new(body))
     }
@@ -78,7 +78,7 @@ impl<'a> ChannelItems<'a> {
         let name = reader.bytes("name of a channel")?;
         let news = match verb {
             1 if topic != Topic::Pattern => ChannelNews::Message(reader.bytes("message")?),
-            2 => ChannelNews::Listeners(reader.number("listeners")?),
+            2 => ChannelNews::Listeners(reader.number("subscribers")?),
             3 => ChannelNews::Anew,
             4 => ChannelNews::Wish,
             _ => return Err(LinkError::Value { field: "verb about a channel" }),

@@ -1,4 +1,4 @@
-//! Packets, their kinds, and the claims of leadership.
+//! Packets, their kinds, and leader announcements.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use flotilla_shard::ShardId;
 use super::LinkError;
 use super::wire::{Reader, put_number};
 
-/// What a packet is about.
+/// The kind of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum PacketKind {
@@ -16,21 +16,21 @@ pub(crate) enum PacketKind {
     Hello = 1,
     /// A [`super::FoundingMessage`].
     Founding = 2,
-    /// [`Claims`].
+    /// A [`Claims`].
     Claims = 3,
     /// Messages between replicas.
     Raft = 4,
     /// Forwarded commands.
     Requests = 5,
-    /// What became of forwarded commands.
+    /// The outcomes of forwarded commands.
     Replies = 6,
     /// A chunk of a snapshot.
     Snapshot = 7,
     /// The answer to a chunk of a snapshot.
     SnapshotReply = 8,
-    /// An [`super::Asking`].
+    /// A [`super::Asking`].
     Asking = 9,
-    /// An [`super::Admitted`].
+    /// A [`super::Admitted`].
     Admitted = 10,
     /// [`super::MapNews`].
     Map = 11,
@@ -45,7 +45,7 @@ pub(crate) enum PacketKind {
 }
 
 impl PacketKind {
-    /// The kind with this number, if there is one.
+    /// Returns the kind with this number, if there is one.
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
         let kind = match byte {
             1 => Self::Hello,
@@ -72,24 +72,24 @@ impl PacketKind {
 /// A packet as received: whole, and with the right checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Packet {
-    /// What it is about.
+    /// The packet's kind.
     pub(crate) kind: PacketKind,
     /// The sender's wall clock when it made the packet, milliseconds since 1970.
     pub(crate) wall_ms: u64,
-    /// Its content, shared with the log entries that were in it.
+    /// The packet's content, shared with the log entries in the packet.
     pub(crate) body: Arc<Vec<u8>>,
 }
 
-/// How much there is of something before commands that take more of it are refused.
+/// The free capacity of a resource, before commands that need more of the resource are refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Room {
-    /// Enough.
+    /// Enough capacity.
     #[default]
     Ample = 0,
-    /// Little.
+    /// Little capacity.
     Tight = 1,
-    /// None: what is left is for deletes.
+    /// No capacity: the remainder is reserved for deletes.
     Full = 2,
 }
 
@@ -104,37 +104,38 @@ impl Room {
     }
 }
 
-/// The room for growth at a node.
+/// The free capacity of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rooms {
-    /// Of its disk.
+    /// The free disk space.
     pub(crate) disk: Room,
-    /// Of its memory.
+    /// The free memory.
     pub(crate) memory: Room,
 }
 
-/// Which shards the sender leads, one half of what makes contact with a leader (P10), and how much
-/// room it has.
+/// A leader announcement: the shards that the sender leads, which is one half of contact with a
+/// leader (P10), and the sender's free capacity.
 ///
 /// | field | |
 /// |---|---|
 /// | generation | number |
 /// | fit to lead | flag |
-/// | room of the disk, then of the memory | a byte each: 0 ample, 1 tight, 2 full |
-/// | place | u64, which file system the sender's data is on; 0 if that is not known |
+/// | free disk space, then free memory | a byte each: 0 ample, 1 tight, 2 full |
+/// | place | u64, the id of the sender's file system; 0 if unknown |
 /// | then until the end: shard | number, at most 32 bits, ascending |
 /// | term | number |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claims {
-    /// Counts the sender's lists in this boot; a later list replaces an earlier one.
+    /// The number of this announcement in the sender's boot; a later one replaces an earlier one.
     pub(crate) generation: u64,
-    /// Whether the sender could lead others as well: its tables are loaded, its disk has room.
+    /// Whether the sender could lead more shards: its tables are loaded, its disk has free space.
     pub(crate) fit: bool,
-    /// Its room for growth.
+    /// The sender's free capacity.
     pub(crate) rooms: Rooms,
-    /// The same for all nodes whose data is on one file system; 0 if that is not known.
+    /// The id of the file system with the sender's data, equal for nodes that share it; 0 if
+    /// unknown.
     pub(crate) place: u64,
-    /// Each shard led and the term it is led in, ascending by shard.
+    /// Each shard that the sender leads, with its term, ascending by shard.
     pub(crate) leads: Vec<(ShardId, Term)>,
 }
 
@@ -153,18 +154,18 @@ impl Claims {
     /// Reads the body of a packet.
     pub(crate) fn decode(body: &[u8]) -> Result<Self, LinkError> {
         let mut reader = Reader::new(body);
-        let generation = reader.number("claims' generation")?;
+        let generation = reader.number("announcement's generation")?;
         let fit = reader.flag("fitness to lead")?;
-        let disk = Room::decode(&mut reader, "room of the disk")?;
-        let memory = Room::decode(&mut reader, "room of the memory")?;
-        let place = u64::from_le_bytes(reader.array("place of the data")?);
+        let disk = Room::decode(&mut reader, "free disk space")?;
+        let memory = Room::decode(&mut reader, "free memory")?;
+        let place = u64::from_le_bytes(reader.array("file system id")?);
         let mut leads: Vec<(ShardId, Term)> = Vec::new();
         while !reader.is_empty() {
-            let shard = ShardId(reader.small("claimed shard")?);
+            let shard = ShardId(reader.small("announced shard")?);
             if leads.last().is_some_and(|&(last, _)| last >= shard) {
-                return Err(LinkError::Value { field: "order of claimed shards" });
+                return Err(LinkError::Value { field: "order of announced shards" });
             }
-            leads.push((shard, Term(reader.number("claimed term")?)));
+            leads.push((shard, Term(reader.number("announced term")?)));
         }
         Ok(Self { generation, fit, rooms: Rooms { disk, memory }, place, leads })
     }

@@ -1,8 +1,8 @@
 //! Messages between replicas.
 //!
 //! The body begins with a number: every frame of the sender's log up to this one is durable (P4).
-//! Then comes a row of messages until its end. Each begins with
-//! `shard, from, to, term: numbers, tag: u8`, and goes on by its tag:
+//! Messages follow until the end of the body. Each message begins with
+//! `shard, from, to, term: numbers, tag: u8`, and continues according to its tag:
 //!
 //! | tag | message | fields |
 //! |---|---|---|
@@ -21,8 +21,8 @@
 //! | 13 | FetchSnapshot | least index: number |
 //!
 //! An entry is `term: number, kind: u8 (0 empty, 1 normal, 2 configuration), payload: bytes`; its
-//! index follows from its place. A payload that was received is a view into the packet, which is
-//! therefore kept while any of its entries is.
+//! index follows from its position. A received payload is a view into the packet, which therefore
+//! stays in memory as long as any of its entries.
 
 use std::sync::Arc;
 
@@ -49,9 +49,9 @@ const FETCH_ENTRIES: u8 = 11;
 const FETCHED_ENTRIES: u8 = 12;
 const FETCH_SNAPSHOT: u8 = 13;
 
-/// Term, kind and the length of the payload take at least so many bytes.
+/// The minimum size of an entry's term, kind and payload length, bytes.
 const MIN_ENTRY: usize = 3;
-/// What an entry or a message has besides payloads, about: few of its numbers are long.
+/// The approximate size of an entry or a message without payloads: few of its numbers are long.
 const HEAD_BYTES: usize = 32;
 
 /// Appends messages to the body of a packet.
@@ -131,7 +131,7 @@ impl<'a> RaftEncoder<'a> {
     }
 }
 
-/// About how many bytes [`RaftEncoder::push`] makes of a message.
+/// Estimates the number of bytes that [`RaftEncoder::push`] writes for a message.
 pub(crate) fn length_of(message: &Message) -> usize {
     let entries = match &message.body {
         Body::AppendEntries { entries, .. } | Body::FetchedEntries { entries, .. } => &entries[..],
@@ -160,17 +160,17 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_bytes(out, entry.payload.bytes());
 }
 
-/// Appends the beginning of a packet's body; a row of messages follows.
+/// Appends the beginning of a packet's body; the messages follow.
 pub(crate) fn begin_raft(out: &mut Vec<u8>, durable_through: u64) {
     put_number(out, durable_through);
 }
 
-/// What a packet between replicas says.
+/// The content of a packet between replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RaftPacket {
     /// Every frame of the sender's log up to this one is durable.
     pub(crate) durable_through: u64,
-    /// In order; most packets have one.
+    /// The messages, in order; most packets have one.
     pub(crate) messages: SmallVec<[(ShardId, Message); 1]>,
 }
 
@@ -292,7 +292,7 @@ impl Decoder<'_> {
         };
         let length = self.reader.bytes("payload of an entry")?.len();
         let end = self.reader.position();
-        // A view of nothing would keep the packet for nothing.
+        // An empty view would keep the packet in memory needlessly.
         let payload = match length {
             0 => Payload::default(),
             _ => Payload::view(self.block, end - length..end),

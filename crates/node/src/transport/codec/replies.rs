@@ -1,6 +1,6 @@
-//! What became of forwarded commands, in the order the leader settled them (P7, P8).
+//! The outcomes of forwarded commands, in the order in which the leader completed them (P7, P8).
 //!
-//! The body is a row of items until its end:
+//! The body is a sequence of items:
 //!
 //! | tag | item | fields |
 //! |---|---|---|
@@ -27,81 +27,82 @@ const REFUSED: u8 = 6;
 /// One answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
-    /// A write is settled.
+    /// A write is completed.
     Written {
-        /// By which shard.
+        /// The shard.
         shard: ShardId,
-        /// The stream's epoch in which it was sent.
+        /// The request queue's epoch in which the write was sent.
         epoch: u64,
-        /// Its number in the stream.
+        /// The write's sequence number in the queue.
         seq: u64,
-        /// How it ended.
+        /// The outcome.
         outcome: WriteOutcome<'a>,
     },
-    /// A read is settled.
+    /// A read is completed.
     Read {
-        /// By which shard.
+        /// The shard.
         shard: ShardId,
-        /// The stream's epoch in which it was sent.
+        /// The request queue's epoch in which the read was sent.
         epoch: u64,
-        /// The origin's name for it.
+        /// The origin's id for the read.
         read_id: u64,
-        /// How it ended.
+        /// The outcome.
         outcome: ReadOutcome<'a>,
     },
-    /// Every write of this stream's epoch from `from_seq` on, and all its unanswered reads, were
-    /// not and will not be taken.
+    /// Every write of this epoch of the request queue from `from_seq` on, and all unanswered reads
+    /// of the epoch, were not and will not be accepted.
     Refused {
-        /// By which shard's replica.
+        /// The shard.
         shard: ShardId,
-        /// The stream's epoch.
+        /// The request queue's epoch.
         epoch: u64,
         /// The first number refused.
         from_seq: u64,
-        /// Why.
+        /// The reason for the refusal.
         reason: RefusalReason,
         /// The leader, as far as the refusing node knows.
         leader: Option<NodeId>,
-        /// The term of that knowledge.
+        /// The term of that leader.
         term: Term,
     },
 }
 
-/// How a write that was taken ended.
+/// The outcome of an accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteOutcome<'a> {
-    /// Applied, now or by an earlier attempt: its reply.
+    /// Applied, now or by an earlier attempt: the write's reply.
     Reply(&'a [u8]),
-    /// Void: the shard does not own the slot in that generation.
+    /// Skipped: the shard does not own the slot in that generation.
     NotOwner,
-    /// Void: the origin's boot is fenced.
+    /// Skipped: the origin's boot is fenced.
     Fenced {
-        /// The lowest incarnation of that node that the shard still takes.
+        /// The lowest incarnation of that node that the shard still accepts.
         min_incarnation: u64,
     },
 }
 
-/// How a read that was taken ended.
+/// The outcome of an accepted read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadOutcome<'a> {
-    /// Its reply.
+    /// The read's reply.
     Reply(&'a [u8]),
-    /// Not served: ask again.
+    /// Not served: the origin must retry.
     Refused,
 }
 
-/// Why a stream's epoch was refused.
+/// The reason why an epoch of a request queue was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RefusalReason {
     /// The node does not lead the shard.
     NotLeader,
     /// The leader has too much in flight; try again later.
     Busy,
-    /// The leader misses something earlier of the stream: begin a new epoch.
+    /// The leader lacks earlier requests of the queue: begin a new epoch.
     Behind,
-    /// The leader's disk is full: no write is taken before there is room.
+    /// The leader's disk is full: the leader accepts no writes until space is free.
     NoRoom,
-    /// The leader's table is being loaded, which takes longer; nothing of it waits there.
+    /// The leader is loading its table, which takes long; the leader has queued none of the
+    /// requests.
     Loading,
 }
 

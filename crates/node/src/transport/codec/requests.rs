@@ -1,15 +1,15 @@
-//! Commands forwarded to the leader of their shard, in the order the origin took them (P7, P8).
+//! Commands forwarded to the leader of their shard, in the order the origin accepted them (P7, P8).
 //!
-//! The body is a row of items until its end:
+//! The body is a sequence of items:
 //!
 //! | tag | item | fields |
 //! |---|---|---|
-//! | 1 | writes | shard: number, chunk: bytes |
+//! | 1 | writes | shard: number, batch: bytes |
 //! | 2 | read | shard, epoch, read id, slot, generation: numbers |
 //! | | | after writes: flag, joined and sender: byte, command: bytes |
-//! | 3 | word | shard, replica, term: numbers |
+//! | 3 | confirming term | shard, replica, term: numbers |
 //!
-//! Chunks and commands are opaque here: what is in them is the key-value machine's business.
+//! Batches and commands are opaque here: only the key-value machine interprets them.
 
 use flotilla_kv::WHOLE_SHARD;
 use flotilla_raft::{ReplicaId, Term};
@@ -25,50 +25,51 @@ const WORD: u8 = 3;
 /// One forwarded item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request<'a> {
-    /// Numbered writes of the origin's stream to a shard.
+    /// A batch of numbered writes from the origin's request queue for a shard.
     Writes {
-        /// To which shard.
+        /// The shard.
         shard: ShardId,
-        /// Stream epoch, numbers and commands, as they will stand in the log.
+        /// The queue's epoch, sequence numbers and commands, encoded as in the log.
         chunk: &'a [u8],
     },
     /// A read.
     Read {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// The stream's epoch it belongs to.
+        /// The request queue's epoch.
         epoch: u64,
-        /// The origin's name for it.
+        /// The origin's id for the read.
         read_id: u64,
         /// The slot read, or [`WHOLE_SHARD`].
         slot: u16,
         /// The ownership generation of that slot that the origin knows.
         generation: u32,
-        /// Whether its connection has earlier writes in this stream, which it must see.
+        /// Whether the read's connection has earlier writes in this queue, which the read must see.
         after_writes: bool,
         /// Whether the next item is a part of the same command, to be read at the same moment.
         joined: bool,
-        /// A number below 128 that stands for its connection.
+        /// A number below 128 that stands for the read's connection.
         sender: u8,
         /// The command.
         command: &'a [u8],
     },
-    /// What the origin's replica of a shard has to say for the reads that follow in this packet.
+    /// The confirming term of the origin's replica of a shard, for the following reads in this
+    /// packet.
     Word {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// What it says.
+        /// The replica and its term.
         word: Word,
     },
 }
 
-/// A replica's word that it was in this term when its node had certain reads: it may confirm the
-/// leader (P6).
+/// The term that a replica was in after its node had received certain reads. This term may confirm
+/// the leader (P6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
-    /// Who says it.
+    /// The confirming replica.
     pub(crate) replica: ReplicaId,
-    /// Its term.
+    /// The replica's term.
     pub(crate) term: Term,
 }
 
@@ -155,7 +156,7 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
     let tag = reader.byte("kind of request")?;
     let shard = ShardId(reader.small("shard of a request")?);
     match tag {
-        WRITES => Ok(Request::Writes { shard, chunk: reader.bytes("chunk of writes")? }),
+        WRITES => Ok(Request::Writes { shard, chunk: reader.bytes("batch of writes")? }),
         READ => {
             let (epoch, read_id) =
                 (reader.number("epoch of a read")?, reader.number("id of a read")?);
@@ -181,8 +182,8 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
             })
         }
         WORD => {
-            let replica = ReplicaId(reader.number("replica that gives its word")?);
-            let term = Term(reader.number("term of a word")?);
+            let replica = ReplicaId(reader.number("confirming replica")?);
+            let term = Term(reader.number("confirming term")?);
             Ok(Request::Word { shard, word: Word { replica, term } })
         }
         _ => Err(LinkError::Value { field: "kind of request" }),

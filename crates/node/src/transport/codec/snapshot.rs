@@ -1,4 +1,4 @@
-//! Snapshots between nodes: chunk by chunk on a link of their own, a few at a time unanswered.
+//! Snapshot transfer between nodes: chunk by chunk on a separate link, with a few chunks in flight.
 //!
 //! [`Snapshot`]:
 //!
@@ -6,7 +6,7 @@
 //! |---|---|
 //! | shard, from replica, to replica, term | numbers |
 //! | index, term of index | numbers |
-//! | voters, outgoing, learners | each a count and so many numbers, ascending |
+//! | voters, outgoing, learners | each a count and that many numbers, ascending |
 //! | retired, lease | numbers: the highest id that is a member no more; µs |
 //! | digest | u64, little-endian: of the whole snapshot file |
 //! | chunk number | number, at most 32 bits |
@@ -19,10 +19,10 @@
 //! | field | |
 //! |---|---|
 //! | shard, to replica, index, chunk number | numbers |
-//! | outcome | u8: 1 next, 2 durable, 3 refused |
+//! | outcome | u8: 1 next, 2 durable, 3 refused, 4 busy |
 //!
-//! The first chunk goes alone. Its answer names the next one wanted, which is a later one where
-//! part of the same file has come before: over a link that broke, or from a leader before this one.
+//! The first chunk is sent alone. Its reply names the next chunk wanted, which is a later chunk if
+//! part of the same file has arrived before: over a link that broke, or from an earlier leader.
 
 use flotilla_raft::{Configuration, Index, ReplicaId, SnapshotMeta, Term};
 use flotilla_shard::{SLOTS, ShardId, Slot};
@@ -33,58 +33,58 @@ use super::wire::{Reader, put_number};
 /// One chunk of a leader's snapshot, or its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot<'a> {
-    /// Of which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
     /// The leader's replica.
     pub(crate) from_replica: ReplicaId,
-    /// Whom it is for.
+    /// The receiving replica.
     pub(crate) to_replica: ReplicaId,
     /// The leader's term.
     pub(crate) term: Term,
-    /// What the snapshot stands for.
+    /// The snapshot's last index, term and configuration.
     pub(crate) meta: SnapshotMeta,
     /// The digest of the whole file.
     pub(crate) digest: u64,
-    /// Which chunk, from 0.
+    /// The number of the chunk, from 0.
     pub(crate) number: u32,
-    /// The chunk; `None` says that the one before was the last.
+    /// The chunk; `None` means that the previous chunk was the last.
     pub(crate) chunk: Option<ChunkView<'a>>,
 }
 
 /// A chunk in a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkView<'a> {
-    /// The first and the last slot of which it has keys, if it has keys.
+    /// The first and the last slot of the chunk's keys, if the chunk has keys.
     pub(crate) slots: Option<(Slot, Slot)>,
-    /// What it holds.
+    /// The chunk's bytes.
     pub(crate) content: &'a [u8],
 }
 
 /// The answer to a [`Snapshot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotReply {
-    /// Of which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
     /// The replica that answers.
     pub(crate) to_replica: ReplicaId,
-    /// The index the snapshot stands for.
+    /// The snapshot's last index.
     pub(crate) index: Index,
-    /// All chunks below this are in the file, or on their way there.
+    /// All chunks below this number are in the file, or being written.
     pub(crate) number: u32,
-    /// What is to become of it.
+    /// The outcome.
     pub(crate) outcome: SnapshotOutcome,
 }
 
-/// What became of a chunk.
+/// The outcome of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotOutcome {
-    /// Go on.
+    /// The receiver wants the next chunk.
     Next,
     /// The whole snapshot is durable.
     Durable,
     /// The snapshot is not wanted, or a chunk is missing.
     Refused,
-    /// The node receives a snapshot of another shard.
+    /// The node is receiving a snapshot of another shard.
     Busy,
 }
 
@@ -204,7 +204,7 @@ fn put_replicas(out: &mut Vec<u8>, replicas: &[ReplicaId]) {
     }
 }
 
-/// The list must ascend strictly, as a configuration's lists do.
+/// Reads a list of replicas, which must ascend strictly, as a configuration's lists do.
 fn replicas(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<ReplicaId>, LinkError> {
     let count = reader.count(1, field)?;
     let mut replicas: Vec<ReplicaId> = Vec::with_capacity(count);

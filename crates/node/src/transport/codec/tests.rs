@@ -1,4 +1,4 @@
-//! Every packet there and back; frames cut at every byte; bytes that are wrong.
+//! Round trips of every packet; frames split at every byte; invalid bytes.
 
 mod strategies;
 
@@ -115,7 +115,7 @@ fn a_flipped_bit_is_never_a_packet() {
     }
 }
 
-/// A length that is believed wrongly would make a link deaf until as many bytes have come.
+/// Trusting a wrong length would block a link until that many bytes have arrived.
 #[test]
 fn a_flipped_bit_of_a_header_is_noticed_before_the_body_is_there() {
     let mut number = FrameNumber::default();
@@ -232,7 +232,7 @@ fn a_packet_ends_at_the_limit() {
     }
     reader.feed(&frame(frames));
     assert_eq!(reader.next_packet(), Err(LinkError::PacketLength));
-    assert_eq!(reader.next_packet(), Err(LinkError::PacketLength), "for ever");
+    assert_eq!(reader.next_packet(), Err(LinkError::PacketLength), "the error persists");
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn claims_ascend() {
     };
     let mut body = Vec::new();
     claims.encode(&mut body);
-    let wrong = Err(LinkError::Value { field: "order of claimed shards" });
+    let wrong = Err(LinkError::Value { field: "order of announced shards" });
     assert_eq!(Claims::decode(&body), wrong);
 }
 
@@ -321,7 +321,7 @@ proptest! {
         let mut body = Vec::new();
         hello.encode(&mut body);
         prop_assert_eq!(Hello::decode(&body), Ok(hello.clone()));
-        // A later program speaks this format too, and says more at the end.
+        // A later binary supports this format too, and appends more fields.
         body.push(7);
         prop_assert_eq!(Hello::decode(&body), Err(LinkError::Long));
         body[..2].copy_from_slice(&(FORMAT + 1).to_le_bytes());
@@ -436,8 +436,8 @@ proptest! {
     }
 }
 
-/// Reads `body` as every kind of packet: it ends without a panic, and what is understood is written
-/// in the same way.
+/// Decodes `body` as every kind of packet: nothing panics, and a decoded packet encodes to the same
+/// bytes.
 fn read_everything(body: &[u8]) {
     for kind in 0..8 {
         laws::packets(&[&[kind], body].concat());

@@ -1,8 +1,8 @@
-//! Reading and writing the parts that packets are made of: numbers, flags, bytes.
+//! Reads and writes the parts of packets: numbers, flags, bytes.
 
 use super::LinkError;
 
-/// A cursor over the body of a packet. Every step names the field it reads, for the error.
+/// A cursor over the body of a packet. Every method takes the field's name, for the error.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
@@ -10,12 +10,12 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// At the beginning of `bytes`.
+    /// Creates a cursor at the beginning of `bytes`.
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, position: 0 }
     }
 
-    /// The next `length` bytes.
+    /// Reads the next `length` bytes.
     pub(crate) fn take(
         &mut self,
         length: usize,
@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes.
     pub(crate) fn array<const N: usize>(
         &mut self,
         field: &'static str,
@@ -36,17 +36,17 @@ impl<'a> Reader<'a> {
         Ok(*taken.first_chunk().expect("N bytes were taken"))
     }
 
-    /// A byte.
+    /// Reads a byte.
     pub(crate) fn byte(&mut self, field: &'static str) -> Result<u8, LinkError> {
         self.array(field).map(|[byte]| byte)
     }
 
-    /// Eight bytes, little-endian.
+    /// Reads eight bytes, little-endian.
     pub(crate) fn word(&mut self, field: &'static str) -> Result<u64, LinkError> {
         self.array(field).map(u64::from_le_bytes)
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a byte that is 0 or 1.
     pub(crate) fn flag(&mut self, field: &'static str) -> Result<bool, LinkError> {
         match self.byte(field)? {
             0 => Ok(false),
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A LEB128 number. Longer forms than needed are refused, so that an encoding is unique.
+    /// Reads a LEB128 number. Overlong forms are refused, so that the encoding is unique.
     pub(crate) fn number(&mut self, field: &'static str) -> Result<u64, LinkError> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
@@ -74,19 +74,19 @@ impl<'a> Reader<'a> {
         Err(LinkError::Value { field })
     }
 
-    /// A number that fits into `T`.
+    /// Reads a number that fits into `T`.
     pub(crate) fn small<T: TryFrom<u64>>(&mut self, field: &'static str) -> Result<T, LinkError> {
         T::try_from(self.number(field)?).map_err(|_| LinkError::Value { field })
     }
 
-    /// A length and so many bytes.
+    /// Reads a length and that many bytes.
     pub(crate) fn bytes(&mut self, field: &'static str) -> Result<&'a [u8], LinkError> {
         let length = self.small(field)?;
         self.take(length, field)
     }
 
-    /// A length of at least `width` bytes an item: how many items there are. The bytes must be
-    /// there, so that whoever makes room for the items does so for what was received.
+    /// Reads the count of items that take at least `width` bytes each. That many bytes must remain,
+    /// so that the caller allocates only for data that was received.
     pub(crate) fn count(&mut self, width: usize, field: &'static str) -> Result<usize, LinkError> {
         let count: usize = self.small(field)?;
         let room = (self.bytes.len() - self.position) / width;
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
         self.position == self.bytes.len()
     }
 
-    /// How many bytes were read.
+    /// Returns the number of bytes read.
     pub(crate) fn position(&self) -> usize {
         self.position
     }
@@ -118,7 +118,7 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Appends a length and so many bytes.
+/// Appends a length and the bytes.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

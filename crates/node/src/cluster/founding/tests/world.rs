@@ -1,9 +1,9 @@
-//! Nodes with disks and links, without a clock: every step is one of those that are possible, so a
-//! run is a list of choices.
+//! A model of nodes with disks and links, without a clock: each step is chosen from the possible
+//! steps, so a run is a list of choices.
 //!
 //! Checked at every step: a disk never agrees to two records; no two records are founded, and none
-//! before every disk in it has agreed; what is told is on the disk; a disk that is not in the
-//! founded record is a member only in the place of one that is.
+//! before all its disks have agreed; every message is durable on the sender's disk; a disk that is
+//! not in the founded record is a member only as the replacement of a founding disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,18 +12,18 @@ use flotilla_shard::{FEATURE_LEVEL, FoundingRecord, Layout, NodeId, StorageId};
 use crate::cluster::founding::{Founding, FoundingMessage, NodeState, Output, Standing, Witness};
 use crate::transport::codec::{FORMAT, Hello, KnownDisk, OLDEST_FORMAT, Purpose};
 
-/// One thing that can happen.
+/// One possible event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
     Start(usize),
     Crash(usize),
-    /// The crash hits while the write is on its way, and the write has made it.
+    /// A crash during a write that has reached the disk.
     CrashWritten(usize),
     Wipe(usize),
     Written(usize),
     Connect(usize, usize),
     Disconnect(usize, usize),
-    /// The next packet from the first to the second arrives.
+    /// The next packet from the first node arrives at the second.
     Deliver(usize, usize),
 }
 
@@ -37,21 +37,21 @@ enum Packet {
 #[derive(Clone, Debug)]
 struct Pipe {
     hello: Hello,
-    /// Whether the receiver has taken the hello.
+    /// Whether the receiver has accepted the hello.
     up: bool,
     packets: VecDeque<Packet>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
-    /// The highest feature level that its program knows.
+    /// The highest feature level that the machine's binary supports.
     pub(super) known_level: u8,
     pub(super) disk: Option<NodeState>,
     pub(super) running: Option<Founding>,
     writing: Option<NodeState>,
     pub(super) founded: Option<FoundingRecord>,
     pub(super) fatal: Option<String>,
-    /// It ended to begin anew as another disk.
+    /// The reason, if the node stopped to restart with a renewed disk.
     pub(super) renewed: Option<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -115,7 +115,7 @@ impl World {
         self.machines[at].running.as_ref().expect("the node runs")
     }
 
-    /// What can happen now.
+    /// Returns the possible next steps.
     pub(super) fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
         for at in self.all() {
@@ -195,7 +195,7 @@ impl World {
         let disk = self.machines[at].disk.as_ref();
         let known = self.machines[at].known_level;
         let decoded = |state: &NodeState| NodeState::decode(&state.encode(), known);
-        let logged = disk.map(|state| decoded(state).expect("it was logged"));
+        let logged = disk.map(|state| decoded(state).expect("a logged state is valid"));
         let mut state = logged.unwrap_or_else(|| {
             self.last_disk += 1;
             let address = layout.address(me).expect("a listed node").to_string();
@@ -221,9 +221,10 @@ impl World {
         self.machines[at].disk = None;
     }
 
-    /// A disk forgets that it agreed to the record, as if rot had cut off its last write.
+    /// Makes a disk forget that it agreed to the record, as if corruption had cut off its last
+    /// write.
     pub(super) fn lose_proposal(&mut self, at: usize) {
-        let disk = self.machines[at].disk.as_mut().expect("it has booted");
+        let disk = self.machines[at].disk.as_mut().expect("the node has booted");
         (disk.proposed, disk.founded) = (None, false);
         self.promises.remove(&disk.storage_id);
     }
@@ -235,7 +236,7 @@ impl World {
     fn connect(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             let node = self.node(from);
-            let message = node.message().expect("both may speak");
+            let message = node.message().expect("both states are durable");
             let hello = Hello {
                 format: FORMAT,
                 oldest_format: OLDEST_FORMAT,
@@ -262,7 +263,7 @@ impl World {
         }
     }
 
-    /// The hello on its way, or taken, from one node to another.
+    /// Returns the hello, in flight or received, from one node to another.
     pub(super) fn hello(&self, from: usize, to: usize) -> Hello {
         self.pipes[&(from, to)].hello.clone()
     }
@@ -279,7 +280,7 @@ impl World {
 
     fn deliver(&mut self, from: usize, to: usize) {
         let pipe = self.pipes.get_mut(&(from, to)).expect("the link is up");
-        let packet = pipe.packets.pop_front().expect("something is on its way");
+        let packet = pipe.packets.pop_front().expect("a packet is in flight");
         let hello = pipe.hello.clone();
         match packet {
             Packet::Hello => {
@@ -300,7 +301,7 @@ impl World {
         }
     }
 
-    /// Gives a node an input and carries out what it wants.
+    /// Passes an input to a node and carries out the node's outputs.
     fn input(&mut self, at: usize, input: impl FnOnce(&mut Founding)) {
         let Some(node) = &mut self.machines[at].running else { return };
         input(node);
@@ -333,8 +334,8 @@ impl World {
     }
 
     fn announce(&mut self, at: usize) {
-        let node = self.machines[at].running.as_ref().expect("it asks for it");
-        let message = node.message().expect("it has something to say");
+        let node = self.machines[at].running.as_ref().expect("the node runs");
+        let message = node.message().expect("the node's state is durable");
         let disk = self.machines[at].disk.as_ref().expect("something is on the disk");
         match &message {
             FoundingMessage::Blank(_) => {}
@@ -350,7 +351,7 @@ impl World {
         for disk in self.machines.iter().filter_map(|machine| machine.disk.as_ref()) {
             let promised = self.promises.get(&disk.storage_id);
             let kept = promised.is_none() || promised == disk.proposed.as_ref();
-            // What another disk of its node was founded with counts for all its successors.
+            // The founding record of a node's first disk also counts for all later disks.
             assert!(kept || disk.disk > 0, "a proposal is never replaced");
             if let Some(record) = &disk.proposed {
                 self.promises.insert(disk.storage_id, record.clone());
@@ -371,7 +372,7 @@ impl World {
         }
     }
 
-    /// No more faults: everybody runs and is linked, and everything arrives.
+    /// Stops injecting faults: all nodes run and are linked, and all packets arrive.
     pub(super) fn heal(&mut self) {
         (self.crashes_left, self.wipes_left) = (0, 0);
         while let Some(&step) = self.steps().first() {
@@ -379,7 +380,7 @@ impl World {
         }
     }
 
-    /// All that a state of the world can differ in while no disk is wiped, in few bytes.
+    /// Returns a short key that identifies a state of the world, as long as no disk is wiped.
     pub(super) fn key(&self) -> Vec<u8> {
         let mut key = vec![self.crashes_left as u8];
         let phase =

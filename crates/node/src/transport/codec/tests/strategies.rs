@@ -15,7 +15,7 @@ use crate::transport::codec::{
     SnapshotReply, Word, WriteOutcome,
 };
 
-/// Of every width, small ones more often.
+/// Generates numbers of every width, small ones more often.
 fn number() -> impl Strategy<Value = u64> {
     (any::<u64>(), 0..64_u32).prop_map(|(number, shift)| number >> shift)
 }
