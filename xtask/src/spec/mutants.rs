@@ -166,7 +166,7 @@ const MUTANTS: [Mutant; 22] = [
 
 /// The rules that `Transactions.tla` leaves out if its constant `Mut` names them, each with the
 /// model in which that does harm.
-const LEFT_OUT: [(&str, &str); 12] = [
+const TRANSACTION_RULES: [Rule; 12] = [
     ("any_home", "watches"),
     ("wait_all", "contention"),
     ("early_run", "transactions"),
@@ -179,6 +179,46 @@ const LEFT_OUT: [(&str, &str); 12] = [
     ("no_check", "peeks"),
     ("check_locked", "peeks"),
     ("no_touch", "watches"),
+];
+
+/// The same for `Elastic.tla`.
+const ELASTIC_RULES: [Rule; 18] = [
+    ("uncommitted", "moves"),
+    ("any_map", "resizes"),
+    ("not_loaded", "moves"),
+    ("one_by_one", "resizes"),
+    ("any_surplus", "resizes"),
+    ("drop_dead", "moves"),
+    ("any_message", "moves"),
+    ("by_shard", "resizes"),
+    ("by_map", "moves"),
+    ("early_gone", "moves"),
+    ("same_id", "resizes"),
+    ("leaving_target", "leaves"),
+    ("early_left", "moves"),
+    ("dead_target", "leaves"),
+    ("fence_forgets", "moves"),
+    ("no_order", "stops"),
+    ("no_answers", "stops"),
+    ("same_ticket", "stops"),
+];
+
+/// The same for `Levels.tla`.
+const LEVEL_RULES: [Rule; 4] = [
+    ("skip_down", "levels"),
+    ("one_phase", "levels"),
+    ("early_promise", "levels"),
+    ("any_program", "levels"),
+];
+
+/// A rule, and a model.
+type Rule = (&'static str, &'static str);
+
+/// The words that select these mutants, their module, and its rules.
+const LEFT_OUT: [(&str, &str, &[Rule]); 3] = [
+    ("transactions", "Transactions", &TRANSACTION_RULES),
+    ("elastic", "Elastic", &ELASTIC_RULES),
+    ("elastic levels", "Levels", &LEVEL_RULES),
 ];
 
 /// Runs TLC on every mutant whose name has these words. Fails if one survives.
@@ -210,11 +250,13 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    for (number, mutant) in MUTANTS.iter().enumerate() {
-        judge(mutant.name.to_owned(), mutant.model, &|| run(tlc, &specification, number, mutant))?;
+    for mutant in &MUTANTS {
+        judge(mutant.name.to_owned(), mutant.model, &|| run(tlc, &specification, mutant))?;
     }
-    for (rule, model) in LEFT_OUT {
-        judge(format!("transactions: {rule}"), model, &|| run_without(tlc, rule, model))?;
+    for (topic, module, rules) in LEFT_OUT {
+        for &(rule, model) in rules {
+            judge(format!("{topic}: {rule}"), model, &|| run_without(tlc, module, rule, model))?;
+        }
     }
     if !survivors.is_empty() {
         bail!("not refuted:\n  {}", survivors.join("\n  "));
@@ -222,31 +264,39 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(tlc: &Tlc, specification: &str, number: usize, mutant: &Mutant) -> anyhow::Result<Report> {
+fn run(tlc: &Tlc, specification: &str, mutant: &Mutant) -> anyhow::Result<Report> {
     let Mutant { name, model, anchor, replacement } = mutant;
     if specification.matches(anchor).count() != 1 {
         bail!("{name}: '{anchor}' does not stand once in Raft.tla");
     }
-    let place = scratch(&format!("mutant-{number}"))?;
-    fs::write(place.join("Raft.tla"), specification.replace(anchor, replacement))?;
+    let changed = specification.replace(anchor, replacement);
+    run_copy(tlc, ("Raft", &changed), (model, &configuration(model)?), Some(STATES_MAX))
+}
+
+fn run_without(tlc: &Tlc, module: &str, rule: &str, model: &str) -> anyhow::Result<Report> {
+    let specification = read(&directory().join(format!("{module}.tla")))?;
+    let changed = configuration(model)?.replace("Mut = {}", &format!("Mut = {{\"{rule}\"}}"));
+    run_copy(tlc, (module, &specification), (model, &changed), None)
+}
+
+/// Runs TLC in a scratch folder on a module and a model, each given by its name and its text.
+fn run_copy(
+    tlc: &Tlc,
+    (module, specification): (&str, &str),
+    (model, configuration): (&str, &str),
+    states_max: Option<u64>,
+) -> anyhow::Result<Report> {
+    let place = scratch(&format!("mutant-{module}-{model}"))?;
+    fs::write(place.join(format!("{module}.tla")), specification)?;
     fs::create_dir(place.join("models"))?;
-    let config = format!("models/{model}.cfg");
-    fs::copy(directory().join(&config), place.join(&config))?;
-    let report = tlc.run(&place, "Raft", model, Some(STATES_MAX))?;
+    fs::write(place.join(format!("models/{model}.cfg")), configuration)?;
+    let report = tlc.run(&place, module, model, states_max)?;
     fs::remove_dir_all(&place)?;
     Ok(report)
 }
 
-fn run_without(tlc: &Tlc, rule: &str, model: &str) -> anyhow::Result<Report> {
-    let place = scratch(&format!("mutant-{rule}"))?;
-    fs::copy(directory().join("Transactions.tla"), place.join("Transactions.tla"))?;
-    fs::create_dir(place.join("models"))?;
-    let config = format!("models/{model}.cfg");
-    let whole = read(&directory().join(&config))?;
-    fs::write(place.join(&config), whole.replace("Mut = {}", &format!("Mut = {{\"{rule}\"}}")))?;
-    let report = tlc.run(&place, "Transactions", model, None)?;
-    fs::remove_dir_all(&place)?;
-    Ok(report)
+fn configuration(model: &str) -> anyhow::Result<String> {
+    read(&directory().join(format!("models/{model}.cfg")))
 }
 
 #[cfg(test)]
@@ -259,6 +309,17 @@ mod tests {
         for Mutant { name, model, anchor, .. } in &MUTANTS {
             assert_eq!(specification.matches(anchor).count(), 1, "{name}");
             assert!(directory().join(format!("models/{model}.cfg")).exists(), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_rule_that_is_left_out_stands_in_its_module() {
+        for (_, module, rules) in LEFT_OUT {
+            let text = read(&directory().join(format!("{module}.tla"))).expect("it is there");
+            for (rule, model) in rules {
+                assert!(text.contains(&format!("\"{rule}\"")), "{rule}");
+                assert!(configuration(model).expect("it is there").contains("Mut = {}"), "{rule}");
+            }
         }
     }
 }
