@@ -1,7 +1,11 @@
 //! `cargo xtask elastic`: how long it takes to replace, restart, add, remove and move nodes under
 //! load, and what the clients of the other nodes see of it.
 
+mod connection;
+mod counter;
 mod load;
+mod mixed;
+mod shards;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +26,8 @@ const FIRST_PORT: u16 = 7_400;
 const PATIENCE: Duration = Duration::from_mins(5);
 const MB: u64 = 1_000_000;
 
-const EVENTS: [&str; 5] = ["wiped-16", "wiped-1", "restart", "join", "move"];
+const EVENTS: [&str; 9] =
+    ["wiped-64", "wiped-3", "wiped-1", "restart", "join-idle", "join", "move", "counter", "shards"];
 
 /// Runs the events that are named, or all.
 pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
@@ -35,12 +40,16 @@ pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
     }
     for event in if events.is_empty() { EVENTS.to_vec() } else { events } {
         match event {
-            "wiped-16" => wiped(16)?,
-            "wiped-1" => wiped(1)?,
+            "join-idle" => join_idle()?,
+            "counter" => counter::run()?,
+            "shards" => shards::run()?,
             "restart" => restart()?,
             "join" => join_leave_and_die()?,
             "move" => move_all()?,
-            other => bail!("there is no event '{other}', but {}", EVENTS.join(", ")),
+            other => match other.strip_prefix("wiped-").and_then(|count| count.parse().ok()) {
+                Some(shards) => wiped(shards)?,
+                None => bail!("there is no event '{other}', but {}", EVENTS.join(", ")),
+            },
         }
     }
     Ok(())
@@ -84,27 +93,32 @@ fn restart() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A fourth node joins 64 shards with 1 GB under load; another one leaves; a third one dies.
+/// A fourth node joins 64 shards with 1 GB while the cluster is idle.
+fn join_idle() -> anyhow::Result<()> {
+    eprintln!("idle join: {}", Cluster::filled(64, 1_000 * MB)?.join_fourth()?);
+    Ok(())
+}
+
+/// A fourth node joins 64 shards with 1 GB at 80 % of the full write load. At a tenth of that load,
+/// another node leaves and a third one dies.
 fn join_leave_and_die() -> anyhow::Result<()> {
+    const SPAN: Duration = Duration::from_secs(8);
     let mut cluster = Cluster::filled(64, 1_000 * MB)?;
-    let load = Load::start(&[port(1)], 1_000 * MB, 10 * MB);
-    cluster.wait("the load runs", |_| load.bytes() > 50 * MB)?;
-    eprintln!("64 shards before: {}", load.take_figures());
-    let began = Instant::now();
-    cluster.serve(4, 4)?;
-    let status = cluster.wait("node 4 has its share", |status| {
-        is_well(status, 4) && status["nodes"][3]["leads"][15].is_u64()
-    })?;
-    let (took, copies) = (began.elapsed(), &status["nodes"][3]["snapshots_received"]);
-    eprintln!("join: balanced after {took:.1?}, {copies} snapshots: {}", load.take_figures());
-    let began = Instant::now();
-    let left =
-        flotilla().args(["leave", "2", "--at", &address(1)]).stdout(Stdio::null()).status()?;
-    ensure!(left.success(), "node 2 has not left");
+    let load = Load::start(&[port(1)], 1_000 * MB, 10_000 * MB);
+    thread::sleep(2 * SPAN);
+    let full = load.bytes() / (2 * SPAN).as_secs();
+    eprintln!("64 shards at full load: {}", load.take_figures());
+    load.finish()?;
+    let load = Load::start(&[port(1)], 1_000 * MB, full / 10 * 8);
+    thread::sleep(SPAN);
+    eprintln!("at 80 % of that: {}", load.take_figures());
+    eprintln!("join: {}: {}", cluster.join_fourth()?, load.take_figures());
+    load.finish()?;
+    let (load, began) = (Load::start(&[port(1)], 1_000 * MB, full / 10), Instant::now());
+    cluster.leave(2)?;
     eprintln!("leave: {:.1?}: {}", began.elapsed(), load.take_figures());
     cluster.kill(3);
-    let bytes = load.bytes();
-    cluster.wait("the load goes on", |_| load.bytes() > bytes + 30 * MB)?;
+    thread::sleep(SPAN / 2);
     eprintln!("death of a node: {}", load.take_figures());
     load.finish()
 }
@@ -147,11 +161,17 @@ struct Cluster {
 impl Cluster {
     /// Three nodes with so many bytes of values.
     fn filled(shards: u16, bytes: u64) -> anyhow::Result<Self> {
-        let data = tempfile::tempdir_in(target())?;
-        let mut cluster = Self { nodes: BTreeMap::new(), seeds: [1, 2, 3], shards, data };
-        (1..=3).try_for_each(|place| cluster.serve(place, place))?;
-        cluster.wait("the cluster is founded", |status| is_well(status, 3))?;
+        let cluster = Self::founded(shards, [1, 2, 3])?;
         load::fill(port(1), bytes)?;
+        Ok(cluster)
+    }
+
+    /// Three empty nodes at these places.
+    fn founded(shards: u16, seeds: [u16; 3]) -> anyhow::Result<Self> {
+        let data = tempfile::tempdir_in(target())?;
+        let mut cluster = Self { nodes: BTreeMap::new(), seeds, shards, data };
+        seeds.into_iter().try_for_each(|place| cluster.serve(place, place))?;
+        cluster.wait("the cluster is founded", |status| is_well(status, 3))?;
         Ok(cluster)
     }
 
@@ -162,6 +182,25 @@ impl Cluster {
         node.args(["--port", &port(place).to_string(), "--shards", &self.shards.to_string()]);
         node.arg("--data").arg(self.data.path().join(disk.to_string()));
         self.nodes.insert(place, node.stdin(Stdio::null()).stderr(log).spawn()?);
+        Ok(())
+    }
+
+    /// Starts a fourth node, waits until it has its share of 64 shards, and returns the figures.
+    fn join_fourth(&mut self) -> anyhow::Result<String> {
+        let began = Instant::now();
+        self.serve(4, 4)?;
+        let status = self.wait("node 4 has its share", |status| {
+            is_well(status, 4) && status["nodes"][3]["leads"][15].is_u64()
+        })?;
+        let copies = &status["nodes"][3]["snapshots_received"];
+        Ok(format!("balanced after {:.1?}, {copies} snapshots", began.elapsed()))
+    }
+
+    /// Lets a node leave, and waits until it has left.
+    fn leave(&self, node: u16) -> anyhow::Result<()> {
+        let mut leave = flotilla();
+        leave.args(["leave", &node.to_string(), "--at", &address(self.seeds[0])]);
+        ensure!(leave.stdout(Stdio::null()).status()?.success(), "node {node} has not left");
         Ok(())
     }
 

@@ -6,7 +6,6 @@
 mod bench_vs;
 mod chaos;
 mod cluster;
-mod compare_rings;
 mod core_mutants;
 mod coverage;
 mod cpu;
@@ -51,8 +50,8 @@ usage: cargo xtask <verb>
   core-mutants [FILE]...      change the consensus core in small ways, and see its tests notice
   coverage                    lines of the consensus core that its own tests run
   elastic [EVENT]...          nodes are wiped, restarted, join, leave, die and move under load: how
-                              long that takes, and what clients see. Events: wiped-16, wiped-1,
-                              restart, join, move [default: all]
+                              long that takes, and what clients see. Events: wiped-SHARDS, restart,
+                              join-idle, join, move, counter, shards [default: all]
            [--program FILE]     this binary, instead of one that is built
   explore                     every order of events of three replicas, up to bounds
            [--long]             far more of them
@@ -83,7 +82,6 @@ usage: cargo xtask <verb>
            [--traces --spoil]   and see it notice spoiled ones
   threads                     where threads of a node meet, in thousands of orders
   update                      rewrite golden scripts and docs/COMPAT.md with what the code does now
-  compare-rings               ways to spread slots side by side: docs/internals/slot-map.md
   sim-many --minutes N        run the simulator with many seeds for so long
            --seeds A..B         or with every seed from A up to, not including, B
            [--jobs N]           so many at a time [default: one per core]
@@ -133,7 +131,6 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         ("mutants-worker", arguments) => mutants::worker(arguments),
         ("threads", []) => threads(),
         ("update", []) => update(),
-        ("compare-rings", []) => compare_rings::run(),
         ("spec", options) => spec::run(&spec::Task::parse(options)?),
         ("sim-many", options) => sim_many::run_many(&sim_many::Options::parse(options)?),
         ("sim-same", options) => sim_many::run_same(&sim_many::Options::parse(options)?),

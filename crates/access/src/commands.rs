@@ -5,14 +5,14 @@
 //! later version brings. Of two rules about the same, only the later one is kept.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{NUMBERS, Spec, all, by_full_name};
+use flotilla_kv::command::{COMMAND_COUNT, Spec, all, by_full_name};
 
 use crate::category::{category, is_of};
 use crate::error::RuleError;
 use crate::missing_commands::is_rule_of_redis;
 
 /// Words of the set.
-const WORDS: usize = NUMBERS.div_ceil(u64::BITS as usize);
+const WORDS: usize = COMMAND_COUNT.div_ceil(u64::BITS as usize);
 
 /// What is done with rules about commands and categories that this version does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

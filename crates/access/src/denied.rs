@@ -1,7 +1,7 @@
 //! Why a user may not do a request, in Redis's words.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Spec, shown};
+use flotilla_kv::command::{Spec, until_nul};
 
 /// What of a request is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +58,7 @@ impl Denied {
             Self::Key(_) => (b"access the '", b"' key"),
             Self::Channel(_) => (b"access the '", b"' channel"),
         };
-        [denied, verb, shown(self.object(spec, args)), kind].concat()
+        [denied, verb, until_nul(self.object(spec, args)), kind].concat()
     }
 
     /// What `ACL LOG` names: the command, the key or the channel.

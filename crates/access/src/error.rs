@@ -1,6 +1,6 @@
 //! Why rules are refused, in Redis's words.
 
-use flotilla_kv::command::shown;
+use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
 use crate::pattern::PATTERN_BYTES_MAX;
@@ -72,7 +72,7 @@ const OPEN_SIGNS: &[u8] = b"+-~%&)";
 pub(crate) fn without_passwords(rule: &[u8]) -> String {
     // A password may contain spaces.
     let is_password = rule.first().is_some_and(|sign| SECRET_SIGNS.contains(sign));
-    let words = shown(rule).split(|byte| *byte == b' ' && !is_password).map(|word| {
+    let words = until_nul(rule).split(|byte| *byte == b' ' && !is_password).map(|word| {
         let start = usize::from(word.starts_with(b"("));
         let is_sign = |sign: &u8| OPEN_SIGNS.contains(sign) || SECRET_SIGNS.contains(sign);
         let open_bytes = if word.get(start).is_some_and(is_sign) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_kv::command::shown;
+use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
 use crate::error::RulesError;
@@ -110,7 +110,9 @@ impl Users {
             let user =
                 User::from_rules(name, rules).map_err(|wrong| error(LineError::Rules(wrong)))?;
             if by_name.insert(name.to_vec(), Arc::new(user)).is_some() {
-                return Err(error(LineError::Twice(String::from_utf8_lossy(shown(name)).into())));
+                return Err(error(LineError::Twice(
+                    String::from_utf8_lossy(until_nul(name)).into(),
+                )));
             }
         }
         self.by_name = by_name;

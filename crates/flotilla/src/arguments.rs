@@ -6,11 +6,12 @@ use std::path::PathBuf;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueEnum};
+use flotilla_bench::Bench;
+use flotilla_cli::login::FirstPassword;
+use flotilla_cli::login::NodeLogin;
 use flotilla_server::memory_bytes;
 
-use crate::bench::Bench;
-use crate::login::FirstPassword;
-use crate::tls::{NodeLogin, TlsFlags};
+use crate::tls::TlsFlags;
 
 /// No machine has more cores than this.
 const LANES_MAX: u16 = 1_024;

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use std::os::unix::process::CommandExt as _;
 
 use anyhow::Context as _;
+use flotilla_cli::login::FirstPassword;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::arguments::{Limits, Sizes};
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
-use crate::login::FirstPassword;
 use crate::tls::Trial;
 
 /// How long nodes may take to stop cleanly.

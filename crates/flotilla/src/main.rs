@@ -3,24 +3,19 @@
 mod arguments;
 mod backup;
 mod banner;
-mod bench;
 mod children;
-mod client;
 mod cluster_file;
 mod inspect;
 mod locate;
-mod login;
 mod members;
 mod node;
 mod plan;
 mod print;
-mod progress;
 mod read_only;
 mod restore;
 mod serve;
 mod settings;
 mod shell;
-mod signals;
 mod status;
 mod tls;
 mod up;
@@ -58,7 +53,7 @@ fn main() -> ExitCode {
         Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
         Verb::Backup(backup) => backup::run(&backup),
         Verb::Restore(restore) => restore::run(&restore),
-        Verb::Bench(bench) => bench::run(&bench),
+        Verb::Bench(bench) => flotilla_bench::run(&bench),
         Verb::Plan(plan) => plan::run(&plan),
         Verb::Where(asked) => locate::run(&asked),
         Verb::Inspect(asked) => inspect::run(&asked),

@@ -9,9 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use flotilla_cli::login::Login;
 
 use crate::arguments::{Leave, Nodes, Set};
-use crate::login::Login;
 use crate::status::{ANSWER_TIMEOUT, look_at_founded, progress};
 use crate::view::ClusterView;
 

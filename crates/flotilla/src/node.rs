@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use flotilla_server::{Config, LinkSecrets, NodeOptions, PortWish, StorageOptions};
+use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
 use flotilla_shard::{Layout, NodeId, Site, partitions};
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
@@ -79,7 +79,7 @@ impl NodeFlags {
             options: NodeOptions {
                 password: self.password.hash()?,
                 link_secrets: secrets.unwrap_or_default(),
-                takes_remote_joins: self.authenticates_links() || self.insecure,
+                accepts_remote_joins: self.authenticates_links() || self.insecure,
                 site: Site { zone, ..site_of(&format!("{host}:{}", port - lane)) },
                 ..node_options(self.sizes)
             },
@@ -134,8 +134,8 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
         me: NodeId(node),
         bind: None,
         stop_wait: Duration::ZERO,
-        cluster_port: PortWish::Default,
-        http_port: PortWish::Default,
+        cluster_port: PortSetting::Default,
+        http_port: PortSetting::Default,
         tls: run.trial_tls.as_deref().map(Trial::config),
         data: data.clone(),
         options: options.clone(),
@@ -154,11 +154,11 @@ pub(crate) fn start(nodes: Vec<Config>) -> anyhow::Result<ExitCode> {
 }
 
 /// What is wished for the node that is so many ports after the first of this process.
-fn wish(asked: Option<u16>, lane: u16) -> anyhow::Result<PortWish> {
+fn wish(asked: Option<u16>, lane: u16) -> anyhow::Result<PortSetting> {
     Ok(match asked {
-        None => PortWish::Default,
-        Some(0) => PortWish::Off,
-        Some(port) => PortWish::Asked(port_of_lane(port, lane)?),
+        None => PortSetting::Default,
+        Some(0) => PortSetting::Off,
+        Some(port) => PortSetting::Fixed(port_of_lane(port, lane)?),
     })
 }
 
@@ -206,8 +206,8 @@ mod tests {
         for (first, other) in [("/data/one", "/data/one-7002"), ("one/", "one-7002")] {
             assert_eq!(beside(Path::new(first), 7002), Path::new(other));
         }
-        assert_eq!(wish(Some(9_000), 2).expect("in range"), PortWish::Asked(9_002));
-        assert_eq!(wish(Some(0), 2).expect("in range"), PortWish::Off);
+        assert_eq!(wish(Some(9_000), 2).expect("in range"), PortSetting::Fixed(9_002));
+        assert_eq!(wish(Some(0), 2).expect("in range"), PortSetting::Off);
         assert!(wish(Some(u16::MAX), 1).is_err());
     }
 }

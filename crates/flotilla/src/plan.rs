@@ -9,11 +9,11 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_cli::login::Login;
 use flotilla_shard::{MAX_SHARDS, SLOTS, ShardId, SlotMap};
 use serde::Serialize;
 
 use crate::arguments::Plan;
-use crate::login::Login;
 use crate::status::{self, joined, table};
 
 /// How many ranges stand in one line of a table.

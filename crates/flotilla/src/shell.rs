@@ -12,6 +12,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use flotilla_cli::client::Client;
+use flotilla_cli::login::Login;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{blocking_timeout, resolve};
 use flotilla_resp::{Limits, RequestDecoder, Value};
@@ -22,8 +24,6 @@ use rustyline::{Config, Editor};
 use self::help::Assistant;
 use self::history::HistoryFile;
 use crate::arguments::Shell;
-use crate::client::Client;
-use crate::login::Login;
 use crate::print;
 
 /// How long a reply may take: longer than a node holds a request through an election.

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
+use flotilla_cli::client::{address, first_success, is_late};
+use flotilla_cli::login::{Login, Refused};
 use flotilla_server::{MoveStatus, Status as NodeSays};
 use flotilla_shard::MemberState;
 
 use crate::arguments::Status;
-use crate::client::{first_success, is_late};
-use crate::login::{Login, Refused};
 use crate::upgrade::standing;
-use crate::view::{ClusterView, NodeView, ShardView, address};
+use crate::view::{ClusterView, NodeView, ShardView};
 
 /// How long a node may take to answer.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,9 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use flotilla_server::{Authority, TlsClient, TlsConfig};
-
-use crate::login::{Login, LoginFlags};
+use flotilla_server::{Authority, TlsConfig};
 
 /// Certificates of a node
 #[derive(Clone, Debug, Default, Args)]
@@ -69,33 +67,6 @@ impl TlsFlags {
             port: port.transpose()?,
             only: self.tls_only,
         }))
-    }
-}
-
-/// Who asks nodes, and whether by TLS
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct NodeLogin {
-    #[command(flatten)]
-    login: LoginFlags,
-    /// A PEM file with the authorities of the nodes' certificates: ask by TLS
-    #[arg(long, value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
-    /// A PEM file with a certificate to show, where nodes ask for one
-    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
-    tls_cert: Option<PathBuf>,
-    /// A PEM file with the private key of --tls-cert
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
-}
-
-impl NodeLogin {
-    /// With what is in the files or the environment.
-    pub(crate) fn read(&self) -> anyhow::Result<Login> {
-        let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
-        let tls = self.tls_ca.as_ref().map(|file| TlsClient::read(file, own)).transpose()?;
-        let mut login = self.login.read()?;
-        login.tls = tls;
-        Ok(login)
     }
 }
 

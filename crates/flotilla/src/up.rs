@@ -13,6 +13,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use flotilla_cli::login::{Login, Refused};
+use flotilla_cli::signals;
 use flotilla_server::Status;
 use flotilla_shard::NodeId;
 use rustix::fs::{FlockOperation, flock};
@@ -22,8 +24,6 @@ use crate::arguments::Up;
 use crate::banner;
 use crate::children::Children;
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile, Numbers};
-use crate::login::{Login, Refused};
-use crate::signals;
 use crate::status::ask;
 use crate::tls::Trial;
 

@@ -10,9 +10,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use flotilla_cli::login::Login;
 
 use crate::arguments::Upgrade;
-use crate::login::Login;
 use crate::status::{joined, look_at_founded};
 use crate::view::{ClusterView, NodeView};
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_cli::client::address;
 use flotilla_server::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status};
 use flotilla_shard::{MemberState, Settings, ShardId, Slot, SlotMap, SlotMapError};
 use serde::Serialize;
@@ -294,14 +295,6 @@ impl NodeView {
     pub(crate) fn http_address(&self) -> String {
         let ip = self.address.rsplit_once(':').map_or(self.address.as_str(), |(ip, _)| ip);
         format!("{ip}:{}", self.http_port)
-    }
-}
-
-/// `ip:port` of a node.
-pub(crate) fn address(node: &NodeStatus) -> String {
-    match node.ip.parse() {
-        Ok(ip) => std::net::SocketAddr::new(ip, node.port).to_string(),
-        Err(_) => format!("{}:{}", node.ip, node.port),
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// Which crates of ours a crate may need at run time. Arrows point one way: what decides knows
 /// nothing of what touches the world, and nothing knows the simulator.
-const EDGES: [(&str, &[&str]); 14] = [
+const EDGES: [(&str, &[&str]); 16] = [
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
@@ -57,6 +57,8 @@ const EDGES: [(&str, &[&str]); 14] = [
     (
         "flotilla",
         &[
+            "flotilla-bench",
+            "flotilla-cli",
             "flotilla-server",
             "flotilla-node",
             "flotilla-storage",
@@ -66,8 +68,13 @@ const EDGES: [(&str, &[&str]); 14] = [
             "flotilla-shard",
         ],
     ),
+    ("flotilla-cli", &["flotilla-resp", "flotilla-server"]),
+    (
+        "flotilla-bench",
+        &["flotilla-cli", "flotilla-raft", "flotilla-resp", "flotilla-server", "flotilla-shard"],
+    ),
     ("flotilla-explore", &["flotilla-raft"]),
-    ("xtask", &["flotilla-shard", "flotilla-sim", "flotilla-storage"]),
+    ("xtask", &["flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-storage"]),
 ];
 
 /// Crates in which everything is a function of the inputs.

@@ -39,7 +39,7 @@ impl Machine {
 
     /// Installs the map of an entry, if its version is the next one.
     #[cold]
-    pub(crate) fn take_map(&mut self, encoded: &[u8]) {
+    pub(crate) fn install_map(&mut self, encoded: &[u8]) {
         let map = ClusterMap::decode(encoded).expect("all nodes can decode the cluster's maps");
         let version = self.cluster_map().map_or(1, |map| map.version);
         if map.version == version + 1 {

@@ -37,12 +37,12 @@ mod stream_reads;
 mod table;
 
 pub use access::{ChannelUse, KeyUse};
-pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_words};
+pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_args_replaced};
 pub use combine::{Combine, PartReply};
 pub use compat::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
 pub use keys::KeysError;
-pub use resolve::{Rejected, resolve, shown};
+pub use resolve::{Rejected, resolve, until_nul};
 pub use split::{Part, split};
 pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 
@@ -62,12 +62,12 @@ pub const fn table_version(level: u8) -> u16 {
 }
 
 /// The total number of commands and subcommands; they are numbered from 0.
-pub const NUMBERS: usize = table::NUMBERS;
+pub const COMMAND_COUNT: usize = table::COMMAND_COUNT;
 
 /// The definition of one command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// The command's index below [`NUMBERS`] in this binary, for sets of commands.
+    /// The command's index below [`COMMAND_COUNT`] in this binary, for sets of commands.
     pub number: u16,
     /// Lower case; a subcommand's is `container|name`, as Redis writes it.
     pub name: &'static str,
@@ -122,7 +122,7 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// Validates the arguments without reading any key, for commands that are checked before they
     /// are sent to a shard.
-    pub(crate) flaw: Option<FlawFn>,
+    pub(crate) argument_error: Option<ArgumentErrorFn>,
     /// The function that executes the command on a replica.
     pub(crate) run: Run,
 }
@@ -159,7 +159,7 @@ pub(crate) enum Timeout {
 pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 
 /// Returns the error text for arguments that are invalid whatever the data.
-pub(crate) type FlawFn = fn(Args<'_>) -> Option<Vec<u8>>;
+pub(crate) type ArgumentErrorFn = fn(Args<'_>) -> Option<Vec<u8>>;
 
 /// The routing of a command: the node or the shards that execute the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -257,8 +257,8 @@ impl Spec {
 
     /// Returns the error text for a request that the node can reject without contacting a shard.
     #[inline]
-    pub fn flaw(&self, args: Args<'_>) -> Option<Vec<u8>> {
-        self.flaw.and_then(|flaw| flaw(args))
+    pub fn argument_error(&self, args: Args<'_>) -> Option<Vec<u8>> {
+        self.argument_error.and_then(|argument_error| argument_error(args))
     }
 
     /// Checks the number of arguments (with the name); the error names the command.

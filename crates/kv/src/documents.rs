@@ -14,9 +14,9 @@ use std::sync::Arc;
 use flotilla_resp::encode;
 
 use crate::args::{Args, Malformed};
-use crate::execute::{Failure, Writing};
+use crate::execute::{Failure, WriteCall};
+use crate::hashing::{chain, hash_words};
 use crate::machine::Machine;
-use crate::words::{chain, of_words};
 
 /// The longest name, bytes.
 pub const NAME_BYTES_MAX: usize = 1_024;
@@ -64,12 +64,12 @@ impl DocumentKind {
 /// The documents of a machine.
 #[derive(Clone, Debug, Default)]
 pub struct Documents {
-    kinds: BTreeMap<DocumentKind, Shelf>,
+    kinds: BTreeMap<DocumentKind, KindStore>,
 }
 
 /// The documents of a kind.
 #[derive(Clone, Debug, Default)]
-struct Shelf {
+struct KindStore {
     /// The number of changes so far.
     version: u64,
     /// By name. Each value holds name and bytes in one buffer, as snapshots write them.
@@ -131,7 +131,7 @@ fn changes_in(args: Args<'_>, at: usize) -> Option<Vec<DocumentChange<'_>>> {
 impl Documents {
     /// The number of changes to this kind; a node rereads the documents when the number changes.
     pub fn version(&self, kind: DocumentKind) -> u64 {
-        self.kinds.get(&kind).map_or(0, |shelf| shelf.version)
+        self.kinds.get(&kind).map_or(0, |store| store.version)
     }
 
     /// The bytes of a document.
@@ -141,7 +141,7 @@ impl Documents {
 
     /// The documents of a kind, by ascending names.
     pub fn iter(&self, kind: DocumentKind) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let documents = self.kinds.get(&kind).into_iter().flat_map(|shelf| &shelf.documents);
+        let documents = self.kinds.get(&kind).into_iter().flat_map(|store| &store.documents);
         documents.map(|(name, whole)| (name.as_slice(), &whole[name.len()..]))
     }
 
@@ -159,7 +159,7 @@ impl Documents {
                     "ERR names of {name} have at most {NAME_BYTES_MAX} bytes: nothing was changed"
                 ));
             }
-            next.make(*change);
+            next.apply(*change);
         }
         if next.bytes > kind.bytes_max() {
             let most = kind.bytes_max() >> 20;
@@ -174,21 +174,21 @@ impl Documents {
 
     /// A hash of all documents.
     pub(crate) fn digest(&self) -> u64 {
-        self.kinds.iter().fold(0, |sum, (kind, shelf)| {
-            of_words(sum, shelf.version << 8 | *kind as u64, shelf.digest)
+        self.kinds.iter().fold(0, |sum, (kind, store)| {
+            hash_words(sum, store.version << 8 | *kind as u64, store.digest)
         })
     }
 
     /// The versions, for a snapshot.
     pub(crate) fn versions(&self) -> impl Iterator<Item = (DocumentKind, u64)> {
-        self.kinds.iter().map(|(kind, shelf)| (*kind, shelf.version))
+        self.kinds.iter().map(|(kind, store)| (*kind, store.version))
     }
 
     /// The documents, for a snapshot: the kind, the length of the name, and both name and bytes.
     pub(crate) fn all(&self) -> impl Iterator<Item = (DocumentKind, usize, &Arc<[u8]>)> {
-        let shelves = self.kinds.iter();
-        shelves.flat_map(|(kind, shelf)| {
-            shelf.documents.iter().map(|(name, whole)| (*kind, name.len(), whole))
+        let stores = self.kinds.iter();
+        stores.flat_map(|(kind, store)| {
+            store.documents.iter().map(|(name, whole)| (*kind, name.len(), whole))
         })
     }
 
@@ -202,14 +202,14 @@ impl Documents {
     /// Restores a document from a snapshot, after the version of its kind.
     pub(crate) fn restore(&mut self, kind: u8, name: &[u8], bytes: &[u8]) -> Result<(), Malformed> {
         let kind = DocumentKind::of_number(kind);
-        let shelf = kind.and_then(|kind| self.kinds.get_mut(&kind));
-        shelf.ok_or(Malformed::new("kind of a document"))?.set(name, bytes);
+        let store = kind.and_then(|kind| self.kinds.get_mut(&kind));
+        store.ok_or(Malformed::new("kind of a document"))?.set(name, bytes);
         Ok(())
     }
 }
 
-impl Shelf {
-    fn make(&mut self, change: DocumentChange<'_>) {
+impl KindStore {
+    fn apply(&mut self, change: DocumentChange<'_>) {
         match change {
             DocumentChange::Set(name, bytes) => self.set(name, bytes),
             DocumentChange::Delete(name) => self.delete(name),
@@ -221,19 +221,19 @@ impl Shelf {
         self.delete(name);
         let whole: Arc<[u8]> = [name, bytes].concat().into();
         self.bytes += whole.len();
-        self.digest = self.digest.wrapping_add(word_of(name.len(), &whole));
+        self.digest = self.digest.wrapping_add(digest_of(name.len(), &whole));
         self.documents.insert(name.to_vec(), whole);
     }
 
     fn delete(&mut self, name: &[u8]) {
         if let Some(whole) = self.documents.remove(name) {
             self.bytes -= whole.len();
-            self.digest = self.digest.wrapping_sub(word_of(name.len(), &whole));
+            self.digest = self.digest.wrapping_sub(digest_of(name.len(), &whole));
         }
     }
 }
 
-fn word_of(name_len: usize, whole: &[u8]) -> u64 {
+fn digest_of(name_len: usize, whole: &[u8]) -> u64 {
     chain(name_len as u64, whole)
 }
 
@@ -245,7 +245,7 @@ impl Machine {
 }
 
 /// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`
-pub(crate) fn change(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const WRONG: Failure = Failure::Text(b"ERR these are no changes of documents");
     let args = call.args();
     let kind = args.get(2).and_then(DocumentKind::of_word).ok_or(WRONG)?;
@@ -272,7 +272,7 @@ mod tests {
 
     const KIND: DocumentKind = DocumentKind::Functions;
 
-    fn ask(machine: &mut Machine, version: Option<u64>, changes: &[DocumentChange<'_>]) -> String {
+    fn send(machine: &mut Machine, version: Option<u64>, changes: &[DocumentChange<'_>]) -> String {
         let index = machine.applied_index() + 1;
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
@@ -296,11 +296,11 @@ mod tests {
         use DocumentChange::{Clear, Delete, Set};
         let mut machine = Machine::new(1, &[]);
         let before = machine.state_hash();
-        assert_eq!(ask(&mut machine, Some(0), &[Set(b"a", b"1"), Set(b"b", b"2")]), ":1");
-        assert!(ask(&mut machine, Some(0), &[Clear]).starts_with("-STALE "));
-        assert_eq!(ask(&mut machine, Some(1), &[Delete(b"a"), Set(b"c", b"")]), ":2");
+        assert_eq!(send(&mut machine, Some(0), &[Set(b"a", b"1"), Set(b"b", b"2")]), ":1");
+        assert!(send(&mut machine, Some(0), &[Clear]).starts_with("-STALE "));
+        assert_eq!(send(&mut machine, Some(1), &[Delete(b"a"), Set(b"c", b"")]), ":2");
         assert_eq!(names(&machine), [b"b", b"c"]);
-        assert_eq!(ask(&mut machine, None, &[Clear, Set(b"d", b"4")]), ":3");
+        assert_eq!(send(&mut machine, None, &[Clear, Set(b"d", b"4")]), ":3");
         assert_eq!(names(&machine), [b"d"]);
         let documents = machine.documents().expect("documents exist");
         assert_eq!((documents.version(KIND), documents.get(KIND, b"d")), (3, Some(&b"4"[..])));
@@ -309,16 +309,16 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_changes_nothing() {
+    fn a_change_over_the_size_limit_changes_nothing() {
         let mut machine = Machine::new(1, &[]);
         let large = vec![b'x'; KIND.bytes_max() - 1];
         let set = DocumentChange::Set(b"a", &large);
-        assert_eq!(ask(&mut machine, None, &[set]), ":1");
+        assert_eq!(send(&mut machine, None, &[set]), ":1");
         let more = [DocumentChange::Delete(b"z"), DocumentChange::Set(b"b", b"")];
         let refusal = "-ERR all functions of a cluster have at most 8 MiB: nothing was changed";
-        assert_eq!(ask(&mut machine, None, &more), refusal);
+        assert_eq!(send(&mut machine, None, &more), refusal);
         let name = vec![b'n'; NAME_BYTES_MAX + 1];
-        let named = ask(&mut machine, None, &[DocumentChange::Set(&name, b"")]);
+        let named = send(&mut machine, None, &[DocumentChange::Set(&name, b"")]);
         assert!(named.starts_with("-ERR names of functions have at most 1024 bytes"), "{named}");
         assert_eq!(names(&machine), [b"a"]);
     }
@@ -328,7 +328,7 @@ mod tests {
         let mut machine = Machine::new(1, &[]);
         let long = vec![b'y'; 3_000];
         let changes = [DocumentChange::Set(b"a", &long), DocumentChange::Set(b"b", b"")];
-        ask(&mut machine, None, &changes);
+        send(&mut machine, None, &changes);
         machine.start_snapshot();
         let mut restorer = Restorer::new(1);
         let restored = loop {

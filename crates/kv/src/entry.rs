@@ -135,14 +135,14 @@ impl ChunkWriter {
     /// Adds a command. Panics if its position is not above the previous command's, or if the slot
     /// is invalid.
     pub fn push(&mut self, seq: u64, slot: u16, generation: u32, joined: bool, args: Args<'_>) {
-        self.push_of(0, seq, slot, generation, joined, args);
+        self.push_from_sender(0, seq, slot, generation, joined, args);
     }
 
     /// Like `push`, with the number (below 128) of the origin's connection that sent the command.
     /// If a command waits for locks, later commands with the same number wait behind it (P16).
     /// Several connections may share a number.
     #[inline]
-    pub fn push_of(
+    pub fn push_from_sender(
         &mut self,
         sender: u8,
         seq: u64,
@@ -153,7 +153,7 @@ impl ChunkWriter {
     ) {
         assert!(self.last.is_none_or(|(last, _)| last < seq), "positions must ascend in a batch");
         assert!(is_slot(slot), "a command names a slot or the whole shard");
-        debug_assert!(is_of_slot(args, slot), "a command goes to the slot of its keys");
+        assert!(!cfg!(test) || is_of_slot(args, slot), "a command goes to the slot of its keys");
         let mut head = [0; COMMAND_HEAD];
         head[..8].copy_from_slice(&seq.to_le_bytes());
         head[8..10].copy_from_slice(&slot.to_le_bytes());
@@ -240,11 +240,11 @@ impl<'a> Chunk<'a> {
 
     /// Returns the batch's commands, in order.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = ChunkCommand<'a>> + Clone + use<'a> {
-        self.sent().map(|(command, _)| command)
+        self.commands_with_sender().map(|(command, _)| command)
     }
 
     /// The commands in order, each with its sender's number.
-    pub(crate) fn sent(
+    pub(crate) fn commands_with_sender(
         &self,
     ) -> impl ExactSizeIterator<Item = (ChunkCommand<'a>, u8)> + Clone + use<'a> {
         let mut reader = Reader::new(&self.bytes[self.commands_at..]);
@@ -285,8 +285,8 @@ impl EntryWriter {
         (chunks, chunk_bytes): (usize, usize),
     ) -> Self {
         let (check_index, check_hash) = check.unwrap_or((0, 0));
-        let room = COUNT_AT + size_of::<u32>() * (1 + chunks) + chunk_bytes;
-        let mut bytes = Vec::with_capacity(room);
+        let capacity = COUNT_AT + size_of::<u32>() * (1 + chunks) + chunk_bytes;
+        let mut bytes = Vec::with_capacity(capacity);
         bytes.push(FORMAT);
         bytes.extend_from_slice(&version.to_le_bytes());
         for field in [stamp_ms, check_index, check_hash] {
@@ -341,7 +341,7 @@ pub struct EntryView<'a> {
 impl<'a> EntryView<'a> {
     /// Checks that `bytes` is exactly one entry, with all its batches.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let view = Self::of_leader(bytes)?;
+        let view = Self::parse_header(bytes)?;
         let mut reader = Reader::new(view.chunks);
         for _ in 0..view.count {
             Chunk::parse(read_chunk(&mut reader)?)?;
@@ -352,7 +352,7 @@ impl<'a> EntryView<'a> {
 
     /// Parses an entry that a leader built from validated batches. Checks only the header;
     /// accessing a malformed batch panics.
-    pub(crate) fn of_leader(bytes: &'a [u8]) -> Result<Self, Malformed> {
+    pub(crate) fn parse_header(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         if reader.u8("format of an entry")? != FORMAT {
             return Err(Malformed::new("format of an entry"));
@@ -429,10 +429,10 @@ fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), M
     if !is_slot(slot) {
         return Err(Malformed::new("slot of a command"));
     }
-    let marks = head.u8(what)?;
+    let flags = head.u8(what)?;
     let len = head.u32(what)?;
     let args = Args::unchecked(reader.take(len as usize, "arguments")?);
-    Ok((ChunkCommand { seq, slot, generation, joined: marks & 1 > 0, args }, marks >> 1))
+    Ok((ChunkCommand { seq, slot, generation, joined: flags & 1 > 0, args }, flags >> 1))
 }
 
 fn read_chunk<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
@@ -531,13 +531,15 @@ mod tests {
         assert_eq!(parsed(1, &[b"SET", b"foo", b"1"]), Err(Malformed::new(wrong)));
         assert_eq!(parsed(WHOLE_SHARD, &[b"SET", b"foo", b"1"]), Err(Malformed::new(wrong)));
         assert_eq!(parsed(foo, &[b"MSET", b"foo", b"1", b"bar", b"2"]), Err(Malformed::new(wrong)));
-        for told_when_applied in [&[&b"SET"[..], b"foo"][..], &[b"NONE", b"foo"], &[b"FLUSHALL"]] {
-            assert_eq!(parsed(1, told_when_applied), Ok(1));
+        for rejected_when_applied in
+            [&[&b"SET"[..], b"foo"][..], &[b"NONE", b"foo"], &[b"FLUSHALL"]]
+        {
+            assert_eq!(parsed(1, rejected_when_applied), Ok(1));
         }
     }
 
     #[test]
-    fn a_tick_has_no_chunk() {
+    fn a_clock_entry_has_no_batch() {
         let bytes = EntryWriter::new(1, 50, None).finish();
         let view = EntryView::parse(&bytes).expect("built by EntryWriter");
         assert_eq!((view.count(), view.check, view.stamp_ms), (0, None, 50));

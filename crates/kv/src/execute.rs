@@ -9,7 +9,7 @@
 //! timestamp (P9): relative expiries count from it, and keys that expired by then are absent.
 //!
 //! Functions read values through the methods of `Lookup`, one per value type, and change
-//! collections through `Writing::edit`. Both answer `WRONGTYPE` if the key holds another type.
+//! collections through `WriteCall::edit`. Both answer `WRONGTYPE` if the key holds another type.
 
 #![expect(
     clippy::unnecessary_wraps,
@@ -27,9 +27,9 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod lcs;
 pub(crate) mod list;
-pub(crate) mod moving;
 pub(crate) mod object;
 pub(crate) mod range;
+pub(crate) mod rename_copy;
 pub(crate) mod set;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
@@ -87,10 +87,10 @@ pub const REPLY_TOO_LONG: &[u8] =
     b"-ERR the reply would be longer than 64 MiB: ask for fewer keys at once\r\n";
 
 /// A function that answers without changing anything.
-pub(crate) type ReadFn = fn(&Reading<'_>, &mut Vec<u8>) -> Result<(), Failure>;
+pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 
 /// A function that may change the tables.
-pub(crate) type WriteFn = fn(&mut Writing<'_>, &mut Vec<u8>) -> Result<(), Failure>;
+pub(crate) type WriteFn = fn(&mut WriteCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 
 /// Executes a command from the log and appends its reply to `out`.
 ///
@@ -111,53 +111,58 @@ pub(crate) fn write_hashed(
     out: &mut Vec<u8>,
 ) {
     if keyspace.has_listeners() {
-        return events::write_and_tell(keyspace, scope, args, out);
+        return events::write_and_notify(keyspace, scope, args, out);
     }
     if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
         let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
         keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
         return encode::ok(out);
     }
-    write_quietly(keyspace, scope, args, out);
+    write_without_events(keyspace, scope, args, out);
 }
 
 /// Executes a command without emitting keyspace events.
-fn write_quietly(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+fn write_without_events(
+    keyspace: &mut Keyspace,
+    scope: &Scope<'_>,
+    args: Args<'_>,
+    out: &mut Vec<u8>,
+) {
     let start = out.len();
     let done = match admit(scope, args) {
-        None => Err(refusal(args)),
+        None => Err(rejection_error(args)),
         Some(spec) => match spec.run {
             Run::Write(run) => several_slots(scope, spec, args).and_then(|has_several_slots| {
-                run(&mut Writing { keyspace, scope, args, spec, has_several_slots }, out)
+                run(&mut WriteCall { keyspace, scope, args, spec, has_several_slots }, out)
             }),
             Run::Read(run) => {
                 let seed = keyspace.next_seed();
                 run_read(run, keyspace, scope, spec, args, seed, out)
             }
-            Run::Node => Err(Failure::NotOfShards),
+            Run::Node => Err(Failure::NotExecutableHere),
         },
     };
-    conclude(done, start, out);
+    finish_reply(done, start, out);
 }
 
 /// Executes a read at its read index and appends its reply to `out`; a write is refused.
 pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     let done = match admit(scope, args) {
-        None => Err(refusal(args)),
+        None => Err(rejection_error(args)),
         Some(spec) => match spec.run {
             Run::Read(run) => {
                 run_read(run, keyspace, scope, spec, args, keyspace.seed_of_read(), out)
             }
-            Run::Write(_) | Run::Node => Err(Failure::NotOfShards),
+            Run::Write(_) | Run::Node => Err(Failure::NotExecutableHere),
         },
     };
-    conclude(done, start, out);
+    finish_reply(done, start, out);
 }
 
 /// Whether the reply of a logged command can be as long as a value; all other replies are short.
 #[cold]
-pub(crate) fn may_reply_at_length(args: Args<'_>) -> bool {
+pub(crate) fn may_have_long_reply(args: Args<'_>) -> bool {
     let Some(spec) = args.name().and_then(find) else { return false };
     let has = |option: &[u8]| args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
     match (spec.run, spec.name) {
@@ -180,13 +185,13 @@ fn admit(scope: &Scope<'_>, args: Args<'_>) -> Option<&'static Spec> {
 
 /// The error for a command that was not admitted.
 #[cold]
-fn refusal(args: Args<'_>) -> Failure {
+fn rejection_error(args: Args<'_>) -> Failure {
     let rejected = |why: Rejected<'_>| Failure::Rejected(why.text());
     if args.name().and_then(find).is_none() {
         return rejected(Rejected::UnknownCommand(args));
     }
     match entry_of(args) {
-        None => Failure::NotOfShards,
+        None => Failure::NotExecutableHere,
         Some(spec) => spec.check_arity(args.len()).map_or_else(rejected, |()| Failure::CrossSlot),
     }
 }
@@ -205,7 +210,7 @@ fn run_read(
         return Err(Failure::CrossSlot);
     }
     let has_several_slots = several_slots(scope, spec, args)?;
-    run(&Reading { keyspace, scope, args, spec, seed, has_several_slots }, out)
+    run(&ReadCall { keyspace, scope, args, spec, seed, has_several_slots }, out)
 }
 
 /// Whether a command's keys are in several slots, all owned by this shard. The first key must be in
@@ -241,7 +246,7 @@ fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool,
 
 /// Replaces the partial output of a failed command with its error.
 #[inline]
-fn conclude(done: Result<(), Failure>, start: usize, out: &mut Vec<u8>) {
+fn finish_reply(done: Result<(), Failure>, start: usize, out: &mut Vec<u8>) {
     if let Err(failure) = done {
         fail(failure, start, out);
     }
@@ -254,7 +259,7 @@ fn fail(failure: Failure, start: usize, out: &mut Vec<u8>) {
 }
 
 /// The context of a read command.
-pub(crate) struct Reading<'a> {
+pub(crate) struct ReadCall<'a> {
     keyspace: &'a Keyspace,
     scope: &'a Scope<'a>,
     args: Args<'a>,
@@ -264,14 +269,14 @@ pub(crate) struct Reading<'a> {
     has_several_slots: bool,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> ReadCall<'a> {
     /// The argument at `index`, which the arity check guarantees.
     fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
     }
 }
 
-impl<'a> Reading<'a> {
+impl<'a> ReadCall<'a> {
     /// Name and arguments.
     pub(crate) fn args(&self) -> Args<'a> {
         self.args
@@ -283,7 +288,7 @@ impl<'a> Reading<'a> {
     }
 }
 
-impl Reading<'_> {
+impl ReadCall<'_> {
     /// A source of random choices.
     fn random(&self) -> Random {
         Random::new(self.seed)
@@ -353,7 +358,7 @@ pub(crate) trait Lookup {
     }
 }
 
-impl Lookup for Reading<'_> {
+impl Lookup for ReadCall<'_> {
     fn keyspace(&self) -> &Keyspace {
         self.keyspace
     }
@@ -375,7 +380,7 @@ impl Lookup for Reading<'_> {
     }
 }
 
-impl Lookup for Writing<'_> {
+impl Lookup for WriteCall<'_> {
     fn keyspace(&self) -> &Keyspace {
         self.keyspace
     }
@@ -392,7 +397,7 @@ impl Lookup for Writing<'_> {
 }
 
 /// The context of a write command.
-pub(crate) struct Writing<'a> {
+pub(crate) struct WriteCall<'a> {
     keyspace: &'a mut Keyspace,
     scope: &'a Scope<'a>,
     args: Args<'a>,
@@ -400,7 +405,7 @@ pub(crate) struct Writing<'a> {
     has_several_slots: bool,
 }
 
-impl<'a> Writing<'a> {
+impl<'a> WriteCall<'a> {
     /// The argument at `index`, which the arity check guarantees.
     fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
@@ -494,7 +499,7 @@ thread_local! {
 const BYTES_PER_ELEMENT: usize = 1_024;
 
 /// Counts elements that a command examines, beyond those in its reply.
-pub(crate) fn note_work(elements: usize) {
+pub(crate) fn record_work(elements: usize) {
     WORK.set(WORK.get() + elements as u64);
 }
 
@@ -505,7 +510,7 @@ pub(crate) fn take_work() -> u64 {
 
 /// Counts the work, and fails if `elements` exceeds [`WORK_MAX`].
 fn check_work(elements: usize) -> Result<(), Failure> {
-    note_work(elements);
+    record_work(elements);
     if elements > WORK_MAX { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
@@ -549,7 +554,7 @@ mod tests {
     fn what_may_answer_with_values_is_known_before() {
         let may = |line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            may_reply_at_length(ArgsBuf::from_slices(&words).as_args())
+            may_have_long_reply(ArgsBuf::from_slices(&words).as_args())
         };
         for line in ["GET k", "GETDEL k", "SET k v GET", "SORT k", "SORT k ALPHA", "LPOP k 9"] {
             assert!(may(line), "{line}");

@@ -31,7 +31,7 @@ use flotilla_resp::encode;
 
 use crate::args::{Malformed, Reader};
 use crate::documents::{DocumentChange, DocumentKind, Documents};
-use crate::execute::{Failure, Glob, Reading, Writing, dump};
+use crate::execute::{Failure, Glob, ReadCall, WriteCall, dump};
 use crate::scripts::with_engine;
 
 const LIBRARIES: DocumentKind = DocumentKind::Functions;
@@ -64,7 +64,7 @@ pub struct Functions {
 
 impl Functions {
     /// Rebuilds the index if the documents have changed.
-    pub fn follow(&mut self, documents: &Documents) {
+    pub fn refresh(&mut self, documents: &Documents) {
         let version = documents.version(LIBRARIES);
         if version == self.version {
             return;
@@ -199,7 +199,7 @@ fn refuse(text: &str, out: &mut Vec<u8>) -> Result<(), Failure> {
 }
 
 /// `FUNCTION LOAD [REPLACE] code`
-pub(crate) fn load(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn load(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let args = call.args();
     let last = args.len() - 1;
     let options = args.iter().take(last).skip(2);
@@ -225,7 +225,7 @@ pub(crate) fn load(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `FUNCTION DELETE library`
-pub(crate) fn delete(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn delete(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let name = call.args().get(2).unwrap_or_default();
     let documents = call.keyspace_mut().documents.get_or_insert_default();
     if documents.get(LIBRARIES, name).is_none() {
@@ -235,18 +235,18 @@ pub(crate) fn delete(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `FUNCTION FLUSH [ASYNC | SYNC]`
-pub(crate) fn flush(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    if let Some(text) = flaw_of_flush(call.args(), "FUNCTION FLUSH only supports") {
+pub(crate) fn flush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if let Some(text) = flush_option_error(call.args(), "FUNCTION FLUSH only supports") {
         return refuse(&text, out);
     }
     let documents = call.keyspace_mut().documents.get_or_insert_default();
     change(documents, LIBRARIES, &[DocumentChange::Clear], out)
 }
 
-fn flaw_of_flush(args: crate::Args<'_>, text: &str) -> Option<String> {
-    let is_way =
+fn flush_option_error(args: crate::Args<'_>, text: &str) -> Option<String> {
+    let is_mode =
         |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
-    (!args.iter().skip(2).all(is_way)).then(|| format!("ERR {text} SYNC|ASYNC option"))
+    (!args.iter().skip(2).all(is_mode)).then(|| format!("ERR {text} SYNC|ASYNC option"))
 }
 
 fn change(
@@ -263,7 +263,7 @@ fn change(
 }
 
 /// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`
-pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (args, mut may_replace, mut clears) = (call.args(), false, false);
     match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"append") => {}
@@ -317,7 +317,7 @@ fn restore_into(
 }
 
 /// `FUNCTION DUMP`
-pub(crate) fn dump(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let documents = call.documents();
     let codes = documents.into_iter().flat_map(libraries).map(|(_, (_, _, code))| code);
     encode::bulk(out, dump::write_functions(codes));
@@ -325,7 +325,7 @@ pub(crate) fn dump(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
-pub(crate) fn list(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn list(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (mut pattern, mut has_code) = (None, false);
     let args = call.args();
     let mut words = args.iter().skip(2);
@@ -377,7 +377,7 @@ pub(crate) fn list(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 }
 
 /// `FUNCTION STATS`
-pub(crate) fn stats(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let counts = call.documents().into_iter().flat_map(libraries);
     let (libraries, functions) = counts.fold((0, 0), |(libraries, functions), (_, library)| {
         (libraries + 1, functions + library.1.len())
@@ -397,7 +397,7 @@ pub(crate) fn stats(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 }
 
 /// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users.
-pub(crate) fn versions(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let version = |kind| call.documents().map_or(0, |documents| documents.version(kind));
     let versions = [LIBRARIES, SCRIPTS, DocumentKind::Users].map(|kind| version(kind).to_string());
     encode::simple(out, versions.join(" "));
@@ -405,7 +405,7 @@ pub(crate) fn versions(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `SCRIPT LOAD text`
-pub(crate) fn load_script(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let text = call.args().get(2).unwrap_or_default();
     if let Err(error) = with_engine(|engine| engine.check(text)) {
         return refuse(&error, out);
@@ -424,17 +424,19 @@ pub(crate) fn load_script(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(
         let Some((_, oldest)) = documents.iter(SCRIPTS).filter_map(of_age).min() else {
             return change(documents, SCRIPTS, &[set], out);
         };
-        documents.change(SCRIPTS, &[DocumentChange::Delete(&oldest)]).map_err(|_| NO_ROOM)?;
+        documents
+            .change(SCRIPTS, &[DocumentChange::Delete(&oldest)])
+            .map_err(|_| SCRIPT_TOO_LARGE)?;
     }
     encode::bulk(out, name);
     Ok(())
 }
 
-const NO_ROOM: Failure = Failure::Text(b"ERR there is no room for the script");
+const SCRIPT_TOO_LARGE: Failure = Failure::Text(b"ERR there is no room for the script");
 
 /// `SCRIPT FLUSH [ASYNC | SYNC]`
-pub(crate) fn flush_scripts(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    if let Some(text) = flaw_of_flush(call.args(), "SCRIPT FLUSH only support") {
+pub(crate) fn flush_scripts(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if let Some(text) = flush_option_error(call.args(), "SCRIPT FLUSH only support") {
         return refuse(&text, out);
     }
     let documents = call.keyspace_mut().documents.get_or_insert_default();

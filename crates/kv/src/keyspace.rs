@@ -11,19 +11,19 @@
 //! slot that has an expiring key; a slot's keys have not changed since the later of its own change
 //! index and `all_changed_at`; no query result depends on the layout of a table (P12).
 
-mod ahead;
 mod arena;
 mod change;
-mod cut;
 mod digest;
-mod graveyard;
+mod free_queue;
 mod hasher;
 mod item;
-mod locked;
+mod locks;
 mod observers;
+mod prefetch;
 mod scan;
 mod slot_table;
 mod slots;
+mod snapshot_view;
 mod sub_table;
 mod totals;
 mod undo;
@@ -34,33 +34,33 @@ use std::collections::BTreeSet;
 
 use flotilla_shard::{SLOTS, Slot};
 
-pub use self::ahead::LOOKED_AT;
 pub use self::digest::ItemDigest;
+pub use self::prefetch::LOOKED_AT;
 pub use self::scan::{COUNT_MAX, cursor_at, cursor_slot};
 
-pub(crate) use self::cut::{Old, Written};
 pub(crate) use self::hasher::KeyHasher;
 pub(crate) use self::item::Flat;
 use self::observers::Observers;
-pub use self::observers::{AwaitedKey, AwaitedNews, KeyEvent};
+pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
+pub(crate) use self::snapshot_view::{OldItem, Written};
 pub(crate) use self::watches::{Watched, Watcher, Watches};
 
 use self::change::Change;
-use self::cut::Cut;
-use self::graveyard::Graveyard;
+use self::free_queue::FreeQueue;
 use self::item::Item;
 use self::slot_table::{EXPIRY_COST_BYTES, ITEM_BYTES, SlotTable};
 pub use self::slots::{DATABASES, TableId};
 use self::slots::{PAGES, Slots};
+use self::snapshot_view::SnapshotView;
 use self::totals::Totals;
 use crate::documents::Documents;
+use crate::hashing::hash_words;
 use crate::machine::Attempt;
 use crate::scope::SlotSet;
-use crate::scripts::Known;
-use crate::transactions::{Line, Outcomes};
+use crate::scripts::ScriptCache;
+use crate::transactions::{LockQueue, Outcomes};
 use crate::values::hash::first_expiry_ms;
 use crate::values::{Collection, Form, Hash, HashEdit, Kind, Large, Value, packed};
-use crate::words::of_words;
 
 /// Maximum number of expired fields that one purge step removes from a hash.
 const FIELDS_PER_PURGE: usize = 100;
@@ -77,12 +77,12 @@ pub struct Keyspace {
     /// Totals of the databases above 0, by table number.
     others: Vec<Totals>,
     totals: Totals,
-    graveyard: Graveyard,
-    cut: Option<Box<Cut>>,
+    free_queue: FreeQueue,
+    snapshot_view: Option<Box<SnapshotView>>,
     /// The observers of changes, if there are any.
     observers: Option<Box<Observers>>,
     /// The lock queue: transactions that hold locks here, and commands that wait for these locks.
-    line: Option<Box<Line>>,
+    lock_queue: Option<Box<LockQueue>>,
     /// The cross-shard transactions that this shard has committed or aborted.
     pub(crate) outcomes: Outcomes,
     /// The cluster-wide documents; only in the meta shard.
@@ -100,11 +100,11 @@ pub struct Keyspace {
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
     /// Whether the last command has aborted its transaction.
-    pub(crate) is_in_vain: bool,
+    pub(crate) is_aborted: bool,
     /// Bytes generated beyond the commands' payload, since the counter was last taken.
-    pub(crate) padded: usize,
+    pub(crate) generated_bytes: usize,
     /// The shard's script cache.
-    pub(crate) scripts: Known,
+    pub(crate) scripts: ScriptCache,
     /// The cluster's feature level: scripts can't call commands of later levels.
     pub(crate) level: u8,
     /// Instructions that the scripts of the current entry have run.
@@ -164,10 +164,10 @@ impl Keyspace {
             databases: std::array::from_fn(|database| database as u8),
             others: Vec::new(),
             totals: Totals::default(),
-            graveyard: Graveyard::default(),
-            cut: None,
+            free_queue: FreeQueue::default(),
+            snapshot_view: None,
             observers: None,
-            line: None,
+            lock_queue: None,
             outcomes: Outcomes::default(),
             documents: None,
             index: 0,
@@ -176,9 +176,9 @@ impl Keyspace {
             lookups: Cell::new((0, 0)),
             expired: 0,
             all_changed_at: 0,
-            is_in_vain: false,
-            padded: 0,
-            scripts: Known::default(),
+            is_aborted: false,
+            generated_bytes: 0,
+            scripts: ScriptCache::default(),
             level: 0,
             script_work: 0,
             attempt: None,
@@ -195,25 +195,25 @@ impl Keyspace {
     /// Accounts for `work` instructions that a script has run.
     pub(crate) fn note_script(&mut self, work: u64) {
         self.script_work += work;
-        self.padded += work as usize;
+        self.generated_bytes += work as usize;
     }
 
     /// Seeds the following random choices with this number.
-    pub fn choose_by(&mut self, number: u64) {
+    pub fn set_random_seed(&mut self, number: u64) {
         self.seed = (number, 0);
     }
 
     /// The random seed for the next command of this entry: equal on all replicas.
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed.1 += 1;
-        of_words(self.hash_seed, self.seed.0, self.seed.1)
+        hash_words(self.hash_seed, self.seed.0, self.seed.1)
     }
 
     /// Counts a key lookup by a read-only command.
     #[inline]
-    pub(crate) fn note_lookup(&self, was_there: bool) {
+    pub(crate) fn note_lookup(&self, existed: bool) {
         let (all, found) = self.lookups.get();
-        self.lookups.set((all + 1, found + u64::from(was_there)));
+        self.lookups.set((all + 1, found + u64::from(existed)));
     }
 
     /// Number of key lookups by read-only commands since this keyspace was created, and number of
@@ -226,7 +226,7 @@ impl Keyspace {
     pub(crate) fn seed_of_read(&self) -> u64 {
         let number = self.reads.get();
         self.reads.set(number.wrapping_add(1));
-        of_words(self.hash_seed, number, u64::MAX)
+        hash_words(self.hash_seed, number, u64::MAX)
     }
 
     /// Marks the current contents as the state at `index`, with no known history before it.
@@ -273,7 +273,7 @@ impl Keyspace {
             && bucket.has_short_string()
             && expires_at_ms.is_none()
             && !table.has_expiring()
-            && self.cut.is_none()
+            && self.snapshot_view.is_none()
             && self.observers.is_none()
             && at.database() == 0
         {
@@ -284,7 +284,7 @@ impl Keyspace {
             return self.totals.add(bytes, digest);
         }
         let (key, value) = ((hash, key, found), Flat::string(value));
-        self.change(at, |change| change.set(key, value, past_epoch(expires_at_ms)));
+        self.change(at, |change| change.set(key, value, nonzero_expiry(expires_at_ms)));
     }
 
     /// Sets a key to a string or a packed collection.
@@ -298,7 +298,7 @@ impl Keyspace {
     ) {
         let hash = self.hasher.hash(key);
         let key = (hash, key, self.slots.obtain(at).bucket(hash, key));
-        self.change(at, |change| change.set(key, value, past_epoch(expires_at_ms)));
+        self.change(at, |change| change.set(key, value, nonzero_expiry(expires_at_ms)));
     }
 
     /// Sets a key to a collection that is a tree.
@@ -309,7 +309,7 @@ impl Keyspace {
         large: Large,
         expires_at_ms: Option<u64>,
     ) {
-        let (hash, expires_at_ms) = (self.hasher.hash(key), past_epoch(expires_at_ms));
+        let (hash, expires_at_ms) = (self.hasher.hash(key), nonzero_expiry(expires_at_ms));
         let item = Item::tree(key, large, expires_at_ms);
         self.change(at, |change| change.set_item(hash, key, item));
     }
@@ -407,7 +407,7 @@ impl Keyspace {
         expires_at_ms: Option<u64>,
         now_ms: u64,
     ) -> bool {
-        let (hash, expires_at_ms) = (self.hasher.hash(key), past_epoch(expires_at_ms));
+        let (hash, expires_at_ms) = (self.hasher.hash(key), nonzero_expiry(expires_at_ms));
         let at = at.into();
         if self.find(at, key, now_ms).is_none() {
             return false;
@@ -422,9 +422,9 @@ impl Keyspace {
         let Some(item) = self.slots.get(at).and_then(|table| table.find(hash, key)) else {
             return false;
         };
-        let was_there = !item.is_expired(now_ms);
-        self.change(at, |mut change| change.take_out(hash, key));
-        was_there
+        let existed = !item.is_expired(now_ms);
+        self.change(at, |mut change| change.remove_item(hash, key));
+        existed
     }
 
     /// Removes all keys of a slot. [`Keyspace::free`] frees their memory later.
@@ -433,9 +433,11 @@ impl Keyspace {
         for database in 0..self.slots.databases() {
             self.change(TableId::new(slot.0, database), |change| {
                 let table = std::mem::take(change.table);
-                match change.cut {
-                    Some(cut) => cut.keep_table(change.at, table, change.graveyard),
-                    None => change.graveyard.bury_slot(table),
+                match change.snapshot_view {
+                    Some(snapshot_view) => {
+                        snapshot_view.keep_table(change.at, table, change.free_queue)
+                    }
+                    None => change.free_queue.push_table(table),
                 }
             });
         }
@@ -459,9 +461,11 @@ impl Keyspace {
         self.touch_all_in(|at| at.database() == database, &[]);
         for number in 0..PAGES {
             let Some(page) = self.slots.page_mut(database, number).take() else { continue };
-            match &mut self.cut {
-                Some(cut) => cut.keep_page(database, number, page, &mut self.graveyard),
-                None => self.graveyard.bury_page(page),
+            match &mut self.snapshot_view {
+                Some(snapshot_view) => {
+                    snapshot_view.keep_page(database, number, page, &mut self.free_queue)
+                }
+                None => self.free_queue.push_page(page),
             }
         }
         self.earliest.retain(|(_, at)| at.database() != database);
@@ -498,7 +502,7 @@ impl Keyspace {
         let tables = [one, other].map(|database| self.databases[usize::from(database)]);
         self.touch_all_in(|at| tables.contains(&at.database()), &tables);
         if let Some(observers) = &mut self.observers {
-            observers.exchange();
+            observers.note_swap();
             let watches = &mut observers.watches;
             // The remaining watches are on absent keys: each follows its database.
             let keys = watches.keys_in(|at| tables.contains(&at.database())).into_iter();
@@ -512,7 +516,7 @@ impl Keyspace {
     }
 
     /// The table number of each database, if `SWAPDB` has changed the mapping.
-    pub(crate) fn exchanged_databases(&self) -> Option<[u8; DATABASES as usize]> {
+    pub(crate) fn swapped_databases(&self) -> Option<[u8; DATABASES as usize]> {
         (!self.databases.is_sorted()).then_some(self.databases)
     }
 
@@ -535,17 +539,17 @@ impl Keyspace {
     fn purge_earliest(&mut self, now_ms: u64, at_most: usize) -> usize {
         for purged in 0..at_most {
             let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
-            if due_ms > now_ms || (self.line.is_some() && self.is_earliest_locked(at)) {
+            if due_ms > now_ms || (self.lock_queue.is_some() && self.is_earliest_locked(at)) {
                 return purged;
             }
-            let (key, is_gone) = self.change(at, |mut change| change.take_out_earliest(now_ms));
+            let (key, is_gone) = self.change(at, |mut change| change.remove_earliest(now_ms));
             self.expired += u64::from(is_gone);
             if !is_gone {
                 let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
                 self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
             }
             if self.has_listeners() {
-                self.tell_event(at, &key, if is_gone { "expired" } else { "hexpired" });
+                self.emit_event(at, &key, if is_gone { "expired" } else { "hexpired" });
             }
         }
         at_most
@@ -553,13 +557,13 @@ impl Keyspace {
 
     /// Whether removed keys are waiting to be freed.
     pub(crate) fn has_garbage(&self) -> bool {
-        !self.graveyard.is_empty()
+        !self.free_queue.is_empty()
     }
 
     /// Frees about `at_most` removed keys; returns whether all are freed.
     #[inline]
     pub fn free(&mut self, at_most: usize) -> bool {
-        !self.has_garbage() || self.graveyard.free(at_most)
+        !self.has_garbage() || self.free_queue.free(at_most)
     }
 
     /// The string value of a key, if the key holds a string and is not expired at `now_ms`.
@@ -712,8 +716,8 @@ impl Keyspace {
         let result = change(Change {
             hasher: &self.hasher,
             table: &mut *table,
-            cut: self.cut.as_deref_mut(),
-            graveyard: &mut self.graveyard,
+            snapshot_view: self.snapshot_view.as_deref_mut(),
+            free_queue: &mut self.free_queue,
             observers: self.observers.as_deref_mut(),
             at,
         });
@@ -721,7 +725,7 @@ impl Keyspace {
         let after = table.totals();
         let (old, new) = (earliest.map(|at| at.0), table.earliest_expiry().map(|at| at.0));
         if at.database() > 0 {
-            self.note_other(at.database(), before, after);
+            self.update_other_totals(at.database(), before, after);
         } else {
             self.totals = self.totals.changed(before, after);
         }
@@ -736,7 +740,7 @@ impl Keyspace {
 impl Keyspace {
     /// Updates the totals after a change in a database above 0.
     #[cold]
-    fn note_other(&mut self, database: u8, before: Totals, after: Totals) {
+    fn update_other_totals(&mut self, database: u8, before: Totals, after: Totals) {
         let (before, after) = (before.in_database(database), after.in_database(database));
         self.totals = self.totals.changed(before, after);
         let number = usize::from(database) - 1;
@@ -749,7 +753,7 @@ impl Keyspace {
 
 /// An expiry in its stored form. A stored 0 means never, so time 0 becomes 1, which is also long
 /// past.
-fn past_epoch(expires_at_ms: Option<u64>) -> Option<u64> {
+fn nonzero_expiry(expires_at_ms: Option<u64>) -> Option<u64> {
     expires_at_ms.map(|at| at.max(1))
 }
 

@@ -64,10 +64,10 @@ pub mod session;
 pub mod snapshot;
 
 mod expiring;
-mod supply;
+mod hashing;
+mod readiness;
 mod transactions;
 mod values;
-mod words;
 
 pub use args::{Args, ArgsBuf, Malformed};
 pub use command::TABLE_VERSION;
@@ -77,9 +77,9 @@ pub use entry::{
 };
 pub use expiring::Expiring;
 pub use flotilla_shard::Slot;
-pub use keyspace::{AwaitedKey, AwaitedNews, Found, ItemDigest, KeyEvent, Keyspace};
+pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, LOOKED_AT, Machine, Outcome, ReadOutcome};
+pub use readiness::{Readiness, awaited_keys};
 pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};
-pub use supply::{Supply, awaited_keys};
-pub use transactions::{OpenTransaction, Share, TransactionId};
+pub use transactions::{OpenTransaction, TransactionId, TransactionRole};

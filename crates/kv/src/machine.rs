@@ -27,14 +27,14 @@ use crate::documents::Documents;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
 use crate::execute;
 use crate::expiring::Expiring;
+use crate::hashing::{chain, hash_bytes, hash_words};
 pub use crate::keyspace::LOOKED_AT;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::scope::{Ownership, Scope, SlotSet};
-use crate::session::{Admission, Position, Sessions, Stream, UNSETTLED_REPLY_BYTES_MAX};
-use crate::snapshot::Walk;
-use crate::transactions::{Line, OpenTransaction};
-use crate::words::{chain, of_bytes, of_words};
-use groups::Told;
+use crate::session::{Admission, Position, Session, Sessions, UNSETTLED_REPLY_BYTES_MAX};
+use crate::snapshot::SnapshotWriter;
+use crate::transactions::{LockQueue, OpenTransaction};
+use groups::AnswerSink;
 pub(crate) use scripts::{Attempt, eval};
 
 /// Maximum number of expired keys that one entry purges, plus two per command of the entry.
@@ -50,7 +50,7 @@ pub const CHECKPOINT_INTERVAL: u64 = 1_024;
 const CHECKPOINTS_KEPT: usize = 4;
 
 /// Minimum number of commands in a batch for which prefetching their keys pays off.
-const MANY: usize = 4;
+const PREFETCH_MIN: usize = 4;
 
 /// The replicated state of a shard.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub struct Machine {
     pub(crate) clock_ms: u64,
     pub(crate) applied_index: u64,
     pub(crate) checkpoints: VecDeque<(u64, u64)>,
-    pub(crate) walk: Option<Walk>,
+    pub(crate) writer: Option<SnapshotWriter>,
     /// The cluster map; only in the meta shard, and only after the map's first change.
     pub(crate) cluster_map: Option<Box<ClusterMap>>,
 }
@@ -136,7 +136,7 @@ impl Machine {
             clock_ms: 0,
             applied_index: 0,
             checkpoints: VecDeque::new(),
-            walk: None,
+            writer: None,
             cluster_map: None,
         }
     }
@@ -161,20 +161,21 @@ impl Machine {
         self.apply_for(index, entry, |_| true, answers)
     }
 
-    /// Like `apply`, but adds outcomes only for the origins that `is_there` accepts: this replica
+    /// Like `apply`, but adds outcomes only for the origins that `is_answered` accepts: this replica
     /// answers no other origin.
     pub fn apply_for(
         &mut self,
         index: u64,
         entry: &[u8],
-        is_there: impl Fn(Origin) -> bool,
+        is_answered: impl Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> Result<(), Diverged> {
         assert!(index > self.applied_index, "an entry is applied once, in the log's order");
         if let Some(map) = map_in(entry) {
-            self.take_map(map);
+            self.install_map(map);
         } else if !entry.is_empty() {
-            let view = EntryView::of_leader(entry).expect("the leader writes well-formed entries");
+            let view =
+                EntryView::parse_header(entry).expect("the leader writes well-formed entries");
             assert!(view.version <= TABLE_VERSION, "the entry's command table version is unknown");
             self.compare(view.check)?;
             self.keyspace.begin_entry(index);
@@ -184,22 +185,22 @@ impl Machine {
                 self.keyspace.ahead_ms = ahead_ms;
             }
             if view.count() > 1 {
-                _ = self.keyspace.read_ahead(of_short_chunks(view));
+                _ = self.keyspace.prefetch_keys(small_batch_commands(view));
             }
-            if self.keyspace.line_put_off() {
-                self.let_go(&is_there, answers);
+            if self.keyspace.wake_deferred() {
+                self.resume_unlocked(&is_answered, answers);
             }
             let chunks = view.chunks();
             let mut executed = 0;
             for chunk in chunks {
-                executed += self.apply_chunk(&chunk, &is_there, answers);
-                if self.keyspace.line().is_some() {
-                    self.let_go(&is_there, answers);
+                executed += self.apply_batch(&chunk, &is_answered, answers);
+                if self.keyspace.lock_queue().is_some() {
+                    self.resume_unlocked(&is_answered, answers);
                 }
             }
             if self.keyspace.outcomes.has_aborted() {
                 let sessions = &self.sessions;
-                self.keyspace.forget_aborted(|id| sessions.is_over(id));
+                self.keyspace.forget_aborted(|id| sessions.is_completed(id));
             }
             // Each command may have set an expiring key: purge faster than such keys arrive.
             self.keyspace.purge(view.stamp_ms, 2 * executed);
@@ -220,14 +221,14 @@ impl Machine {
     /// their own keys. Changes no state. Panics if [`Machine::apply`] would panic on one of the
     /// entries.
     pub fn look_ahead<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
-        let entries = entries.map_while(|entry| EntryView::of_leader(entry).ok());
+        let entries = entries.map_while(|entry| EntryView::parse_header(entry).ok());
         let short = entries.filter(|entry| entry.count() == 1);
-        _ = self.keyspace.read_ahead(short.flat_map(of_short_chunks));
+        _ = self.keyspace.prefetch_keys(short.flat_map(small_batch_commands));
     }
 
     /// Prefetches the keys of the next reads, given with their slots: up to [`LOOKED_AT`] reads.
     pub fn look_ahead_of<'a>(&self, reads: impl Iterator<Item = (u16, Args<'a>)>) {
-        _ = self.keyspace.read_ahead(reads);
+        _ = self.keyspace.prefetch_keys(reads);
     }
 
     /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the
@@ -257,13 +258,13 @@ impl Machine {
 
     /// The unfinished cross-shard transactions in which this shard participates.
     pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
-        let held = self.keyspace.line().into_iter().flat_map(Line::held);
+        let held = self.keyspace.lock_queue().into_iter().flat_map(LockQueue::held);
         held.chain(self.keyspace.outcomes.committed())
     }
 
     /// Whether the shard participates in any unfinished cross-shard transaction.
     pub fn has_open_transactions(&self) -> bool {
-        self.keyspace.line().is_some() || self.keyspace.outcomes.has_committed()
+        self.keyspace.lock_queue().is_some() || self.keyspace.outcomes.has_committed()
     }
 
     /// Removes all keys, for when another machine replaces this one. [`Machine::free`] frees them.
@@ -285,7 +286,7 @@ impl Machine {
     /// Returns and resets the bytes that entries generated beyond their payload: work that the
     /// length of an entry does not show.
     pub fn take_padded(&mut self) -> usize {
-        std::mem::take(&mut self.keyspace.padded)
+        std::mem::take(&mut self.keyspace.generated_bytes)
     }
 
     /// The timestamp of the last applied entry, on the shard's clock: Unix milliseconds plus
@@ -305,8 +306,8 @@ impl Machine {
     ///
     /// Scripts that were deferred to the next entry are due at once.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let is_put_off = self.keyspace.line().is_some_and(Line::has_put_off);
-        if is_put_off { Some(0) } else { self.keyspace.next_expiry_ms() }
+        let is_deferred = self.keyspace.lock_queue().is_some_and(LockQueue::has_deferred);
+        if is_deferred { Some(0) } else { self.keyspace.next_expiry_ms() }
     }
 
     /// Number of keys, expired ones that were not purged yet included.
@@ -378,26 +379,26 @@ impl Machine {
         let hash = self.state_hash_with(self.keyspace.digest(), self.keyspace.len());
         match self.keyspace.ahead_ms {
             0 => hash,
-            ahead_ms => of_words(hash, ahead_ms, 0),
+            ahead_ms => hash_words(hash, ahead_ms, 0),
         }
     }
 
     /// The state hash for keys with this digest and count, ignoring the clock offset.
     pub(crate) fn state_hash_with(&self, keys_digest: u64, keys: u64) -> u64 {
         let owned = self.ownership.digest();
-        let keys = match self.keyspace.exchanged_databases() {
+        let keys = match self.keyspace.swapped_databases() {
             None => keys,
-            Some(databases) => of_words(keys, of_bytes(&databases), 0),
+            Some(databases) => hash_words(keys, hash_bytes(&databases), 0),
         };
-        let keys = of_words(keys_digest, keys, self.sessions.digest());
-        let data = of_words(self.clock_ms, keys, owned);
-        let data = self.keyspace.watches().map_or(data, |it| of_words(data, it.digest(), 0));
+        let keys = hash_words(keys_digest, keys, self.sessions.digest());
+        let data = hash_words(self.clock_ms, keys, owned);
+        let data = self.keyspace.watches().map_or(data, |it| hash_words(data, it.digest(), 0));
         let data = self.keyspace.transactions().map_or(data, |bytes| chain(data, &bytes));
         let others =
             [self.documents().map_or(0, Documents::digest), self.keyspace.scripts.digest()];
         let data = match others {
             [0, 0] => data,
-            [documents, scripts] => of_words(data, documents, scripts),
+            [documents, scripts] => hash_words(data, documents, scripts),
         };
         self.cluster_map().map_or(data, |map| chain(data, &map.encode()))
     }
@@ -427,64 +428,65 @@ impl Machine {
     }
 
     /// Applies a batch. Returns the number of commands processed, which is equal on all replicas.
-    fn apply_chunk(
+    fn apply_batch(
         &mut self,
         chunk: &Chunk<'_>,
-        is_there_at: &impl Fn(Origin) -> bool,
+        answers_origin: &impl Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> usize {
         let head = chunk.head();
-        let is_there = is_there_at(head.origin);
+        let is_answered = answers_origin(head.origin);
         let refused = match self.sessions.admit(&head) {
             Admission::Void => Outcome::Void,
             Admission::Refused { min_incarnation } => Outcome::Refused { min_incarnation },
-            Admission::Stream(stream) => {
-                if head.unsettled.is_some() && self.keyspace.line().is_some() {
-                    self.keyspace.line_mut().keep_asked(&head);
+            Admission::Session(session) => {
+                if head.unsettled.is_some() && self.keyspace.lock_queue().is_some() {
+                    self.keyspace.lock_queue_mut().remove_abandoned(&head);
                 }
                 let mut at = Execution {
                     keyspace: &mut self.keyspace,
                     ownership: &self.ownership,
                     clock_ms: self.clock_ms,
-                    stream,
+                    session,
                 };
-                let mut told = Told::new(answers, &head, is_there);
-                let mut commands = chunk.sent();
+                let mut sink = AnswerSink::new(answers, &head, is_answered);
+                let mut commands = chunk.commands_with_sender();
                 while commands.len() > 0 {
-                    let looks_ahead = commands.len() >= MANY && at.keyspace.line().is_none();
-                    let hashes = looks_ahead.then(|| {
+                    let prefetches =
+                        commands.len() >= PREFETCH_MIN && at.keyspace.lock_queue().is_none();
+                    let hashes = prefetches.then(|| {
                         let next =
                             commands.clone().map(|(command, _)| (command.slot, command.args));
-                        at.keyspace.read_ahead(next)
+                        at.keyspace.prefetch_keys(next)
                     });
                     for number in 0..LOOKED_AT {
                         let Some((command, sender)) = commands.next() else { break };
-                        if command.slot == WHOLE_SHARD || at.keyspace.line().is_some() {
-                            at.execute_joined((command, sender), &mut commands, &mut told);
+                        if command.slot == WHOLE_SHARD || at.keyspace.lock_queue().is_some() {
+                            at.execute_joined((command, sender), &mut commands, &mut sink);
                             break;
                         }
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);
-                        let outcome = at.execute(&command, hash, &mut told.answers.bytes);
-                        told.tell(command.seq, outcome);
+                        let outcome = at.execute(&command, hash, &mut sink.answers.bytes);
+                        sink.report(command.seq, outcome);
                     }
                 }
                 return chunk.count();
             }
         };
-        let mut told = Told::new(answers, &head, is_there);
-        chunk.commands().for_each(|command| told.tell(command.seq, refused.clone()));
+        let mut sink = AnswerSink::new(answers, &head, is_answered);
+        chunk.commands().for_each(|command| sink.report(command.seq, refused.clone()));
         0
     }
 }
 
 /// The commands, with their slots, of the batches that are too small to prefetch on their own.
-fn of_short_chunks(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)> {
-    let chunks = entry.chunks().filter(|chunk| chunk.count() < MANY);
+fn small_batch_commands(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)> {
+    let chunks = entry.chunks().filter(|chunk| chunk.count() < PREFETCH_MIN);
     chunks.flat_map(|chunk| chunk.commands()).map(|command| (command.slot, command.args))
 }
 
 /// The reply to a command that was not executed because the session's reply cache is full.
-const UNSETTLED_TEXT: &str = "ERR the command was not executed: replies of 64 MiB to this node's \
+const REPLY_CACHE_FULL: &str = "ERR the command was not executed: replies of 64 MiB to this node's \
      earlier commands are not taken yet; send fewer at once";
 
 /// The state on which the commands of one batch are executed.
@@ -492,25 +494,25 @@ struct Execution<'a> {
     keyspace: &'a mut Keyspace,
     ownership: &'a Ownership,
     clock_ms: u64,
-    stream: &'a mut Stream,
+    session: &'a mut Session,
 }
 
 impl Execution<'_> {
     /// Records and writes `reply` without executing the command; a retry gets the same reply.
     #[cold]
-    fn leave_out(
+    fn reply_without_executing(
         &mut self,
         command: &ChunkCommand<'_>,
         reply: impl Fn(&mut Vec<u8>),
         out: &mut Vec<u8>,
     ) -> Outcome {
         let start = out.len();
-        match self.stream.position(command.seq) {
+        match self.session.position(command.seq) {
             Position::Void => return Outcome::Void,
             Position::Recorded(reply) => out.extend_from_slice(reply),
             Position::New(place) => {
                 reply(out);
-                self.stream.record_at(place, command.seq, command.slot, &out[start..]);
+                self.session.record_at(place, command.seq, command.slot, &out[start..]);
             }
         }
         Outcome::Reply(start..out.len())
@@ -518,9 +520,9 @@ impl Execution<'_> {
 
     /// Whether a command must be rejected because earlier replies fill the session's reply cache.
     #[inline]
-    fn lacks_room_to_reply(&self, command: &ChunkCommand<'_>) -> bool {
-        self.stream.reply_bytes() >= UNSETTLED_REPLY_BYTES_MAX
-            && execute::may_reply_at_length(command.args)
+    fn is_reply_cache_full(&self, command: &ChunkCommand<'_>) -> bool {
+        self.session.reply_bytes() >= UNSETTLED_REPLY_BYTES_MAX
+            && execute::may_have_long_reply(command.args)
     }
 
     /// Executes a command at most once and appends its reply to `out`. `hash` is the hash of the
@@ -533,20 +535,20 @@ impl Execution<'_> {
         out: &mut Vec<u8>,
     ) -> Outcome {
         let start = out.len();
-        match self.stream.position(command.seq) {
+        match self.session.position(command.seq) {
             Position::Void => return Outcome::Void,
             Position::Recorded(reply) => out.extend_from_slice(reply),
             Position::New(place) => {
                 let (slot, generation) = (command.slot, command.generation);
                 let scope = scope_of(self.ownership, slot, generation, self.clock_ms);
                 let Some(scope) = scope else { return Outcome::NotOwner };
-                if self.lacks_room_to_reply(command) {
+                if self.is_reply_cache_full(command) {
                     // Long replies of short commands must not fill the memory of every replica.
-                    encode::error(out, UNSETTLED_TEXT);
+                    encode::error(out, REPLY_CACHE_FULL);
                 } else {
                     execute::write_hashed(self.keyspace, &scope, command.args, hash, out);
                 }
-                self.stream.record_at(place, command.seq, command.slot, &out[start..]);
+                self.session.record_at(place, command.seq, command.slot, &out[start..]);
             }
         }
         Outcome::Reply(start..out.len())

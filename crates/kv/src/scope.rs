@@ -5,7 +5,7 @@ use std::fmt;
 
 use flotilla_shard::{SLOTS, Slot};
 
-use crate::words::{of_bytes, of_words};
+use crate::hashing::{hash_bytes, hash_words};
 
 const WORDS: usize = SLOTS as usize / 64;
 
@@ -156,8 +156,8 @@ impl Ownership {
         for (bytes, word) in bytes.chunks_exact_mut(8).zip(self.owned.words.iter()) {
             bytes.copy_from_slice(&word.to_le_bytes());
         }
-        self.generations.iter().fold(of_bytes(&bytes), |sum, (&slot, &generation)| {
-            of_words(sum, slot.into(), generation.into())
+        self.generations.iter().fold(hash_bytes(&bytes), |sum, (&slot, &generation)| {
+            hash_words(sum, slot.into(), generation.into())
         })
     }
 }

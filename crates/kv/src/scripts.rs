@@ -9,19 +9,19 @@
 //! lists the missing input ([`ScriptNeeds`]). The script still runs to its end as if these keys
 //! were absent, to discover further keys.
 //!
-//! A shard caches the source of scripts (`known`), so that the log carries the source once and not
+//! A shard caches the source of scripts (`cache`), so that the log carries the source once and not
 //! with each call.
 
+mod cache;
 mod call;
-mod known;
 mod needs;
 mod run;
 
+pub(crate) use cache::ScriptCache;
 pub use call::ScriptCall;
 pub(crate) use call::is_script;
-pub(crate) use known::Known;
-pub use needs::{Message, ScriptDone, ScriptNeeds, ScriptReply};
-pub use run::{ScriptAccess, ScriptPlace, key_in_other_database, run_script, with_engine};
+pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
+pub use run::{ScriptAccess, ScriptContext, key_in_other_database, run_script, with_engine};
 
 /// The instruction limit of one script. The limit takes 60 ms in an empty loop and up to 300 ms
 /// with the slowest instructions; the replica does nothing else meanwhile.

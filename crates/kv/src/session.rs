@@ -30,8 +30,8 @@ use std::sync::Arc;
 use flotilla_resp::encode;
 
 use crate::entry::{ChunkHead, Origin};
+use crate::hashing::{hash_bytes, hash_words};
 use crate::transactions::TransactionId;
-use crate::words::{of_bytes, of_words};
 
 /// Maximum bytes of unacknowledged replies per origin and shard; a single command may exceed the
 /// limit on its own.
@@ -52,12 +52,12 @@ pub(crate) struct NodeSession {
     pub(crate) min_incarnation: u64,
     pub(crate) incarnation: u64,
     pub(crate) nonce: u64,
-    pub(crate) streams: BTreeMap<u16, Stream>,
+    pub(crate) lanes: BTreeMap<u16, Session>,
 }
 
 /// The session of one origin.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stream {
+pub(crate) struct Session {
     pub(crate) epoch: u64,
     pub(crate) acked: u64,
     pub(crate) floor: u64,
@@ -72,7 +72,7 @@ pub(crate) struct Record {
     pub(crate) slot: u16,
     pub(crate) reply: Reply,
     /// A hash of the reply.
-    word: u64,
+    reply_hash: u64,
 }
 
 /// The bytes of a reply; clones share the bytes of a long reply.
@@ -90,7 +90,7 @@ pub(crate) enum Reply {
 #[derive(Debug)]
 pub(crate) enum Admission<'a> {
     /// The batch's commands proceed in this session.
-    Stream(&'a mut Stream),
+    Session(&'a mut Session),
     /// None of the batch's commands is executed.
     Void,
     /// The node must take an incarnation above this one.
@@ -121,8 +121,8 @@ impl Sessions {
         if origin.incarnation > node.incarnation {
             *node = NodeSession::new(origin);
         }
-        let stream = node.streams.entry(origin.lane).or_default();
-        if stream.follow(head) { Admission::Stream(stream) } else { Admission::Void }
+        let session = node.lanes.entry(origin.lane).or_default();
+        if session.apply_head(head) { Admission::Session(session) } else { Admission::Void }
     }
 
     /// The lowest incarnation of a node that may still write, if the node is known.
@@ -131,18 +131,18 @@ impl Sessions {
     }
 
     /// Returns an origin's session, unless a later boot of its node has replaced the origin.
-    pub(crate) fn stream_mut(&mut self, origin: &Origin) -> Option<&mut Stream> {
+    pub(crate) fn session_mut(&mut self, origin: &Origin) -> Option<&mut Session> {
         let node = self.nodes.get_mut(&origin.node)?;
         let is_present = (node.incarnation, node.nonce) == (origin.incarnation, origin.nonce);
-        node.streams.get_mut(&origin.lane).filter(|_| is_present)
+        node.lanes.get_mut(&origin.lane).filter(|_| is_present)
     }
 
     /// Whether the transaction's node has completed all requests of this transaction. `false` if
     /// that boot of the node has not written to this shard.
-    pub(crate) fn is_over(&self, id: TransactionId) -> bool {
+    pub(crate) fn is_completed(&self, id: TransactionId) -> bool {
         self.nodes.get(&id.node).is_some_and(|node| match node.incarnation.cmp(&id.incarnation) {
             Ordering::Less => false,
-            Ordering::Equal => node.streams.values().all(|stream| stream.floor > id.number),
+            Ordering::Equal => node.lanes.values().all(|session| session.floor > id.number),
             Ordering::Greater => true,
         })
     }
@@ -150,14 +150,15 @@ impl Sessions {
     /// A hash of all sessions.
     pub(crate) fn digest(&self) -> u64 {
         self.nodes.iter().fold(0, |sum, (&id, node)| {
-            let boots = of_words(node.min_incarnation, node.incarnation, node.nonce);
-            let boots = of_words(id.into(), boots, 0);
-            let streams = node.streams.iter().fold(boots, |sum, (&lane, stream)| {
-                let position = of_words(stream.epoch, stream.acked, stream.floor);
-                let words = of_words(boots, of_words(lane.into(), position, 1), stream.digest());
+            let boots = hash_words(node.min_incarnation, node.incarnation, node.nonce);
+            let boots = hash_words(id.into(), boots, 0);
+            let lanes = node.lanes.iter().fold(boots, |sum, (&lane, session)| {
+                let position = hash_words(session.epoch, session.acked, session.floor);
+                let words =
+                    hash_words(boots, hash_words(lane.into(), position, 1), session.digest());
                 sum.wrapping_add(words)
             });
-            sum.wrapping_add(streams)
+            sum.wrapping_add(lanes)
         })
     }
 
@@ -183,19 +184,19 @@ impl NodeSession {
             min_incarnation: origin.incarnation,
             incarnation: origin.incarnation,
             nonce: origin.nonce,
-            streams: BTreeMap::new(),
+            lanes: BTreeMap::new(),
         }
     }
 }
 
-impl Stream {
+impl Session {
     /// Creates a session without records.
     pub(crate) fn new(epoch: u64, acked: u64, floor: u64) -> Self {
         Self { epoch, acked, floor, ..Self::default() }
     }
 
     /// Applies a batch's header; returns whether the batch belongs to the current epoch.
-    fn follow(&mut self, head: &ChunkHead) -> bool {
+    fn apply_head(&mut self, head: &ChunkHead) -> bool {
         if head.epoch < self.epoch {
             return false;
         }
@@ -242,7 +243,7 @@ impl Stream {
         self.record_at(place, seq, slot, reply);
     }
 
-    /// Like `record`, at the index that [`Stream::position`] has just returned.
+    /// Like `record`, at the index that [`Session::position`] has just returned.
     #[inline]
     pub(crate) fn record_at(&mut self, place: usize, seq: u64, slot: u16, reply: &[u8]) {
         self.reply_bytes += reply.len();
@@ -272,13 +273,13 @@ impl Stream {
     #[inline]
     fn place(&self, seq: u64) -> Result<usize, usize> {
         match self.records.back() {
-            Some((last, _)) if *last >= seq => self.place_amid(seq),
+            Some((last, _)) if *last >= seq => self.search_records(seq),
             _ => Err(self.records.len()),
         }
     }
 
     #[cold]
-    fn place_amid(&self, seq: u64) -> Result<usize, usize> {
+    fn search_records(&self, seq: u64) -> Result<usize, usize> {
         self.records.binary_search_by_key(&seq, |record| record.0)
     }
 
@@ -286,18 +287,19 @@ impl Stream {
     /// gone by then.
     fn digest(&self) -> u64 {
         let words = self.records.iter();
-        let words = words.map(|(seq, record)| of_words(*seq, record.slot.into(), record.word));
+        let words =
+            words.map(|(seq, record)| hash_words(*seq, record.slot.into(), record.reply_hash));
         words.fold(0, u64::wrapping_add)
     }
 
     fn drop_records(&mut self, dropped: impl Fn(u64) -> bool) {
         let mut records = std::mem::take(&mut self.records);
         records.retain(|(seq, record)| {
-            let goes = dropped(*seq);
-            if goes {
+            let is_dropped = dropped(*seq);
+            if is_dropped {
                 self.forget(record);
             }
-            !goes
+            !is_dropped
         });
         self.records = records;
     }
@@ -309,14 +311,14 @@ impl Stream {
 
 impl Record {
     fn new(slot: u16, reply: &[u8]) -> Self {
-        Self { slot, reply: Reply::new(reply), word: of_bytes(reply) }
+        Self { slot, reply: Reply::new(reply), reply_hash: hash_bytes(reply) }
     }
 
     /// The record of a `+OK`, the reply of nearly every write.
     #[inline]
     fn of_ok(slot: u16) -> Self {
-        const WORD: u64 = of_bytes(encode::OK);
-        Self { slot, reply: Reply::Ok, word: WORD }
+        const REPLY_HASH: u64 = hash_bytes(encode::OK);
+        Self { slot, reply: Reply::Ok, reply_hash: REPLY_HASH }
     }
 }
 
@@ -361,9 +363,9 @@ mod tests {
         ChunkHead { unsettled: Some(unsettled.to_vec()), ..head }
     }
 
-    fn stream<'a>(sessions: &'a mut Sessions, head: &ChunkHead) -> &'a mut Stream {
+    fn session<'a>(sessions: &'a mut Sessions, head: &ChunkHead) -> &'a mut Session {
         match sessions.admit(head) {
-            Admission::Stream(stream) => stream,
+            Admission::Session(session) => session,
             other => panic!("not admitted: {other:?}"),
         }
     }
@@ -371,24 +373,24 @@ mod tests {
     #[test]
     fn a_recorded_position_answers_until_it_is_acked() {
         let mut sessions = Sessions::default();
-        stream(&mut sessions, &first(1, 1, &[])).record(4, 9, b"+OK\r\n");
-        let again = stream(&mut sessions, &head(1, 7, 1, 0));
+        session(&mut sessions, &first(1, 1, &[])).record(4, 9, b"+OK\r\n");
+        let again = session(&mut sessions, &head(1, 7, 1, 0));
         assert!(matches!(again.position(4), Position::Recorded(b"+OK\r\n")));
         assert!(matches!(again.position(5), Position::New(_)));
-        let acked = stream(&mut sessions, &head(1, 7, 1, 4));
+        let acked = session(&mut sessions, &head(1, 7, 1, 4));
         assert!(matches!(acked.position(4), Position::Void));
         assert_eq!((acked.records.len(), acked.reply_bytes), (0, 0));
     }
 
     #[test]
-    fn a_new_epoch_keeps_what_it_names_and_voids_the_old_one() {
+    fn a_new_epoch_keeps_pending_records_and_skips_the_old_epoch() {
         let mut sessions = Sessions::default();
-        let before = stream(&mut sessions, &first(1, 1, &[]));
+        let before = session(&mut sessions, &first(1, 1, &[]));
         for seq in 1..=3 {
             before.record(seq, 0, &[b'x'; 40]);
         }
         assert!(matches!(sessions.admit(&head(1, 7, 2, 0)), Admission::Void), "no list yet");
-        let after = stream(&mut sessions, &first(1, 2, &[2, 5]));
+        let after = session(&mut sessions, &first(1, 2, &[2, 5]));
         assert!(matches!(after.position(2), Position::Recorded(_)));
         assert!(
             matches!(after.position(3), Position::New(_)),
@@ -401,12 +403,12 @@ mod tests {
     #[test]
     fn an_older_boot_and_a_second_one_of_the_same_number_are_refused() {
         let mut sessions = Sessions::default();
-        stream(&mut sessions, &first(5, 1, &[])).record(1, 0, b":1\r\n");
+        session(&mut sessions, &first(5, 1, &[])).record(1, 0, b":1\r\n");
         for (incarnation, nonce) in [(4, 7), (5, 8)] {
             let refused = sessions.admit(&head(incarnation, nonce, 9, 0));
             assert!(matches!(refused, Admission::Refused { min_incarnation: 5 }));
         }
-        let reborn = stream(&mut sessions, &first(6, 1, &[]));
+        let reborn = session(&mut sessions, &first(6, 1, &[]));
         assert!(matches!(reborn.position(1), Position::New(_)), "another boot, another numbering");
         assert_eq!(sessions.min_incarnation(1), Some(6));
     }
@@ -415,14 +417,14 @@ mod tests {
     fn the_digest_depends_on_the_records_alone() {
         let (mut a, mut b) = (Sessions::default(), Sessions::default());
         let long = [b'y'; 100];
-        let twin = stream(&mut a, &first(1, 1, &[]));
+        let twin = session(&mut a, &first(1, 1, &[]));
         twin.record(1, 0, b"+OK\r\n");
         twin.record(2, 0, &long);
-        stream(&mut a, &head(1, 7, 1, 1));
+        session(&mut a, &head(1, 7, 1, 1));
         let head = ChunkHead { acked: 1, floor: 2, ..first(1, 1, &[]) };
-        stream(&mut b, &head).record(2, 0, &long);
+        session(&mut b, &head).record(2, 0, &long);
         assert_eq!(a.digest(), b.digest());
-        stream(&mut b, &head).record(3, 0, b"");
+        session(&mut b, &head).record(3, 0, b"");
         assert_ne!(a.digest(), b.digest());
     }
 }

@@ -71,11 +71,11 @@ use flotilla_shard::Slot;
 use smallvec::SmallVec;
 
 use crate::documents::Documents;
-use crate::keyspace::{Old, Written};
+use crate::hashing::hash_words;
+use crate::keyspace::{OldItem, Written};
 use crate::machine::Machine;
 use crate::scope::SlotSet;
 use crate::session::Reply;
-use crate::words::of_words;
 
 /// The smallest byte budget for one call of [`Machine::walk_snapshot`].
 pub const BUDGET_MIN: usize = 256;
@@ -93,7 +93,7 @@ const OWNED: u8 = 2;
 const GENERATION: u8 = 3;
 const CHECKPOINT: u8 = 4;
 const NODE: u8 = 5;
-const STREAM: u8 = 6;
+const SESSION: u8 = 6;
 const RECORD: u8 = 7;
 const KEY: u8 = 8;
 const BODY: u8 = 9;
@@ -119,7 +119,7 @@ const BODY_MIN: usize = 64;
 
 /// A snapshot being written.
 #[derive(Debug)]
-pub(crate) struct Walk {
+pub(crate) struct SnapshotWriter {
     /// The pieces before the keys, all captured at the start.
     captured: VecDeque<Captured>,
     /// The number of written bytes of the first captured body.
@@ -184,14 +184,15 @@ impl Machine {
     /// # Panics
     /// If a snapshot is being written.
     pub fn start_snapshot_in_parts(&mut self, part_min: usize) -> u64 {
-        assert!(self.walk.is_none(), "one snapshot is written at a time");
-        self.keyspace.begin_cut();
+        assert!(self.writer.is_none(), "one snapshot is written at a time");
+        self.keyspace.begin_view();
         let keys = self.keyspace.len();
         let end = [keys, self.snapshot_hash(self.keyspace.digest(), keys)];
         let end = piece(END, &[&end[0].to_le_bytes(), &end[1].to_le_bytes()]);
         let captured = self.capture();
         let (left_out, part) = (SlotSet::new(), OpenPart { min: part_min, ..OpenPart::default() });
-        self.walk = Some(Walk { captured, written: 0, keys_done: false, end, left_out, part });
+        self.writer =
+            Some(SnapshotWriter { captured, written: 0, keys_done: false, end, left_out, part });
         self.applied_index
     }
 
@@ -206,9 +207,9 @@ impl Machine {
     /// # Panics
     /// If no snapshot was started, or if keys were written already.
     pub fn leave_out(&mut self, slots: &SlotSet) {
-        let walk = self.walk.as_mut().expect("a snapshot was started");
-        walk.left_out = slots.clone();
-        self.keyspace.leave_out_of_cut(slots);
+        let writer = self.writer.as_mut().expect("a snapshot was started");
+        writer.left_out = slots.clone();
+        self.keyspace.exclude_from_view(slots);
     }
 
     /// Appends the snapshot's next whole pieces to `out`. Stops at `budget_bytes`, after bounded
@@ -218,26 +219,26 @@ impl Machine {
     /// If no snapshot was started, or if the budget is below [`BUDGET_MIN`].
     pub fn walk_snapshot(&mut self, budget_bytes: usize, out: &mut Vec<u8>) -> Walked {
         assert!(budget_bytes >= BUDGET_MIN, "the budget must hold at least one piece");
-        let walk = self.walk.as_mut().expect("a snapshot was started");
+        let writer = self.writer.as_mut().expect("a snapshot was started");
         let start = out.len();
         let mut pieces = Pieces { limit: start + budget_bytes, out };
         let (mut ends, mut complete) = (false, false);
-        if !walk.captured.is_empty() {
-            ends = walk.write_captured(&mut pieces);
-        } else if !walk.keys_done {
-            let (part, left_out, ends) = (&mut walk.part, &walk.left_out, &mut ends);
-            walk.keys_done = self.keyspace.walk_cut(&mut |old, written| {
+        if !writer.captured.is_empty() {
+            ends = writer.write_captured(&mut pieces);
+        } else if !writer.keys_done {
+            let (part, left_out, ends) = (&mut writer.part, &writer.left_out, &mut ends);
+            writer.keys_done = self.keyspace.serialize_view(&mut |old, written| {
                 let so_far = part.bytes + pieces.out.len() - start;
                 *ends = part.ends_before(old.slot, written.is_some(), so_far, left_out);
                 if *ends { written } else { part.key(&mut pieces, old, written) }
             });
-            *ends |= walk.keys_done;
+            *ends |= writer.keys_done;
         } else {
-            complete = pieces.whole(&walk.end);
+            complete = pieces.whole(&writer.end);
             ends = complete;
         }
-        walk.part.bytes += out.len() - start;
-        let part = walk.part.take_if(ends);
+        writer.part.bytes += out.len() - start;
+        let part = writer.part.take_if(ends);
         if complete {
             self.cancel_snapshot();
         }
@@ -246,24 +247,24 @@ impl Machine {
 
     /// Cancels the snapshot in progress, if any.
     pub fn cancel_snapshot(&mut self) {
-        self.keyspace.end_cut();
-        self.walk = None;
+        self.keyspace.end_view();
+        self.writer = None;
     }
 
     /// Whether a snapshot is being written.
     pub fn is_writing_snapshot(&self) -> bool {
-        self.walk.is_some()
+        self.writer.is_some()
     }
 
     /// A hash of the snapshot's whole contents, given the digest and number of its keys.
     fn snapshot_hash(&self, keys_digest: u64, keys: u64) -> u64 {
         let state = self.state_hash_with(keys_digest, keys);
-        let start = of_words(state, self.applied_index, 0);
-        self.marks().fold(start, |sum, (index, word)| of_words(sum, index, word))
+        let start = hash_words(state, self.applied_index, 0);
+        self.checkpoint_pieces().fold(start, |sum, (index, word)| hash_words(sum, index, word))
     }
 
     /// The checkpoint pieces: the clock offset, if there is one, then the checkpoints.
-    fn marks(&self) -> impl Iterator<Item = (u64, u64)> {
+    fn checkpoint_pieces(&self) -> impl Iterator<Item = (u64, u64)> {
         let ahead_ms = Some(self.ahead_ms()).filter(|&ahead_ms| ahead_ms > 0);
         let ahead = ahead_ms.map(|ahead_ms| (0, ahead_ms.saturating_add(1)));
         ahead.into_iter().chain(self.checkpoints.iter().copied())
@@ -284,7 +285,7 @@ impl Machine {
         for (slot, generation) in &self.ownership.generations {
             add(GENERATION, &[&slot.to_le_bytes(), &generation.to_le_bytes()], None);
         }
-        if let Some(databases) = self.keyspace.exchanged_databases() {
+        if let Some(databases) = self.keyspace.swapped_databases() {
             add(DATABASES, &[&databases], None);
         }
         for (watcher, key, since_ms) in self.keyspace.watches().iter().flat_map(|it| it.iter()) {
@@ -296,7 +297,7 @@ impl Machine {
                 [&node, &incarnation, &client, &since, &table, &hash.to_le_bytes()];
             add(WATCH, &fields, None);
         }
-        for (index, word) in self.marks() {
+        for (index, word) in self.checkpoint_pieces() {
             add(CHECKPOINT, &[&index.to_le_bytes(), &word.to_le_bytes()], None);
         }
         if let Some(map) = self.cluster_map() {
@@ -321,11 +322,11 @@ impl Machine {
             let boots = [node.min_incarnation, node.incarnation, node.nonce];
             let [lowest, incarnation, nonce] = boots.map(u64::to_le_bytes);
             add(NODE, &[&id.to_le_bytes(), &lowest, &incarnation, &nonce], None);
-            for (lane, stream) in &node.streams {
-                let positions = [stream.epoch, stream.acked, stream.floor];
+            for (lane, session) in &node.lanes {
+                let positions = [session.epoch, session.acked, session.floor];
                 let [epoch, acked, floor] = positions.map(u64::to_le_bytes);
-                add(STREAM, &[&lane.to_le_bytes(), &epoch, &acked, &floor], None);
-                for (seq, record) in stream.records() {
+                add(SESSION, &[&lane.to_le_bytes(), &epoch, &acked, &floor], None);
+                for (seq, record) in session.records() {
                     let (slot, len) = (record.slot, length(record.reply.bytes().len()));
                     let fields: [&[u8]; 3] =
                         [&seq.to_le_bytes(), &slot.to_le_bytes(), &len.to_le_bytes()];
@@ -337,7 +338,7 @@ impl Machine {
     }
 }
 
-impl Walk {
+impl SnapshotWriter {
     /// Writes the pieces captured at the start; returns whether the part ends.
     fn write_captured(&mut self, pieces: &mut Pieces<'_>) -> bool {
         let start = pieces.out.len();
@@ -370,15 +371,15 @@ impl OpenPart {
     fn ends_before(&self, slot: Slot, is_begun: bool, bytes: usize, left_out: &SlotSet) -> bool {
         let Some((_, last)) = self.slots else { return false };
         let ends_slot = !is_begun && last != slot;
-        let passes_by = || left_out.next_present(last.0) < slot.0;
-        bytes >= PART_MAX || (ends_slot && (bytes >= self.min || self.within || passes_by()))
+        let skips_slots = || left_out.next_present(last.0) < slot.0;
+        bytes >= PART_MAX || (ends_slot && (bytes >= self.min || self.within || skips_slots()))
     }
 
     /// Writes as much of a key as fits.
     fn key(
         &mut self,
         pieces: &mut Pieces<'_>,
-        old: &Old<'_>,
+        old: &OldItem<'_>,
         written: Option<Written>,
     ) -> Option<Written> {
         let now_written = pieces.key(old, written);
@@ -411,7 +412,7 @@ struct Pieces<'a> {
 impl Pieces<'_> {
     /// Writes a piece if it fits; returns whether it did.
     fn whole(&mut self, piece: &[u8]) -> bool {
-        let fits = self.room() >= piece.len();
+        let fits = self.remaining() >= piece.len();
         if fits {
             self.out.extend_from_slice(piece);
         }
@@ -421,7 +422,7 @@ impl Pieces<'_> {
     /// Writes as much of `body` after its first `written` bytes as fits, and returns the new total.
     fn body(&mut self, body: &[u8], written: usize) -> usize {
         let rest = &body[written..];
-        let taken = rest.len().min(self.room().saturating_sub(BODY_HEADER));
+        let taken = rest.len().min(self.remaining().saturating_sub(BODY_HEADER));
         if taken < rest.len().min(BODY_MIN) || rest.is_empty() {
             return written;
         }
@@ -433,34 +434,34 @@ impl Pieces<'_> {
 
     /// Writes as much of a key as fits, continuing after `written`, and returns the new progress.
     /// Writes nothing if not even the key's header piece fits.
-    fn key(&mut self, old: &Old<'_>, written: Option<Written>) -> Option<Written> {
+    fn key(&mut self, old: &OldItem<'_>, written: Option<Written>) -> Option<Written> {
         let Some(written) = written else {
             return self.whole(&key_piece(old)).then(|| self.key_body(old, Written::default()));
         };
         Some(self.key_body(old, written))
     }
 
-    fn key_body(&mut self, old: &Old<'_>, written: Written) -> Written {
+    fn key_body(&mut self, old: &OldItem<'_>, written: Written) -> Written {
         match old.large {
             None => Written { bytes: self.body(old.body, written.bytes), ..written },
             Some(large) => trees::write(self.out, self.limit, old, large, written),
         }
     }
 
-    fn room(&self) -> usize {
+    fn remaining(&self) -> usize {
         self.limit - self.out.len()
     }
 }
 
 /// The header piece of a key.
-fn key_piece(old: &Old<'_>) -> Piece {
+fn key_piece(old: &OldItem<'_>) -> Piece {
     let mut piece =
         if old.database > 0 { piece(DATABASE, &[&[old.database]]) } else { Piece::new() };
     piece.extend_from_slice(&piece_of_key(old));
     piece
 }
 
-fn piece_of_key(old: &Old<'_>) -> Piece {
+fn piece_of_key(old: &OldItem<'_>) -> Piece {
     let (slot, expiry) = (old.slot.0.to_le_bytes(), old.expires_at_ms.unwrap_or(0).to_le_bytes());
     let key_len = length(old.key_len).to_le_bytes();
     if let Some(large) = old.large {

@@ -37,7 +37,7 @@ impl Shard {
                 return out;
             }
         };
-        if let Some(error) = spec.flaw(args) {
+        if let Some(error) = spec.argument_error(args) {
             flotilla_resp::encode::error(&mut out, error);
         } else if spec.name.starts_with("command") {
             command::command_reply(args, &mut out);

@@ -3,7 +3,7 @@
 mod lines;
 
 use flotilla_kv::command::resolve;
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptDone, ScriptNeeds, ScriptReply};
+use flotilla_kv::scripts::{Message, ScriptCall, ScriptNeeds, ScriptOutput, ScriptReply};
 use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer,
     TABLE_VERSION, WHOLE_SHARD,
@@ -119,10 +119,17 @@ fn a_script_is_one_command() {
         "redis.call('SADD', KEYS[1], 1, 2, 3, 4, 5, 6, 7) return redis.call('SPOP', KEYS[1])";
     shard.run(random, &["s"], &[]);
     let says = "redis.call('PUBLISH', 'news', 'x') return redis.call('SPUBLISH', 'more', 'y')";
-    let said = [(false, "news", "x"), (true, "more", "y")].map(|(is_sharded, channel, message)| {
-        Message { is_sharded, channel: channel.into(), message: message.into() }
-    });
-    let done = ScriptDone { reply: b":0\r\n".to_vec(), said: said.into(), used_others: false };
+    let to_publish =
+        [(false, "news", "x"), (true, "more", "y")].map(|(is_sharded, channel, message)| Message {
+            is_sharded,
+            channel: channel.into(),
+            message: message.into(),
+        });
+    let done = ScriptOutput {
+        reply: b":0\r\n".to_vec(),
+        to_publish: to_publish.into(),
+        used_undeclared_keys: false,
+    };
     assert_eq!(shard.run(says, &[], &[]), [ScriptReply::Done(done)]);
 }
 
@@ -152,7 +159,7 @@ fn a_script_that_needs_keys_of_other_shards_changes_nothing() {
     let own = "redis.call('SET', KEYS[1], 2) return redis.call('RPOP', '{b}l')";
     let [ScriptReply::Done(done)] = &shard.run(own, &["b"], &[])[..] else { panic!("it has run") };
     assert_eq!(done.reply, b"$1\r\nz\r\n", "keys of the shard need no name");
-    assert!(done.used_others, "the node is told, since the next key may be elsewhere");
+    assert!(done.used_undeclared_keys, "the node is told, since the next key may be elsewhere");
     for all in ["DBSIZE", "KEYS *", "FLUSHALL", "RANDOMKEY", "SCAN 0"] {
         let words: Vec<String> = all.split(' ').map(|word| format!("'{word}'")).collect();
         let asks = format!("return redis.call({})", words.join(","));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, LOOKED_AT, Machine, Origin, Outcome,
-    ReadOutcome, Slot, Supply, TABLE_VERSION, WHOLE_SHARD,
+    ReadOutcome, Readiness, Slot, TABLE_VERSION, WHOLE_SHARD,
 };
 use flotilla_shard::slot_of;
 
@@ -578,21 +578,21 @@ fn an_entry_of_rafts_own_counts_and_does_nothing() {
 #[test]
 fn a_stream_has_something_for_who_has_not_read_it() {
     let mut single = Single::new();
-    let supply = |single: &Single, line: &str| {
+    let readiness = |single: &Single, line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        single.machine.supply(ArgsBuf::from_slices(&words).as_args(), b"s")
+        single.machine.readiness(ArgsBuf::from_slices(&words).as_args(), b"s")
     };
     let read = "XREAD BLOCK 0 STREAMS s 1";
     let take = "XREADGROUP GROUP g c COUNT 2 BLOCK 0 STREAMS s >";
-    assert_eq!(supply(&single, read), Supply::Nothing);
-    assert_eq!(supply(&single, take), Supply::For(usize::MAX), "the reply is an error");
+    assert_eq!(readiness(&single, read), Readiness::Nothing);
+    assert_eq!(readiness(&single, take), Readiness::For(usize::MAX), "the reply is an error");
     single.line("XADD s 1-0 a 1");
     single.line("XGROUP CREATE s g 1");
-    assert_eq!([read, take].map(|line| supply(&single, line)), [Supply::WrongKind; 2]);
+    assert_eq!([read, take].map(|line| readiness(&single, line)), [Readiness::WrongKind; 2]);
     for id in ["2", "3", "4"] {
         single.line(&format!("XADD s {id} a 1"));
     }
-    assert_eq!(supply(&single, read), Supply::For(usize::MAX));
-    assert_eq!(supply(&single, take), Supply::For(2));
-    assert_eq!(supply(&single, &take.replace("GROUP g", "GROUP h")), Supply::For(usize::MAX));
+    assert_eq!(readiness(&single, read), Readiness::For(usize::MAX));
+    assert_eq!(readiness(&single, take), Readiness::For(2));
+    assert_eq!(readiness(&single, &take.replace("GROUP g", "GROUP h")), Readiness::For(usize::MAX));
 }

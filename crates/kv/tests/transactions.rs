@@ -97,9 +97,9 @@ fn who_wants_a_locked_key_waits_in_order() {
     assert_eq!(shard.replies(1, &[HOLD, "INCR a", "GET a"]), ["+OK ", ":2 ", "$1 2 "]);
     let get = request("GET a");
     let reads = |shard: &Shard, before| {
-        shard.machine.is_in_the_way((1, 0), get.as_args(), slot_of(b"a").0, before)
+        shard.machine.has_lock_conflict((1, 0), get.as_args(), slot_of(b"a").0, before)
     };
-    let end = shard.machine.end_of_line().expect("a key is locked");
+    let end = shard.machine.lock_queue_end().expect("a key is locked");
     assert!(reads(&shard, end) && !reads(&shard, 0));
     assert!(shard.apply(2, &["APPEND a x"]).is_empty(), "it waits");
     assert!(shard.apply(2, &["SET b 1"]).is_empty(), "its connection has sent it later");
@@ -112,7 +112,7 @@ fn who_wants_a_locked_key_waits_in_order() {
         let expected = [(10, "+OK "), (5, ":2 "), (6, "+OK ")];
         assert!(told.iter().map(|(seq, reply)| (*seq, reply.as_str())).eq(expected), "{told:?}");
         assert_eq!(shard.replies(1, &["GET a"]), ["$2 2x "]);
-        assert!(shard.machine.end_of_line().is_none() && !shard.machine.has_open_transactions());
+        assert!(shard.machine.lock_queue_end().is_none() && !shard.machine.has_open_transactions());
     }
     assert_eq!(shard.machine.state_hash(), other.machine.state_hash());
 }
@@ -199,7 +199,7 @@ fn is_for_one_shard(line: &str) -> bool {
             spec.keys(args.as_args()).map(|keys| keys.map(|(_, key)| slot_of(key)).collect());
         let slots: Vec<Slot> = keys.unwrap_or_default();
         let is_cut = spec.combine.is_some() && slots.iter().any(|slot| *slot != slots[0]);
-        !spec.is_of_node() && !is_cut && spec.flaw(args.as_args()).is_none()
+        !spec.is_of_node() && !is_cut && spec.argument_error(args.as_args()).is_none()
     };
     resolve(args.as_args()).is_ok_and(is_asked)
 }

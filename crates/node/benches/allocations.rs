@@ -14,7 +14,7 @@ use flotilla_kv::Keyspace;
 use flotilla_shard::slot_of;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
-use three_nodes::{Keys, Load, NODES, Placing, ThreeNodes, unmeasured};
+use three_nodes::{Keys, Load, NODES, Placement, ThreeNodes, unmeasured};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -28,12 +28,12 @@ const AT_ONCE: [u64; 2] = [1, 2];
 
 /// The number and total size of allocations.
 #[derive(Clone, Copy, Debug, Default)]
-struct Asked {
+struct Allocations {
     times: u64,
     bytes: u64,
 }
 
-impl Asked {
+impl Allocations {
     /// Adds the allocations of `work`.
     fn count(&mut self, work: &mut dyn FnMut()) {
         let region = Region::new(ALLOCATOR);
@@ -44,7 +44,7 @@ impl Asked {
     }
 
     /// Prints the SETs per turn and the mean allocations per turn.
-    fn tell(self, keys: Keys, who: &str, commands: u64) {
+    fn print(self, keys: Keys, who: &str, commands: u64) {
         let keys = match keys {
             Keys::Overwritten => "overwritten",
             Keys::New => "new",
@@ -56,20 +56,20 @@ impl Asked {
 }
 
 fn main() {
-    let placing = Placing::of_arguments();
-    let mut cluster = ThreeNodes::new(placing);
-    let mut there = cluster.fill(placing);
+    let placement = Placement::from_arguments();
+    let mut cluster = ThreeNodes::new(placement);
+    let mut key_count = cluster.fill(placement);
     let mut table = Keyspace::new(1);
-    let mut filling = Load::new(Keys::New, 0, placing);
-    (0..there).for_each(|_| set(&mut table, &mut filling));
+    let mut filling = Load::new(Keys::New, 0, placement);
+    (0..key_count).for_each(|_| set(&mut table, &mut filling));
     for (keys, at_once) in [Keys::Overwritten, Keys::New].into_iter().flat_map(sizes) {
-        let load = || Load::new(keys, there, placing).times(at_once);
+        let load = || Load::new(keys, key_count, placement).times(at_once);
         let (mut load, mut same) = (load(), load());
         for _ in 0..WARM_UP_TURNS {
             let commands = cluster.round(&mut load, &mut unmeasured);
             (0..commands).for_each(|_| set(&mut table, &mut same));
         }
-        let (mut by_node, mut of_table) = ([Asked::default(); NODES], Asked::default());
+        let (mut by_node, mut of_table) = ([Allocations::default(); NODES], Allocations::default());
         let mut commands = 0;
         for _ in 0..TURNS {
             commands += cluster.round(&mut load, &mut |at, turn| by_node[at].count(turn));
@@ -77,10 +77,10 @@ fn main() {
         of_table.count(&mut || (0..commands).for_each(|_| set(&mut table, &mut same)));
         for (at, asked) in by_node.into_iter().enumerate() {
             let who = if at == cluster.leader() { "leader" } else { "follower" };
-            asked.tell(keys, who, commands);
+            asked.print(keys, who, commands);
         }
-        of_table.tell(keys, "table", commands);
-        there = load.count();
+        of_table.print(keys, "table", commands);
+        key_count = load.count();
     }
 }
 

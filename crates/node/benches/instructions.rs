@@ -9,7 +9,7 @@ mod three_nodes;
 
 use std::hint::black_box;
 
-use three_nodes::{Keys, Load, Placing, ThreeNodes, unmeasured};
+use three_nodes::{Keys, Load, Placement, ThreeNodes, unmeasured};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -33,10 +33,10 @@ fn measured_on_follower(turn: &mut dyn FnMut()) {
 }
 
 fn main() {
-    let placing = Placing::of_arguments();
-    let mut cluster = ThreeNodes::new(placing);
-    let keys = cluster.fill(placing);
-    let mut load = Load::new(Keys::Overwritten, keys, placing);
+    let placement = Placement::from_arguments();
+    let mut cluster = ThreeNodes::new(placement);
+    let keys = cluster.fill(placement);
+    let mut load = Load::new(Keys::Overwritten, keys, placement);
     for _ in 0..WARM_UP_TURNS {
         cluster.round(&mut load, &mut unmeasured);
     }

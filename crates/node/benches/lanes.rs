@@ -17,7 +17,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use three_nodes::{Keys, Load, Placing, ThreeNodes, unmeasured};
+use three_nodes::{Keys, Load, Placement, ThreeNodes, unmeasured};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -31,21 +31,21 @@ const ROUND: Duration = Duration::from_millis(500);
 
 /// The result of one round.
 #[derive(Clone, Copy, Debug, Default)]
-struct Done {
+struct Throughput {
     per_second: f64,
     cpu_nanos: f64,
 }
 
 fn main() {
-    let placing = Placing::of_arguments();
+    let placement = Placement::from_arguments();
     if std::env::args().any(|word| word == ALONE) {
-        let Done { per_second, cpu_nanos } = run(1, placing);
+        let Throughput { per_second, cpu_nanos } = run(1, placement);
         println!("{per_second} {cpu_nanos}");
         return;
     }
-    let ways: [(&str, &dyn Fn() -> Done); 3] = [
-        ("one lane", &|| run(1, placing)),
-        ("two lanes", &|| run(2, placing)),
+    let ways: [(&str, &dyn Fn() -> Throughput); 3] = [
+        ("one lane", &|| run(1, placement)),
+        ("two lanes", &|| run(2, placement)),
         ("two processes", &two_processes),
     ];
     let mut done = ways.map(|_| Vec::new());
@@ -55,7 +55,7 @@ fn main() {
         }
     }
     let done = done.map(|rounds| median(&rounds));
-    for ((name, _), Done { per_second, cpu_nanos }) in ways.iter().zip(done) {
+    for ((name, _), Throughput { per_second, cpu_nanos }) in ways.iter().zip(done) {
         let ratio = per_second / done[0].per_second;
         println!(
             "{name:>14} {per_second:>9.0} SETs a second, {cpu_nanos:.0} ns each, x {ratio:.2}"
@@ -64,44 +64,44 @@ fn main() {
 }
 
 /// Measures the machine's limit: two processes with one lane each.
-fn two_processes() -> Done {
+fn two_processes() -> Throughput {
     let program = std::env::current_exe().expect("this program has a path");
-    let placing = std::env::args().nth(1).unwrap_or_else(|| "leader".to_owned());
+    let placement = std::env::args().nth(1).unwrap_or_else(|| "leader".to_owned());
     let start = || {
         let mut command = Command::new(&program);
-        command.args([placing.as_str(), ALONE]).stdout(Stdio::piped()).spawn().expect("spawned")
+        command.args([placement.as_str(), ALONE]).stdout(Stdio::piped()).spawn().expect("spawned")
     };
     let both = [start(), start()].map(|child| {
         let output = child.wait_with_output().expect("the child exits").stdout;
         let text = String::from_utf8(output).expect("the child prints numbers");
         let mut numbers = text.split_whitespace().map(|word| word.parse().expect("a number"));
         let mut next = || numbers.next().expect("the child prints two numbers");
-        Done { per_second: next(), cpu_nanos: next() }
+        Throughput { per_second: next(), cpu_nanos: next() }
     });
     sum(&both)
 }
 
 /// Runs `lanes` lanes for one round.
-fn run(lanes: usize, placing: Placing) -> Done {
+fn run(lanes: usize, placement: Placement) -> Throughput {
     let ready = Barrier::new(lanes);
-    let done: Vec<Done> = thread::scope(|scope| {
-        let lanes: Vec<_> = (0..lanes).map(|_| scope.spawn(|| lane(&ready, placing))).collect();
+    let done: Vec<Throughput> = thread::scope(|scope| {
+        let lanes: Vec<_> = (0..lanes).map(|_| scope.spawn(|| lane(&ready, placement))).collect();
         lanes.into_iter().map(|lane| lane.join().expect("no SET is refused")).collect()
     });
     sum(&done)
 }
 
-fn sum(lanes: &[Done]) -> Done {
-    Done {
+fn sum(lanes: &[Throughput]) -> Throughput {
+    Throughput {
         per_second: lanes.iter().map(|done| done.per_second).sum(),
         cpu_nanos: lanes.iter().map(|done| done.cpu_nanos).sum::<f64>() / lanes.len() as f64,
     }
 }
 
-fn lane(ready: &Barrier, placing: Placing) -> Done {
-    let mut cluster = ThreeNodes::new(placing);
-    let keys = cluster.fill(placing);
-    let mut load = Load::new(Keys::Overwritten, keys, placing);
+fn lane(ready: &Barrier, placement: Placement) -> Throughput {
+    let mut cluster = ThreeNodes::new(placement);
+    let keys = cluster.fill(placement);
+    let mut load = Load::new(Keys::Overwritten, keys, placement);
     ready.wait();
     let (began, cpu_before) = (Instant::now(), cpu());
     let mut sets = 0;
@@ -109,7 +109,7 @@ fn lane(ready: &Barrier, placing: Placing) -> Done {
         sets += cluster.round(&mut load, &mut unmeasured);
     }
     let sets = sets as f64;
-    Done {
+    Throughput {
         per_second: sets / began.elapsed().as_secs_f64(),
         cpu_nanos: cpu().saturating_sub(cpu_before).as_nanos() as f64 / sets,
     }
@@ -122,11 +122,14 @@ fn cpu() -> Duration {
     Duration::from_nanos(nanos.expect("the first number is the time on a processor"))
 }
 
-fn median(rounds: &[Done]) -> Done {
-    let middle = |value: &dyn Fn(&Done) -> f64| {
+fn median(rounds: &[Throughput]) -> Throughput {
+    let middle = |value: &dyn Fn(&Throughput) -> f64| {
         let mut values: Vec<f64> = rounds.iter().map(value).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
     };
-    Done { per_second: middle(&|done| done.per_second), cpu_nanos: middle(&|done| done.cpu_nanos) }
+    Throughput {
+        per_second: middle(&|done| done.per_second),
+        cpu_nanos: middle(&|done| done.cpu_nanos),
+    }
 }

@@ -17,7 +17,7 @@ mod machine;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_node::{ConnId, Face, Now, Output};
+use flotilla_node::{ConnId, Now, Output, PortKind};
 use flotilla_raft::Time;
 use flotilla_shard::{FoundingRecord, Layout, META, NodeId, StorageId, slot_of};
 use machine::{Incoming, Machine};
@@ -120,7 +120,12 @@ fn main() {
     for (number, &conn) in clients.iter().enumerate() {
         let remote = format!("127.0.0.1:{}", 50_000 + number);
         let local = "127.0.0.1:7001".to_owned();
-        node.machine.inbox.push(Incoming::Accepted { conn, face: Face::Plain, remote, local });
+        node.machine.inbox.push(Incoming::Accepted {
+            conn,
+            port_kind: PortKind::Plain,
+            remote,
+            local,
+        });
     }
     let (mut commands, mut random, mut turns) = (0_u64, 1_u64, 0_u64);
     while node.entries() < wanted {

@@ -32,13 +32,13 @@ impl Node {
 
     /// Records an operator's request for the next feature level. The request lasts two seconds, so
     /// the caller repeats it until the level has risen.
-    pub fn wish_next_level(&mut self, now: Now) {
-        self.cluster.wish_next_level(&mut self.cx, now);
+    pub fn request_next_level(&mut self, now: Now) {
+        self.cluster.request_next_level(&mut self.cx, now);
     }
 
     /// Whether any client request is still unanswered.
-    pub fn owes_answers(&self) -> bool {
-        self.clients.owes_answers()
+    pub fn has_pending_requests(&self) -> bool {
+        self.clients.has_pending_requests()
     }
 
     /// Begins a graceful stop: the node transfers its leaderships, accepts no new ones, and asks
@@ -53,8 +53,8 @@ impl Node {
     }
 
     /// The reason why a stopping node should keep running for now, if any.
-    pub fn stop_waits_for(&self) -> Option<String> {
-        self.cluster.stop_waits_for(&self.cx)
+    pub fn stop_blocker(&self) -> Option<String> {
+        self.cluster.stop_blocker(&self.cx)
     }
 
     /// Whether every data shard has a reachable leader.
@@ -70,7 +70,7 @@ impl Node {
     /// Returns the buffer of a completed [`Output::Send`](crate::Output::Send) to the buffer pool.
     /// A driver that skips this call only pays one allocation per reply.
     pub fn reuse(&mut self, bytes: Vec<u8>) {
-        self.cx.pool.give_bytes(bytes);
+        self.cx.pool.put_bytes(bytes);
     }
 
     /// Records the total duration of the driver's last turn, microseconds.
@@ -79,7 +79,7 @@ impl Node {
         self.clients.commands.end_turn(micros);
         let Self { cx, clients, .. } = self;
         clients.activity.note_turn(now.time, clients.commands.total());
-        clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.give(args));
+        clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.put_command(args));
     }
 
     /// Records the operating system's current statistics of the process.
@@ -101,8 +101,8 @@ impl Node {
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
     /// file system.
-    pub fn disk_bytes_kept(&self) -> u64 {
-        self.shards.disk_bytes_kept(&self.cx)
+    pub fn reserved_disk_bytes(&self) -> u64 {
+        self.shards.reserved_disk_bytes(&self.cx)
     }
 
     /// Requests a durable snapshot of the shard that includes the entry at `from`. The node does
@@ -115,8 +115,8 @@ impl Node {
 
     /// Fixes the next snapshot of a shard at its applied index, and returns that index. The
     /// snapshot is queued for writing, unless the disk fails or a leader's snapshot arrives first.
-    pub fn cut_snapshot(&mut self, shard: ShardId) -> Result<Index, String> {
-        self.shards.cut_snapshot(&mut self.cx, shard)
+    pub fn pin_snapshot_index(&mut self, shard: ShardId) -> Result<Index, String> {
+        self.shards.pin_snapshot_index(&mut self.cx, shard)
     }
 
     /// Delays client commands that read or write keys for `micros` microseconds, so that open

@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, NodeState, Start};
 use crate::context::Context;
 use crate::event::Now;
-use crate::log_writes::Writing;
+use crate::log_writes::LogWrites;
 use crate::node::Node;
 use crate::options::Options;
 use crate::shards::Shards;
@@ -120,9 +120,9 @@ impl Node {
         state.incarnation += 1;
         let origin =
             Origin { node: me.0, incarnation: state.incarnation, nonce: boot.nonce, lane: 0 };
-        state.bury(&boot);
+        state.mark_lost_replicas(&boot);
         let has_moved = state.announce(&address);
-        let writing = Writing::new(state.encode(), removed);
+        let log_writes = LogWrites::new(state.encode(), removed);
         let layout = state.layout_in_force(&boot.layout).clone();
         if !state.founded && layout.address(me) != Some(&state.address) {
             let reason = format!("node {me} of the requested list is not {}", state.address);
@@ -132,7 +132,7 @@ impl Node {
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Access::new(boot.options.password, boot.secrets.clone());
         let mut node = Self {
-            cx: Context::new(&boot, (layout, me, address), origin, writing, now),
+            cx: Context::new(&boot, (layout, me, address), origin, log_writes, now),
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
             shards: Shards::new(boot, !unused, now),
             clients: Clients::new(access, now.time),
@@ -140,7 +140,7 @@ impl Node {
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);
         }
-        node.pass_news_on(now);
+        node.dispatch_notifications(now);
         Ok(node)
     }
 }

@@ -4,11 +4,11 @@
 use flotilla_kv::args::{Args, ArgsBuf};
 
 /// The maximum number of pooled commands, and of pooled short buffers.
-const KEPT_MAX: usize = 1_024;
+const POOLED_MAX: usize = 1_024;
 /// The largest capacity of a short buffer, bytes.
 const SHORT_BYTES_MAX: usize = 1 << 10;
 /// The maximum number of pooled long buffers: enough for a few peers and clients in a turn.
-const LONG_KEPT_MAX: usize = 8;
+const LONG_POOLED_MAX: usize = 8;
 /// The largest capacity of a pooled buffer, bytes.
 const LONG_BYTES_MAX: usize = 256 << 10;
 
@@ -35,8 +35,8 @@ impl BufferPool {
 
     /// Returns the buffer of a completed command to the pool.
     #[inline]
-    pub(crate) fn give(&mut self, args: ArgsBuf) {
-        if self.commands.len() < KEPT_MAX && args.capacity() <= SHORT_BYTES_MAX {
+    pub(crate) fn put_command(&mut self, args: ArgsBuf) {
+        if self.commands.len() < POOLED_MAX && args.capacity() <= SHORT_BYTES_MAX {
             self.commands.push(args);
         }
     }
@@ -57,11 +57,11 @@ impl BufferPool {
     }
 
     /// Returns a buffer to the pool after its bytes were sent.
-    pub(crate) fn give_bytes(&mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn put_bytes(&mut self, mut bytes: Vec<u8>) {
         let (kept, most) = match bytes.capacity() {
             0 => return,
-            short if short <= SHORT_BYTES_MAX => (&mut self.short, KEPT_MAX),
-            long if long <= LONG_BYTES_MAX => (&mut self.long, LONG_KEPT_MAX),
+            short if short <= SHORT_BYTES_MAX => (&mut self.short, POOLED_MAX),
+            long if long <= LONG_BYTES_MAX => (&mut self.long, LONG_POOLED_MAX),
             _ => return,
         };
         if kept.len() < most {
@@ -77,26 +77,26 @@ mod tests {
 
     #[test]
     fn no_more_commands_are_kept_than_are_worth_it() {
-        let mut spare = BufferPool::default();
+        let mut pool = BufferPool::default();
         let large = vec![b'x'; 2 * SHORT_BYTES_MAX];
-        spare.give(ArgsBuf::from_slices(&[b"SET", b"k", &large]));
-        assert!(spare.commands.is_empty());
+        pool.put_command(ArgsBuf::from_slices(&[b"SET", b"k", &large]));
+        assert!(pool.commands.is_empty());
         let small = ArgsBuf::from_slices(&[b"GET", b"k"]);
-        (0..2 * KEPT_MAX).for_each(|_| spare.give(small.clone()));
-        assert_eq!(spare.commands.len(), KEPT_MAX);
+        (0..2 * POOLED_MAX).for_each(|_| pool.put_command(small.clone()));
+        assert_eq!(pool.commands.len(), POOLED_MAX);
         let other = ArgsBuf::from_slices(&[b"SET", b"key", b"value"]);
-        assert_eq!(spare.copy(other.as_args()), other, "the previous command is gone");
-        assert_eq!(spare.commands.len(), KEPT_MAX - 1);
+        assert_eq!(pool.copy(other.as_args()), other, "the previous command is gone");
+        assert_eq!(pool.commands.len(), POOLED_MAX - 1);
     }
 
     #[test]
     fn no_more_bytes_are_kept_than_are_worth_it() {
-        let mut spare = BufferPool::default();
+        let mut pool = BufferPool::default();
         for length in [0, 5, SHORT_BYTES_MAX + 1, LONG_BYTES_MAX + 1] {
-            (0..2 * KEPT_MAX).for_each(|_| spare.give_bytes(vec![b'x'; length]));
+            (0..2 * POOLED_MAX).for_each(|_| pool.put_bytes(vec![b'x'; length]));
         }
-        assert_eq!((spare.short.len(), spare.long.len()), (KEPT_MAX, LONG_KEPT_MAX));
-        for bytes in [spare.short(), spare.long()] {
+        assert_eq!((pool.short.len(), pool.long.len()), (POOLED_MAX, LONG_POOLED_MAX));
+        for bytes in [pool.short(), pool.long()] {
             assert!(bytes.is_empty() && bytes.capacity() > 0, "empty, but with capacity");
         }
     }

@@ -13,9 +13,9 @@ use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, Sha
 
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
-use crate::log_writes::Writing;
+use crate::log_writes::LogWrites;
 use crate::options::Options;
-use crate::transport::codec::{Claims, Since};
+use crate::transport::codec::{Announcement, BlockedId};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
 use crate::{Boot, Durability};
@@ -63,12 +63,12 @@ pub(crate) struct Context {
     pub(crate) links: Links,
     pub(crate) peers: Peers,
     /// The leader announcement that this node sends to its peers.
-    pub(crate) claims: Claims,
+    pub(crate) announcement: Announcement,
     pub(crate) next_dial: u64,
     /// The source of nonces.
     pub(crate) secrets: Secrets,
     /// The pending writes to the log.
-    pub(crate) writing: Writing,
+    pub(crate) log_writes: LogWrites,
     /// Every frame up to this one was found durable at this boot.
     pub(crate) recovered_through: u64,
     /// Every frame up to this one is durable.
@@ -79,12 +79,12 @@ pub(crate) struct Context {
     /// The state of the jitter's generator.
     random: u64,
     pub(crate) outputs: Vec<Output>,
-    pub(crate) news: News,
+    pub(crate) notifications: Notifications,
 }
 
 /// Notifications that one part of the node leaves for a higher part.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct Notifications {
     /// Whether the cluster map or its feature level may need an update.
     pub(crate) map_may_change: bool,
     /// The previous membership, if the membership has changed.
@@ -92,14 +92,14 @@ pub(crate) struct News {
     /// A shard that rejects this boot's requests, since it knows a later incarnation of this node.
     pub(crate) fenced: Option<(ShardId, u64)>,
     /// Wakeups for blocked clients whose keys now have data.
-    pub(crate) rung: Vec<(ShardId, Since)>,
+    pub(crate) woken: Vec<(ShardId, BlockedId)>,
     /// Keyspace events of the shards led here, if any client subscribes to them.
     pub(crate) key_events: Vec<KeyEvent>,
     /// The links to close, with the reasons.
     pub(crate) refused_links: Vec<(ConnId, &'static str)>,
 }
 
-impl News {
+impl Notifications {
     /// Whether a boot was fenced, the membership has changed, or a link was refused.
     pub(crate) fn concerns_cluster(&self) -> bool {
         self.fenced.is_some() || self.members_before.is_some() || !self.refused_links.is_empty()
@@ -112,7 +112,7 @@ impl Context {
         boot: &Boot,
         (layout, me, address): (Layout, NodeId, String),
         origin: Origin,
-        writing: Writing,
+        log_writes: LogWrites,
         now: Now,
     ) -> Self {
         Self {
@@ -138,16 +138,16 @@ impl Context {
             members: Membership::default(),
             level: 0,
             links: Links::default(),
-            claims: Claims { generation: 1, ..Claims::default() },
+            announcement: Announcement { generation: 1, ..Announcement::default() },
             next_dial: ConnId::FIRST_DIALED.0,
             secrets: boot.secrets.fork("links"),
-            writing,
+            log_writes,
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
             pool: BufferPool::default(),
             random: boot.seed,
             outputs: Vec::new(),
-            news: News::default(),
+            notifications: Notifications::default(),
         }
     }
 
@@ -189,8 +189,8 @@ impl Context {
     }
 
     /// The time at which a request that arrives now times out.
-    pub(crate) fn hold_until(&self) -> Time {
-        self.last_now.time + self.options.hold_ms * 1_000
+    pub(crate) fn request_deadline(&self) -> Time {
+        self.last_now.time + self.options.request_timeout_ms * 1_000
     }
 
     /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.

@@ -30,7 +30,7 @@ impl ConnId {
 
 /// The port on which a connection was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Face {
+pub enum PortKind {
     /// The one required port: the whole keyspace, and, by a preface, links between nodes.
     Plain,
     /// The port that `CLUSTER SLOTS` advertises: keyless commands are shard-local.
@@ -45,7 +45,7 @@ pub enum Event<'a> {
         /// The connection id, chosen by the driver.
         conn: ConnId,
         /// The port that accepted the connection.
-        face: Face,
+        port_kind: PortKind,
         /// The remote address, `ip:port`.
         remote: String,
         /// The address that was dialled, `ip:port`.
@@ -101,7 +101,7 @@ pub enum Event<'a> {
         durable_through: u64,
     },
     /// Answers an incremental [`Output::SnapshotBegin`] with the reused slots.
-    SnapshotKept {
+    SnapshotReused {
         /// The shard.
         shard: ShardId,
         /// The new snapshot's index.
@@ -143,9 +143,9 @@ pub enum Event<'a> {
         shard: ShardId,
     },
     /// The log has stopped accepting client writes because the disk is full, or has resumed.
-    Room {
+    DiskFull {
         /// Whether the disk is full.
-        lacks: bool,
+        is_full: bool,
     },
     /// A disk space measurement. The driver reports several per second while anything is written.
     Disk(DiskSpace),
@@ -170,7 +170,7 @@ pub struct Connected {
     /// The result of `CLIENT ID`; unique on this node in this boot.
     pub id: u64,
     /// The port that accepted the connection.
-    pub face: Face,
+    pub port_kind: PortKind,
     /// The remote address, `ip:port`.
     pub remote: String,
     /// The address that was dialled, `ip:port`.
@@ -276,7 +276,7 @@ pub enum Output {
         /// The snapshot's index, term and configuration.
         meta: Box<SnapshotMeta>,
         /// The slots that need not be written again if the previous snapshot still exists; answered
-        /// by [`Event::SnapshotKept`].
+        /// by [`Event::SnapshotReused`].
         upon: Option<Unchanged>,
     },
     /// Append a chunk to the open snapshot file; answered by [`Event::SnapshotAppended`], or by
@@ -368,7 +368,7 @@ pub enum Notice {
         leads: bool,
     },
     /// This node transfers a shard's leadership back to the preferred leader.
-    GoesHome {
+    TransfersToPreferred {
         /// The shard.
         shard: ShardId,
     },

@@ -5,13 +5,13 @@ use flotilla_shard::{Membership, NodeId, Request};
 
 use crate::clients::connection::Connected;
 use crate::cluster::founding::Output as FoundingOutput;
-use crate::event::{ConnId, Face, Notice, Now, Output};
+use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::node::Node;
 use crate::transport::codec::{
-    Admitted, Asking, Claims, Control, Hello, LinkError, MapNews, PREFACE, Packet, PacketKind,
-    Purpose, Sniff, decode_raft, sniff,
+    Announcement, AssignmentRequest, Control, Hello, LinkError, MapUpdate, PREFACE, Packet,
+    PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, sniff,
 };
-use crate::transport::links::{Link, Newcomer};
+use crate::transport::links::{Link, NewConnection};
 use crate::transport::peers::Peer;
 
 /// The maximum number of bytes that a link may send before its hello is complete.
@@ -21,17 +21,17 @@ impl Node {
     pub(crate) fn on_accepted(
         &mut self,
         conn: ConnId,
-        face: Face,
+        port_kind: PortKind,
         (remote, local): (String, String),
         now: Now,
     ) {
-        let connected = Connected { id: conn.0, face, remote, local };
-        match face {
-            Face::Plain => {
-                let newcomer = Newcomer { connected, buffer: Vec::new() };
-                self.cx.links.newcomers.insert(conn, newcomer);
+        let connected = Connected { id: conn.0, port_kind, remote, local };
+        match port_kind {
+            PortKind::Plain => {
+                let newcomer = NewConnection { connected, buffer: Vec::new() };
+                self.cx.links.new_connections.insert(conn, newcomer);
             }
-            Face::Cluster => self.clients.connect(&self.cx, conn, connected, now),
+            PortKind::Cluster => self.clients.connect(&self.cx, conn, connected, now),
         }
     }
 
@@ -39,7 +39,7 @@ impl Node {
         if !self.clients.on_received(conn, bytes, now) {
             if self.cx.links.get(conn).is_some() {
                 self.on_link_received(conn, bytes, now);
-            } else if let Some(newcomer) = self.cx.links.newcomers.get_mut(&conn) {
+            } else if let Some(newcomer) = self.cx.links.new_connections.get_mut(&conn) {
                 newcomer.buffer.extend_from_slice(bytes);
                 match sniff(&newcomer.buffer) {
                     Sniff::NeedMore => {}
@@ -51,14 +51,14 @@ impl Node {
     }
 
     fn become_client(&mut self, conn: ConnId, now: Now) {
-        if let Some(newcomer) = self.cx.links.newcomers.remove(&conn) {
+        if let Some(newcomer) = self.cx.links.new_connections.remove(&conn) {
             self.clients.connect(&self.cx, conn, newcomer.connected, now);
             self.clients.on_received(conn, &newcomer.buffer, now);
         }
     }
 
     fn become_link(&mut self, conn: ConnId, now: Now) {
-        let Some(newcomer) = self.cx.links.newcomers.remove(&conn) else { return };
+        let Some(newcomer) = self.cx.links.new_connections.remove(&conn) else { return };
         if !self.cx.booted {
             // Nothing is sent before this boot's incarnation is durable: the peer dials again.
             self.cx.outputs.push(Output::Close { conn });
@@ -66,14 +66,14 @@ impl Node {
         }
         let remote = newcomer.connected.remote.parse::<core::net::SocketAddr>();
         let is_local = remote.is_ok_and(|remote| remote.ip().is_loopback());
-        self.cx.links.insert(conn, Link { is_local, ..Link::new(None, Purpose::Turns) });
+        self.cx.links.insert(conn, Link { is_local, ..Link::new(None, Purpose::Main) });
         self.on_link_received(conn, &newcomer.buffer[PREFACE.len()..], now);
     }
 
     fn on_link_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) {
         let Some(link) = self.cx.links.get_mut(conn) else { return };
-        link.unproven += if link.hello.is_none() { bytes.len() } else { 0 };
-        if link.unproven > HELLO_BYTES_MAX {
+        link.bytes_before_hello += if link.hello.is_none() { bytes.len() } else { 0 };
+        if link.bytes_before_hello > HELLO_BYTES_MAX {
             self.drop_link(conn, "the peer sent too many bytes without a hello", now);
             return;
         }
@@ -85,21 +85,21 @@ impl Node {
             peer.heard_at = now.time;
         }
         self.read_packets(conn, now);
-        self.hear_in_part(conn, now);
-        if self.cluster.is_long_stranger(&self.cx, conn) {
+        self.note_partial_packet(conn, now);
+        if self.cluster.is_oversized_from_stranger(&self.cx, conn) {
             self.drop_link(conn, "a node outside this cluster sent too many bytes", now);
         }
     }
 
     /// Counts the parts of a slowly arriving packet as heartbeats, since those wait behind it.
-    fn hear_in_part(&mut self, conn: ConnId, now: Now) {
+    fn note_partial_packet(&mut self, conn: ConnId, now: Now) {
         let link = self.cx.links.get(conn).filter(|link| link.reader.unfinished() > 0);
         let Some(node) = link.and_then(|link| link.node) else { return };
         let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
         let pause = self.cx.options.heartbeat_ms * 1_000;
-        if peer.link == Some(conn) && now.time.since(peer.told_at) >= pause {
-            peer.told_at = now.time;
-            self.shards.tell_rafts_of_peer(&mut self.cx, node, Input::Arriving, now);
+        if peer.link == Some(conn) && now.time.since(peer.notified_at) >= pause {
+            peer.notified_at = now.time;
+            self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::Arriving, now);
         }
     }
 
@@ -133,7 +133,7 @@ impl Node {
                 Err(error) => return self.drop_link(conn, &error.to_string(), now),
             };
             let taken = self.on_packet(conn, &packet, now);
-            self.pass_news_on(now);
+            self.dispatch_notifications(now);
             if let Err(reason) = taken {
                 return self.drop_link(conn, &reason, now);
             }
@@ -151,7 +151,7 @@ impl Node {
         if packet.kind == PacketKind::Hello {
             match cluster.on_hello(cx, shards, conn, packet, now)? {
                 None => {}
-                Some(hello) if hello.purpose == Purpose::Turns => self.link_up(conn, hello, now),
+                Some(hello) if hello.purpose == Purpose::Main => self.link_up(conn, hello, now),
                 Some(_) => shards.on_snapshot_link(cx, conn, now),
             }
             return Ok(());
@@ -160,14 +160,14 @@ impl Node {
         let Some(hello) = &link.hello else {
             return Err("the peer did not begin with a hello".to_string());
         };
-        let words = |error: LinkError| error.to_string();
+        let to_text = |error: LinkError| error.to_string();
         if packet.kind == PacketKind::Founding {
-            return cluster.on_founding(cx, conn, &packet.body, now).map_err(words);
+            return cluster.on_founding(cx, conn, &packet.body, now).map_err(to_text);
         }
         let is_member = !link.stranger && cluster.founding.admits(hello);
         if packet.kind == PacketKind::Control {
             let sender = is_member.then_some(hello.from);
-            self.on_control(conn, sender, Control::decode(&packet.body).map_err(words)?, now);
+            self.on_control(conn, sender, Control::decode(&packet.body).map_err(to_text)?, now);
             return Ok(());
         }
         if !is_member {
@@ -176,44 +176,51 @@ impl Node {
             return Ok(());
         }
         let (node, body) = (hello.from, &packet.body);
-        shards.clock.heard(node, packet.wall_ms, now);
+        shards.clock.record(node, packet.wall_ms, now);
         if let Some(peer) = cx.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
-        clients.ask_for_listeners(cx, node, now.time);
+        clients.request_subscriber_counts(cx, node, now.time);
         match packet.kind {
             PacketKind::Hello
             | PacketKind::Founding
             | PacketKind::Control
             | PacketKind::Challenge => {}
-            PacketKind::Claims => {
-                shards.on_claims(cx, node, &Claims::decode(body).map_err(words)?, now);
+            PacketKind::Announcement => {
+                shards.on_announcement(
+                    cx,
+                    node,
+                    &Announcement::decode(body).map_err(to_text)?,
+                    now,
+                );
             }
             PacketKind::Map => {
-                cluster.on_map_news(cx, node, MapNews::decode(body).map_err(words)?, now);
+                cluster.on_map_update(cx, node, MapUpdate::decode(body).map_err(to_text)?, now);
             }
             PacketKind::Raft => {
-                let packet = decode_raft(body).map_err(words)?;
+                let packet = decode_raft(body).map_err(to_text)?;
                 cluster.founding.note_durable(node, packet.durable_through);
                 shards.on_messages(cx, node, packet, now);
             }
-            PacketKind::Asking => {
-                let asking = Asking::decode(body).map_err(words)?;
-                cluster.on_asking(cx, shards, (conn, node), &asking, now);
+            PacketKind::AssignmentRequest => {
+                let asking = AssignmentRequest::decode(body).map_err(to_text)?;
+                cluster.on_assignment_request(cx, shards, (conn, node), &asking, now);
             }
-            PacketKind::Admitted => {
-                let admitted = Admitted::decode(body).map_err(words)?;
-                cluster.on_admitted(cx, shards, admitted, now);
+            PacketKind::ReplicaAssignment => {
+                let admitted = ReplicaAssignment::decode(body).map_err(to_text)?;
+                cluster.on_replica_assignment(cx, shards, admitted, now);
             }
-            PacketKind::Bells => shards.on_bells(cx, node, body).map_err(words)?,
-            PacketKind::Channels => clients.on_channels(cx, node, body).map_err(words)?,
-            PacketKind::Requests => shards.on_requests(cx, node, body).map_err(words)?,
+            PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
+            PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
+            PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
             PacketKind::Replies => {
-                clients.on_replies(cx, shards, body, now).map_err(words)?;
+                clients.on_replies(cx, shards, body, now).map_err(to_text)?;
             }
-            PacketKind::Snapshot => shards.on_snapshot(cx, conn, node, body, now).map_err(words)?,
+            PacketKind::Snapshot => {
+                shards.on_snapshot(cx, conn, node, body, now).map_err(to_text)?
+            }
             PacketKind::SnapshotReply => {
-                shards.on_snapshot_reply(cx, conn, body, now).map_err(words)?;
+                shards.on_snapshot_reply(cx, conn, body, now).map_err(to_text)?;
             }
         }
         Ok(())
@@ -247,7 +254,7 @@ impl Node {
                 if let Some(peer) = cx.peers.map.get_mut(&node) {
                     peer.stop_ticket = Some(ticket);
                 }
-                cx.tell(node, &Control::StopSeen);
+                cx.queue_control(node, &Control::StopSeen);
             }
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Report(report), Some(node)) => {
@@ -293,7 +300,7 @@ impl Node {
     fn on_members_changed(&mut self, before: &Membership, now: Now) {
         self.follow_members(now);
         self.shards.follow_preferred_leaders(&self.cx, before, now.time);
-        self.shards.look_for_growth(&mut self.cx, now);
+        self.shards.update_growth_limits(&mut self.cx, now);
     }
 
     fn link_up(&mut self, conn: ConnId, hello: Hello, now: Now) {
@@ -310,29 +317,29 @@ impl Node {
         if let Some(peer) = self.cx.peers.map.get_mut(&node) {
             peer.on_up(conn, hello);
         }
-        self.cluster.tell_map(&mut self.cx, node);
-        self.cluster.tell_addresses(&mut self.cx, node);
-        self.cluster.tell_stop(&mut self.cx, node);
-        self.cx.news.map_may_change = true;
+        self.cluster.send_map(&mut self.cx, node);
+        self.cluster.send_addresses(&mut self.cx, node);
+        self.cluster.send_stop_ticket(&mut self.cx, node);
+        self.cx.notifications.map_may_change = true;
         // The peer's disk may be an older copy, whose terms continue from lower ones.
         let members = &self.cx.members;
         let alone = members.votes_of(node).filter(|shard| members.has_one_replica(*shard));
-        alone.for_each(|shard| self.shards.leaders.begin_anew(shard));
+        alone.for_each(|shard| self.shards.leaders.reset(shard));
         self.cx.notice(Notice::Link { node, up: true });
-        self.shards.tell_rafts_of_peer(&mut self.cx, node, Input::PeerAlive, now);
-        self.cluster.revive_if_sure(&mut self.cx, &mut self.shards, now);
+        self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerAlive, now);
+        self.cluster.start_if_confirmed(&mut self.cx, &mut self.shards, now);
     }
 
     /// Notifies everything that used a broken link.
     fn link_lost(&mut self, node: NodeId, now: Now) {
         self.cx.notice(Notice::Link { node, up: false });
-        self.cx.news.map_may_change = true;
+        self.cx.notifications.map_may_change = true;
         for conn in self.cx.links.snapshot_links(node) {
             self.close_link(conn, now);
         }
-        self.shards.tell_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
-        self.shards.forget_bells_of(node);
-        self.clients.forget_listeners(node);
+        self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
+        self.shards.forget_wakeups_of(node);
+        self.clients.forget_subscribers(node);
         self.clients.on_peer_lost(node, now.time);
     }
 
@@ -360,7 +367,7 @@ impl Node {
 
     pub(crate) fn on_closed(&mut self, conn: ConnId, now: Now) {
         let Some(link) = self.cx.links.remove(conn) else {
-            self.cx.links.newcomers.remove(&conn);
+            self.cx.links.new_connections.remove(&conn);
             return self.clients.on_closed(&mut self.cx, &mut self.shards, conn);
         };
         self.cluster.unknown_disks.remove(&conn);
@@ -380,21 +387,21 @@ impl Node {
 
     /// Dispatches the notifications that parts have left for higher parts.
     #[inline]
-    pub(crate) fn pass_news_on(&mut self, now: Now) {
-        if self.cx.news.concerns_cluster() || self.cluster.founding.has_outputs() {
-            self.pass_news_to_cluster(now);
+    pub(crate) fn dispatch_notifications(&mut self, now: Now) {
+        if self.cx.notifications.concerns_cluster() || self.cluster.founding.has_outputs() {
+            self.notify_cluster(now);
         }
     }
 
     #[cold]
-    fn pass_news_to_cluster(&mut self, now: Now) {
-        if let Some((shard, incarnation)) = self.cx.news.fenced.take() {
+    fn notify_cluster(&mut self, now: Now) {
+        if let Some((shard, incarnation)) = self.cx.notifications.fenced.take() {
             self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
         }
-        if let Some(before) = self.cx.news.members_before.take() {
+        if let Some(before) = self.cx.notifications.members_before.take() {
             self.on_members_changed(&before, now);
         }
-        for (conn, reason) in std::mem::take(&mut self.cx.news.refused_links) {
+        for (conn, reason) in std::mem::take(&mut self.cx.notifications.refused_links) {
             self.drop_link(conn, reason, now);
         }
         self.after_founding(now);
@@ -409,7 +416,7 @@ impl Node {
             }
             for output in outputs {
                 match output {
-                    FoundingOutput::Log(state) => self.cx.writing.log_state(state.encode()),
+                    FoundingOutput::Log(state) => self.cx.log_writes.log_state(state.encode()),
                     FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
                     FoundingOutput::Founded(record) => self.join(record, now),
                     FoundingOutput::Fatal(text) => self.cx.notice(Notice::Fatal(text)),

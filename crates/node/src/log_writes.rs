@@ -11,7 +11,7 @@ use crate::event::WriteBatch;
 
 /// The queued and in-flight writes of a node.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct LogWrites {
     /// The Raft cores' queued writes, in order within a shard.
     pub(crate) waiting: Vec<(ShardId, Write)>,
     /// The shards that the next write removes; `renewed` has the lost shards that it restarts.
@@ -34,7 +34,7 @@ pub(crate) struct OpenWrite {
     pub(crate) seqs: SmallVec<[(ShardId, WriteSeq); 3]>,
 }
 
-impl Writing {
+impl LogWrites {
     /// Creates the queue of a starting node, whose first write stores `state`.
     pub(crate) fn new(state: Vec<u8>, removed: Vec<ShardId>) -> Self {
         let (waiting, renewed) = (Vec::new(), Vec::new());
@@ -80,7 +80,7 @@ impl Writing {
     pub(crate) fn begin(&mut self, bytes_max: usize) -> WriteBatch {
         self.last += 1;
         let (sequence, node_state) = (self.last, self.state.take());
-        let rest = self.waiting.split_off(self.how_many_fit(bytes_max));
+        let rest = self.waiting.split_off(self.fitting_count(bytes_max));
         let writes = std::mem::replace(&mut self.waiting, rest);
         let seqs = writes.iter().map(|(shard, write)| (*shard, write.seq)).collect();
         let (removed, has_state) = (std::mem::take(&mut self.removed), node_state.is_some());
@@ -91,7 +91,7 @@ impl Writing {
     }
 
     /// The number of queued writes in the next frame. The write that fills the frame is the last.
-    fn how_many_fit(&self, bytes_max: usize) -> usize {
+    fn fitting_count(&self, bytes_max: usize) -> usize {
         let mut bytes = 0;
         let fills = |(_, write): &(ShardId, Write)| {
             bytes += write.entries.iter().map(|entry| entry.payload.len()).sum::<usize>();

@@ -13,7 +13,7 @@ use flotilla_shard::{FoundingRecord, Layout, META, NodeId, ShardId};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
-use crate::clients::requests::stream::Stream;
+use crate::clients::requests::queue::RequestQueue;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{Event, Notice, Now, Output, WriteBatch};
@@ -23,7 +23,7 @@ use crate::shards::raft_driver::APPLIED_PER_TURN;
 use crate::transport::peers::Peers;
 
 /// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
-const ROUNDS_MAX: usize = 32;
+const PASSES_MAX: usize = 32;
 
 /// A node: the state machine of one lane.
 #[derive(Debug)]
@@ -42,8 +42,8 @@ impl Node {
         }
         let Self { cx, shards, clients, .. } = self;
         match event {
-            Event::Accepted { conn, face, remote, local } => {
-                self.on_accepted(conn, face, (remote, local), now);
+            Event::Accepted { conn, port_kind, remote, local } => {
+                self.on_accepted(conn, port_kind, (remote, local), now);
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
@@ -56,8 +56,8 @@ impl Node {
                 cx.durable_through = durable_through;
                 self.on_written(sequence, now);
             }
-            Event::SnapshotKept { shard, index, slots } => {
-                shards.on_snapshot_kept(shard, index, &slots);
+            Event::SnapshotReused { shard, index, slots } => {
+                shards.on_snapshot_reused(shard, index, &slots);
             }
             Event::Damaged { shard, indexes } => shards.on_damaged(cx, shard, indexes, now),
             Event::SnapshotDamaged { shard, index } => shards.on_snapshot_damaged(shard, index),
@@ -66,7 +66,7 @@ impl Node {
                 shards.on_snapshot_stored(cx, shard, index, now);
             }
             Event::SnapshotFailed { shard } => shards.on_snapshot_failed(cx, shard, now),
-            Event::Room { lacks } => shards.on_room(cx, lacks, now),
+            Event::DiskFull { is_full } => shards.on_disk_full(cx, is_full, now),
             Event::Disk(disk) => shards.on_disk_space(cx, disk, now),
             Event::Memory(memory) => shards.on_memory_use(cx, memory, now),
             Event::SnapshotChunk { shard, index, number, result } => {
@@ -84,28 +84,28 @@ impl Node {
         if !self.cx.stopped {
             let Self { cx, shards, .. } = self;
             shards.apply_backlog(cx, now);
-            shards.apply_room = APPLIED_PER_TURN;
+            shards.apply_budget = APPLIED_PER_TURN;
             shards.watch_loading(cx, now);
             shards.watch_clocks(cx, now);
-            self.settle(now);
+            self.run_passes(now);
             let Self { cx, shards, cluster, clients } = self;
             shards.watch_copies(cx, now);
             shards.walk_snapshot(cx, now);
-            shards.give_up_late_receivers(cx, now);
-            shards.send_snapshots_on(cx, now);
+            shards.abort_late_transfers(cx, now);
+            shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
-            clients.rest_idle_clients(now);
-            clients.hear_peers();
+            clients.release_idle_buffers(now);
+            clients.deliver_peer_messages();
             clients.flush(cx);
             if cx.is_draining {
                 clients.close_idle(cx, shards);
             }
             cluster.raise_level(cx, shards, now);
-            self.pass_news_on(now);
+            self.dispatch_notifications(now);
             let Self { cx, shards, cluster, clients } = self;
-            clients.tell_listeners(cx);
-            shards.note_key_events(clients.channels.want_key_events());
-            cluster.tell_unknown_disks(cx, shards, now);
+            clients.send_changed_counts(cx);
+            shards.set_key_events(clients.channels.want_key_events());
+            cluster.notify_unknown_disks(cx, shards, now);
             shards.flush_peers(cx, now);
             write = self.take_write(now);
         }
@@ -123,37 +123,37 @@ impl Node {
         if cx.stopped {
             return Time::NEVER;
         }
-        let replicas = shards.replicas.glance();
+        let replicas = shards.replicas.summary();
         let work = if shards.freeing || self.has_work() || replicas.has_backlog {
             cx.last_now.time
         } else {
-            shards.next_walk_at()
+            shards.next_snapshot_slice_at()
         };
         replicas
             .due
             .min(work)
-            .min(clients.streams.awake().map(Stream::deadline).min().unwrap_or(Time::NEVER))
-            .min(clients.next_ending_at())
-            .min(clients.next_rescue_at(shards))
-            .min(clients.sleepers.deadline())
+            .min(clients.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER))
+            .min(clients.next_second_phase_at())
+            .min(clients.next_recovery_at(shards))
+            .min(clients.blocked.deadline())
             .min(clients.pause.deadline())
-            .min(clients.access.following.deadline())
-            .min(replicas.bells_at)
+            .min(clients.access.replication.deadline())
+            .min(replicas.wakeups_at)
             .min(cx.next_dial_at())
             .min(shards.next_entry_at(cx))
             .min(shards.next_sending_at(cx))
-            .min(shards.offer_at)
-            .min(shards.away.deadline())
-            .min(shards.stir_at)
-            .min(shards.next_tick_at(cx))
-            .min(cluster.next_telling_at(cx))
-            .min(cluster.raising.deadline(cx))
-            .min(cluster.unsure_until.unwrap_or(Time::NEVER))
-            .min(cluster.next_asking_at(cx))
+            .min(shards.transfer_at)
+            .min(shards.handbacks.deadline())
+            .min(shards.idle_check_at)
+            .min(shards.next_clock_entry_at(cx))
+            .min(cluster.next_waiting_notice_at(cx))
+            .min(cluster.upgrade.deadline(cx))
+            .min(cluster.votes_allowed_at.unwrap_or(Time::NEVER))
+            .min(cluster.next_request_at(cx))
             .min(cluster.next_introduction_at(cx))
             .min(cluster.next_joining_at())
             .min(cluster.next_report_at(cx))
-            .min(cluster.next_offer_at())
+            .min(cluster.next_transfer_at())
             .min(shards.catch_up.deadline(cx.last_now.time))
     }
 
@@ -162,7 +162,7 @@ impl Node {
     pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
         self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
         self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
-        self.clients.open_streams(&self.cx);
+        self.clients.open_queues(&self.cx);
         self.adopt_layout(&record.layout, now);
         let Self { cx, cluster, .. } = self;
         cx.map = Some(record.map.clone());
@@ -170,9 +170,9 @@ impl Node {
         cluster.begin_with_map(cx);
         self.follow_members(now);
         let Self { cx, shards, cluster, .. } = self;
-        cluster.begin_asking_peers(cx, now);
-        cluster.hear_earlier_hellos(cx, shards, now);
-        cluster.revive_if_sure(cx, shards, now);
+        cluster.begin_rollback_check(cx, now);
+        cluster.check_earlier_hellos(cx, shards, now);
+        cluster.start_if_confirmed(cx, shards, now);
     }
 
     /// Adopts the founding record's layout. Peers linked under another layout say hello again.
@@ -190,93 +190,93 @@ impl Node {
     /// Runs all timers that are due.
     fn run_timers(&mut self, now: Now) {
         let Self { cx, shards, .. } = self;
-        let is_due = |it: &crate::shards::replicas::Glance| it.due <= now.time;
+        let is_due = |it: &crate::shards::replicas::Summary| it.due <= now.time;
         let due: SmallVec<[ShardId; 16]> = shards.replicas.shards_of(is_due);
         for shard in due {
             shards.step(cx, shard, Input::Wake, now);
         }
         self.dial_peers(now);
         let Self { cx, shards, cluster, clients } = self;
-        cluster.revive_if_sure(cx, shards, now);
-        shards.look_for_states(cx, now);
-        cluster.ask_admission(cx, shards, now);
+        cluster.start_if_confirmed(cx, shards, now);
+        shards.retry_lost_states(cx, now);
+        cluster.request_replicas(cx, shards, now);
         clients.expire_requests(cx, shards, now);
-        clients.go_on_endings(cx, now);
-        clients.rescue_transactions(cx, shards, now);
-        clients.wake_due(cx, shards, now.time);
+        clients.retry_second_phases(cx, now);
+        clients.recover_transactions(cx, shards, now);
+        clients.expire_blocked(cx, shards, now.time);
         if clients.pause.deadline() <= now.time {
             clients.end_pause();
         }
-        shards.offer_leads(cx, now);
-        shards.lead_home(cx, now);
-        shards.stir_idle_shards(cx, now);
-        cluster.tell_waiting(cx, now);
+        shards.retry_transfers(cx, now);
+        shards.transfer_to_preferred(cx, now);
+        shards.check_idle_shards(cx, now);
+        cluster.report_waiting(cx, now);
         cluster.join_or_found(cx, now);
         cluster.transfer_leaderships(cx, shards, now);
-        let is_idle = cx.is_draining && !clients.owes_answers();
+        let is_idle = cx.is_draining && !clients.has_pending_requests();
         cluster.plan(cx, shards, is_idle, now);
-        self.pass_news_on(now);
+        self.dispatch_notifications(now);
     }
 
     /// Loops over client commands, request queues, proposals, reads and replies until no work is
     /// left or the turn's budget is used.
-    fn settle(&mut self, now: Now) {
+    fn run_passes(&mut self, now: Now) {
         let mut served = 0;
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..PASSES_MAX {
             let Self { cx, shards, cluster, clients } = self;
             // Begin with the first client that found a request queue full last time.
-            while let Some(conn) = clients.ready.next(clients.first_held) {
+            while let Some(conn) = clients.ready.next(clients.first_throttled) {
                 clients.drain(cx, shards, cluster, conn, now);
                 if clients.long_requests.has_any() {
-                    clients.weigh_requests(conn);
+                    clients.account_long_request(conn);
                 }
             }
-            shards.ring_bells(cx, now.time);
-            clients.tell_key_events(cx);
-            clients.follow_leaders(cx, shards);
-            clients.wake_sleepers(cx, shards);
+            shards.wake_blocked_clients(cx, now.time);
+            clients.publish_key_events(cx);
+            clients.reregister_wakeups(cx, shards);
+            clients.process_wakeups(cx, shards);
             clients.wake_for_scripts(shards);
-            clients.follow_users(cx, shards, cluster, now.time);
-            self.flush_streams(now);
+            clients.apply_users(cx, shards, cluster, now.time);
+            self.flush_queues(now);
             let Self { cx, shards, .. } = self;
             shards.propose(cx, now);
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;
-            self.hand_replies_out(now);
+            self.deliver_replies(now);
             if !self.has_work() || served >= SERVED_BYTES_PER_TURN {
                 break;
             }
         }
         self.clients.local_bytes = 0;
         if self.clients.ready.is_empty() {
-            self.clients.long_requests.forget_news();
+            self.clients.long_requests.mark_accounted();
         }
     }
 
     /// Whether another pass has work to do now.
     fn has_work(&self) -> bool {
         !self.clients.ready.is_empty()
-            || self.clients.sleepers.has_replies()
-            || !self.cx.news.rung.is_empty()
+            || self.clients.blocked.has_replies()
+            || !self.cx.notifications.woken.is_empty()
             || self.shards.has_local_work(&self.cx)
     }
 
     /// Sends the waiting requests in the request queues to the leaders of their shards.
-    fn flush_streams(&mut self, now: Now) {
+    fn flush_queues(&mut self, now: Now) {
         let mut place = 0;
         while let Some(silent) =
-            self.clients.flush_streams(&mut self.cx, &mut self.shards, &mut place, now)
+            self.clients.flush_queues(&mut self.cx, &mut self.shards, &mut place, now)
         {
             self.drop_link(silent, "the peer has not answered for a second", now);
         }
     }
 
     /// Delivers the replies of this node's replicas to its own clients and to peers.
-    fn hand_replies_out(&mut self, now: Now) {
+    fn deliver_replies(&mut self, now: Now) {
         let Self { cx, shards, clients, .. } = self;
         let mut replies = std::mem::take(&mut shards.replies);
         if !replies.items.is_empty() {
-            clients.release_held();
+            clients.release_throttled();
         }
         for (shard, origin, answer) in &replies.items {
             if *origin == cx.origin {
@@ -290,30 +290,30 @@ impl Node {
         if shards.replies.items.is_empty() {
             shards.replies = replies;
         }
-        self.pass_news_on(now);
+        self.dispatch_notifications(now);
     }
 
     /// Returns the next write batch, up to a size limit. Writes queue up while one is in flight.
     fn take_write(&mut self, now: Now) -> Option<WriteBatch> {
-        if !self.cx.writing.is_due() {
+        if !self.cx.log_writes.is_due() {
             return None;
         }
-        self.cluster.remember_sightings(&self.cx, now);
-        self.pass_news_on(now);
-        Some(self.cx.writing.begin(self.cx.options.max_write_bytes))
+        self.cluster.persist_positions_if_due(&self.cx, now);
+        self.dispatch_notifications(now);
+        Some(self.cx.log_writes.begin(self.cx.options.max_write_bytes))
     }
 
     /// Handles the driver's report that the in-flight write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
-        let Some(written) = self.cx.writing.end(sequence) else { return };
+        let Some(written) = self.cx.log_writes.end(sequence) else { return };
         if written.node_state {
             if !self.cx.booted {
                 self.cx.booted = true;
-                self.cluster.begin_asking_peers(&mut self.cx, now);
+                self.cluster.begin_rollback_check(&mut self.cx, now);
             }
             self.cluster.founding.on_durable();
-            self.cx.news.map_may_change = true;
-            self.pass_news_on(now);
+            self.cx.notifications.map_may_change = true;
+            self.dispatch_notifications(now);
         }
         for (shard, seq) in written.seqs {
             self.shards.step(&mut self.cx, shard, Input::Written(seq), now);

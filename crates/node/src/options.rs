@@ -21,13 +21,13 @@ pub struct Options {
     pub reserve_micros: u64,
     /// The delay before a leader transfers a shard to its preferred leader, milliseconds. The delay
     /// grows if the leadership comes back. 0 for never.
-    pub home_ms: u64,
+    pub preferred_leader_delay_ms: u64,
     /// The interval between no-op entries in an idle shard, milliseconds: without a new entry an
     /// unreadable snapshot is not replaced. 0 for never.
     pub idle_entry_ms: u64,
     /// The request timeout, milliseconds: a request waits this long through elections before it
     /// fails. A client that gives up earlier and retries may execute its command twice.
-    pub hold_ms: u64,
+    pub request_timeout_ms: u64,
     /// The log size of all shards together at which snapshots are due, bytes of entries or on disk.
     /// Half of the data size applies if that is more.
     pub snapshot_log_bytes: u64,
@@ -46,7 +46,7 @@ pub struct Options {
     /// The size limit of the entries in one message, bytes; a larger entry is sent alone.
     pub max_append_bytes: usize,
     /// The approximate size limit of a request batch, bytes; a larger command is sent alone.
-    pub max_chunk_bytes: usize,
+    pub max_batch_bytes: usize,
     /// An entry accepts no further batch from this size on, bytes.
     pub max_entry_bytes: usize,
     /// The bytes of entries that fill one write of the log; further entries wait for the next
@@ -57,9 +57,9 @@ pub struct Options {
     /// The largest request, bytes.
     pub max_request_bytes: usize,
     /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
-    pub max_unsettled_commands: usize,
+    pub max_pending_commands: usize,
     /// The maximum bytes of uncompleted requests per shard and origin; beyond, clients wait.
-    pub max_unsettled_bytes: usize,
+    pub max_pending_bytes: usize,
     /// The bytes of requests that a client may send ahead while it waits for replies or does not
     /// read them; beyond, the node stops reading from the client.
     pub max_unread_bytes: usize,
@@ -75,7 +75,7 @@ pub struct Options {
     /// The secrets that authenticate links; none if links need no proof.
     pub link_secrets: LinkSecrets,
     /// Whether nodes may join from other machines: links are authenticated, or by `--insecure`.
-    pub takes_remote_joins: bool,
+    pub accepts_remote_joins: bool,
     /// The site where this node runs.
     pub site: Site,
     /// Set for a node that finds its cluster by seeds.
@@ -101,29 +101,29 @@ impl Default for Options {
             election_timeout_ms: 400,
             heartbeat_ms: 60,
             reserve_micros: 10_000,
-            home_ms: 10_000,
+            preferred_leader_delay_ms: 10_000,
             idle_entry_ms: 3_600_000,
-            hold_ms: 4_500,
+            request_timeout_ms: 4_500,
             snapshot_log_bytes: 64 << 20,
             snapshot_write_bytes_per_second: 48 << 20,
             snapshot_part_bytes: flotilla_kv::snapshot::PART_MIN,
             snapshot_bytes_per_second: 64 << 20,
             catch_up_bytes: 256 << 20,
             max_append_bytes: 128 << 10,
-            max_chunk_bytes: 1 << 20,
+            max_batch_bytes: 1 << 20,
             max_entry_bytes: 4 << 20,
             max_write_bytes: 2 << 20,
             max_value_bytes: 16 << 20,
             max_request_bytes: 64 << 20,
-            max_unsettled_commands: 4_096,
-            max_unsettled_bytes: 64 << 20,
+            max_pending_commands: 4_096,
+            max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,
             max_client_pipeline: 16_384,
             former_disk_is_lost: false,
             password: None,
             known_level: flotilla_shard::FEATURE_LEVEL,
             link_secrets: LinkSecrets::default(),
-            takes_remote_joins: false,
+            accepts_remote_joins: false,
             site: Site::default(),
             serve: None,
         }

@@ -7,7 +7,7 @@ use flotilla_raft::{Entry, HardState, Index, Recovered, SnapshotMeta, Time};
 use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, ShardId};
 
 use crate::event::{
-    ConnId, Event, Face, Notice, Now, Output, ReadChunk, SnapshotChunk, WriteBatch,
+    ConnId, Event, Notice, Now, Output, PortKind, ReadChunk, SnapshotChunk, WriteBatch,
 };
 use crate::node::Node;
 use crate::options::Options;
@@ -21,14 +21,14 @@ const WALL_MS: u64 = 1_700_000_000_000;
 
 /// A shard's data on the disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct StoredShard {
     hard_state: HardState,
     snapshot: SnapshotMeta,
     pub(crate) chunks: Vec<SnapshotChunk>,
     pub(crate) entries: Vec<Entry>,
 }
 
-impl Kept {
+impl StoredShard {
     /// The index of the shard's snapshot.
     pub(crate) fn snapshot_index(&self) -> Index {
         self.snapshot.index
@@ -42,9 +42,9 @@ pub(crate) struct Host {
     /// The error of the wall clock, milliseconds.
     pub(crate) wall_ahead_ms: i64,
     pub(crate) state: Option<Vec<u8>>,
-    pub(crate) disk: BTreeMap<ShardId, Kept>,
+    pub(crate) disk: BTreeMap<ShardId, StoredShard>,
     /// The snapshots being written.
-    making: BTreeMap<ShardId, (SnapshotMeta, Vec<SnapshotChunk>)>,
+    creating: BTreeMap<ShardId, (SnapshotMeta, Vec<SnapshotChunk>)>,
     /// Reads that wait for the test, in their order.
     pub(crate) reads: VecDeque<(ShardId, Index, u32)>,
     /// The connections that the node dialled, and those that it closed.
@@ -57,7 +57,7 @@ pub(crate) struct Host {
     /// The bytes sent to other clients.
     answers: BTreeMap<ConnId, String>,
     /// The loading percentages reported to the operator.
-    pub(crate) told: Vec<u8>,
+    pub(crate) loading_percents: Vec<u8>,
     /// Whether warnings are expected; otherwise a warning panics.
     pub(crate) may_warn: bool,
     /// The warnings reported to the operator.
@@ -65,14 +65,14 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn start(state: Option<Vec<u8>>, disk: BTreeMap<ShardId, Kept>) -> Self {
+    pub(crate) fn start(state: Option<Vec<u8>>, disk: BTreeMap<ShardId, StoredShard>) -> Self {
         Self::with_shards(2, state, disk)
     }
 
     pub(crate) fn with_shards(
         shards: usize,
         state: Option<Vec<u8>>,
-        disk: BTreeMap<ShardId, Kept>,
+        disk: BTreeMap<ShardId, StoredShard>,
     ) -> Self {
         let now = Now { time: Time(1), wall_ms: WALL_MS };
         Self::start_at(now, FEATURE_LEVEL, shards, state, disk)
@@ -89,10 +89,10 @@ impl Host {
         known_level: u8,
         shards: usize,
         state: Option<Vec<u8>>,
-        disk: BTreeMap<ShardId, Kept>,
+        disk: BTreeMap<ShardId, StoredShard>,
     ) -> Self {
         let layout = Layout::local(&["127.0.0.1:7001".to_owned()], shards, 1).expect("a layout");
-        let recovered = |kept: &Kept| Recovered {
+        let recovered = |kept: &StoredShard| Recovered {
             hard_state: kept.hard_state,
             snapshot: kept.snapshot.clone(),
             entries: kept.entries.clone(),
@@ -123,20 +123,20 @@ impl Host {
             wall_ahead_ms: 0,
             state,
             disk,
-            making: BTreeMap::new(),
+            creating: BTreeMap::new(),
             reads: VecDeque::new(),
             dialed: Vec::new(),
             closed: Vec::new(),
             sent: BTreeMap::new(),
             answer: String::new(),
             answers: BTreeMap::new(),
-            told: Vec::new(),
+            loading_percents: Vec::new(),
             may_warn: false,
             warnings: Vec::new(),
         };
         host.turn();
         let (remote, local) = ("127.0.0.1:5".to_owned(), "127.0.0.1:7001".to_owned());
-        host.tell(Event::Accepted { conn: CLIENT, face: Face::Plain, remote, local });
+        host.tell(Event::Accepted { conn: CLIENT, port_kind: PortKind::Plain, remote, local });
         host
     }
 
@@ -226,19 +226,19 @@ impl Host {
         let event = match output {
             Output::SnapshotBegin { shard, meta, upon } => {
                 let index = meta.index;
-                self.making.insert(shard, (*meta, Vec::new()));
+                self.creating.insert(shard, (*meta, Vec::new()));
                 if upon.is_none() {
                     return false;
                 }
                 // Reuse nothing of the previous snapshot.
-                Event::SnapshotKept { shard, index, slots: Vec::new() }
+                Event::SnapshotReused { shard, index, slots: Vec::new() }
             }
             Output::SnapshotAppend { shard, chunk } => {
-                self.making.get_mut(&shard).expect("begun").1.push(chunk);
+                self.creating.get_mut(&shard).expect("begun").1.push(chunk);
                 Event::SnapshotAppended { shard }
             }
             Output::SnapshotFinish { shard } => {
-                let (snapshot, chunks) = self.making.remove(&shard).expect("begun");
+                let (snapshot, chunks) = self.creating.remove(&shard).expect("begun");
                 let kept = self.disk.get_mut(&shard).expect("the shard has a log");
                 let index = snapshot.index;
                 kept.entries.retain(|entry| entry.index > index);
@@ -250,7 +250,7 @@ impl Host {
                 return false;
             }
             output => {
-                self.take_note(output);
+                self.record_output(output);
                 return false;
             }
         };
@@ -259,7 +259,7 @@ impl Host {
     }
 
     /// Records an output that causes no event.
-    fn take_note(&mut self, output: Output) {
+    fn record_output(&mut self, output: Output) {
         match output {
             Output::Send { conn: CLIENT, bytes } => {
                 self.answer.push_str(&String::from_utf8_lossy(&bytes));
@@ -271,7 +271,7 @@ impl Host {
             Output::Send { conn, bytes } => *self.sent.entry(conn).or_default() += bytes.len(),
             Output::Dial { conn, .. } => self.dialed.push(conn),
             Output::Close { conn } => self.closed.push(conn),
-            Output::Notice(Notice::Loading { percent }) => self.told.push(percent),
+            Output::Notice(Notice::Loading { percent }) => self.loading_percents.push(percent),
             Output::Notice(Notice::Warning(text)) if self.may_warn => self.warnings.push(text),
             Output::Notice(Notice::Warning(text) | Notice::Fatal(text)) => panic!("{text}"),
             _ => {}
@@ -297,11 +297,11 @@ impl Host {
     }
 
     pub(crate) fn ask(&mut self, command: &str) {
-        self.ask_words(&command.split(' ').collect::<Vec<_>>());
+        self.ask_args(&command.split(' ').collect::<Vec<_>>());
     }
 
     /// Sends a command whose arguments may contain spaces.
-    pub(crate) fn ask_words(&mut self, words: &[&str]) {
+    pub(crate) fn ask_args(&mut self, words: &[&str]) {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let mut bytes = Vec::new();
         flotilla_resp::encode_command(&words, &mut bytes);
@@ -312,7 +312,7 @@ impl Host {
     pub(crate) fn ask_as(&mut self, conn: ConnId, command: &str) {
         if self.answers.insert(conn, String::new()).is_none() {
             let (remote, local) = ("127.0.0.1:6".to_owned(), "127.0.0.1:7001".to_owned());
-            self.tell(Event::Accepted { conn, face: Face::Plain, remote, local });
+            self.tell(Event::Accepted { conn, port_kind: PortKind::Plain, remote, local });
         }
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let mut bytes = Vec::new();

@@ -117,11 +117,11 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
 
 impl<K: Copy + Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
-        let mut row = Self::default();
+        let mut map = Self::default();
         for (key, value) in all {
-            row.insert(key, value);
+            map.insert(key, value);
         }
-        row
+        map
     }
 }
 
@@ -130,16 +130,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_a_row_is_found_and_in_order() {
-        let mut row: SmallMap<u32, &str> = [(3, "c"), (1, "a"), (2, "b")].into_iter().collect();
-        assert_eq!(row.insert(1, "A"), Some("a"));
-        assert_eq!(*row.get_or_insert(0, || "z"), "z");
-        assert_eq!(*row.get_or_insert(3, || "not this"), "c");
-        assert_eq!((row.get(&2), row.get(&4)), (Some(&"b"), None));
-        assert_eq!((row.remove(&2), row.remove(&2)), (Some("b"), None));
-        assert_eq!(row.keys().copied().collect::<Vec<_>>(), [0, 1, 3]);
-        row.values_mut().for_each(|value| *value = "x");
-        assert_eq!((row.len(), row.iter().last()), (3, Some((&3, &"x"))));
-        assert!(!row.is_empty());
+    fn keys_are_found_and_in_order() {
+        let mut map: SmallMap<u32, &str> = [(3, "c"), (1, "a"), (2, "b")].into_iter().collect();
+        assert_eq!(map.insert(1, "A"), Some("a"));
+        assert_eq!(*map.get_or_insert(0, || "z"), "z");
+        assert_eq!(*map.get_or_insert(3, || "not this"), "c");
+        assert_eq!((map.get(&2), map.get(&4)), (Some(&"b"), None));
+        assert_eq!((map.remove(&2), map.remove(&2)), (Some("b"), None));
+        assert_eq!(map.keys().copied().collect::<Vec<_>>(), [0, 1, 3]);
+        map.values_mut().for_each(|value| *value = "x");
+        assert_eq!((map.len(), map.iter().last()), (3, Some((&3, &"x"))));
+        assert!(!map.is_empty());
     }
 }

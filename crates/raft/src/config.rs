@@ -1,5 +1,6 @@
 //! The numbers a host may set: timeouts and the limits of every queue.
 
+use crate::random::SplitMix64;
 use crate::{ReplicaId, Time};
 
 /// What one [`crate::Raft`] is told once. All durations are microseconds.
@@ -92,30 +93,19 @@ impl Config {
 /// voters that lost the same leader from splitting the vote.
 pub(crate) const PEER_GONE_DELAY_MAX: u64 = 20_000;
 
-/// Jitter: splitmix64. Its quality needs only be good enough to break ties.
+/// The jitter of a replica's timers.
 #[derive(Clone)]
-pub(crate) struct Random(u64);
+pub(crate) struct Random(pub(crate) SplitMix64);
 
 impl Random {
     /// A stream that differs per replica also where all have the same seed.
     pub(crate) fn new(seed: u64, id: ReplicaId) -> Self {
-        let mut stream = Self(id.0);
-        let salt = stream.next();
-        Self(seed ^ salt)
-    }
-
-    /// The next number.
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        Self(SplitMix64::new(seed ^ SplitMix64::new(id.0).draw()))
     }
 
     /// Uniform in `0..bound`, near enough; 0 for a bound of 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next().checked_rem(bound).unwrap_or(0)
+        self.0.below(bound)
     }
 
     /// When a timer set at `now` fires, given the least timeout.

@@ -69,7 +69,7 @@ impl Raft {
         log.set_holes(damaged);
         assert!(log.last_term() <= hard_state.term, "no entry is of a later term than the replica");
         let mut random = Random::new(config.seed, config.id);
-        let read_nonce = random.next();
+        let read_nonce = random.0.draw();
         let election_deadline = random.election_deadline(now, config.election_timeout);
         let mut raft = Self {
             config,

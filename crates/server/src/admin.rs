@@ -26,10 +26,10 @@ use tokio_rustls::server::TlsStream;
 
 use crate::backup::{AdminEnd, Refusal};
 use crate::config::ServerError;
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::metrics;
 use crate::tls::{Session, Tls};
-use crate::watch::Watched;
+use crate::watch::SharedState;
 use crate::worker::spawn;
 
 /// The header with an approximate upper bound on the size of a copy, bytes.
@@ -47,7 +47,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Serves the port until the process ends.
 pub(crate) fn start(
     listener: TcpListener,
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     backups: AdminEnd,
     tls: Option<Arc<Tls>>,
 ) -> Result<(), ServerError> {
@@ -56,15 +56,15 @@ pub(crate) fn start(
         .build()
         .map_err(ServerError::system("can't start the admin thread"))?;
     spawn("admin", move || {
-        if let Err(error) = runtime.block_on(serve(listener, watched, backups, tls)) {
-            say(Level::Warning, format_args!("the HTTP port is closed: {error}"));
+        if let Err(error) = runtime.block_on(serve(listener, shared, backups, tls)) {
+            log_line(Level::Warning, format_args!("the HTTP port is closed: {error}"));
         }
     })
 }
 
 async fn serve(
     listener: TcpListener,
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     backups: AdminEnd,
     tls: Option<Arc<Tls>>,
 ) -> std::io::Result<()> {
@@ -72,22 +72,22 @@ async fn serve(
     let health = Router::new()
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
-        .with_state(Arc::clone(&watched));
+        .with_state(Arc::clone(&shared));
     let status =
-        Router::new().route("/status.json", get(status_json)).with_state(Arc::clone(&watched));
+        Router::new().route("/status.json", get(status_json)).with_state(Arc::clone(&shared));
     let figures = Router::new()
         .route("/metrics", get(metrics_text))
-        .with_state((Arc::clone(&watched), tls.clone()));
+        .with_state((Arc::clone(&shared), tls.clone()));
     let copies = Router::new()
         .route("/backup/{shard}/{from}/{bytes_per_second}", post(backup))
         .route("/backup/pause/{millis}", post(pause))
         .route("/backup/cut/{shards}", post(cut))
-        .with_state((watched, Arc::new(backups)));
+        .with_state((shared, Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
     let health = health.fallback(needs_certificate);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let place = Arc::clone(&places).acquire_owned().await.map_err(std::io::Error::other)?;
+        let permit = Arc::clone(&permits).acquire_owned().await.map_err(std::io::Error::other)?;
         let Ok((socket, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
@@ -99,44 +99,46 @@ async fn serve(
         let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(READ_TIMEOUT));
         tokio::spawn(async move {
             // Errors are ignored: a client may disconnect at any time.
-            match covered(socket, tls.as_deref()).await {
-                Some(Covered::Plain(socket)) => {
+            match handshake(socket, tls.as_deref()).await {
+                Some(Accepted::Plain(socket)) => {
                     let service = TowerToHyperService::new(routes);
                     let _ = http.serve_connection(TokioIo::new(socket), service).await;
                 }
-                Some(Covered::Tls { socket, is_known }) => {
-                    let service = TowerToHyperService::new(if is_known { routes } else { health });
+                Some(Accepted::Tls { socket, is_trusted }) => {
+                    let service =
+                        TowerToHyperService::new(if is_trusted { routes } else { health });
                     let _ = http.serve_connection(TokioIo::new(socket), service).await;
                 }
                 None => {}
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// An accepted connection, plain or TLS according to its first byte.
-enum Covered {
+enum Accepted {
     Plain(TcpStream),
     Tls {
         socket: Box<TlsStream<TcpStream>>,
         /// Whether the client has presented a certificate, or needs none.
-        is_known: bool,
+        is_trusted: bool,
     },
 }
 
 /// Runs the TLS handshake if the client begins one. Returns `None` for a rejected client.
-async fn covered(socket: TcpStream, tls: Option<&Tls>) -> Option<Covered> {
-    let Some(tls) = tls else { return Some(Covered::Plain(socket)) };
+async fn handshake(socket: TcpStream, tls: Option<&Tls>) -> Option<Accepted> {
+    let Some(tls) = tls else { return Some(Accepted::Plain(socket)) };
     let mut first = [0];
     timeout(REQUEST_TIMEOUT, socket.peek(&mut first)).await.ok()?.ok()?;
-    if !Session::is_wanted(&first) {
-        return (!tls.is_required()).then_some(Covered::Plain(socket));
+    if !Session::begins_handshake(&first) {
+        return (!tls.is_required()).then_some(Accepted::Plain(socket));
     }
     let acceptor = TlsAcceptor::from(tls.current().for_http());
     let socket = timeout(REQUEST_TIMEOUT, acceptor.accept(socket)).await.ok()?.ok()?;
-    let is_known = !tls.asks_for_certificates() || socket.get_ref().1.peer_certificates().is_some();
-    Some(Covered::Tls { socket: Box::new(socket), is_known })
+    let is_trusted =
+        !tls.asks_for_certificates() || socket.get_ref().1.peer_certificates().is_some();
+    Some(Accepted::Tls { socket: Box::new(socket), is_trusted })
 }
 
 /// Rejects a client that lacks a required certificate. Only health checks are open to such clients.
@@ -145,8 +147,8 @@ async fn needs_certificate() -> impl IntoResponse {
 }
 
 /// Responds with 200 while the lane runs turns.
-async fn healthz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
-    if watched.is_alive() {
+async fn healthz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
+    if shared.is_alive() {
         (StatusCode::OK, "alive\n")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "the event loop has been stuck for 30 seconds\n")
@@ -156,15 +158,15 @@ async fn healthz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
 /// Responds with 200 if this node knows the map, has loaded its replicas, is not cut off and is not
 /// stopping; otherwise with the reasons. Leaderless shards and a lack of space are only alerts in
 /// further lines: another node would serve no better, and this node accepts deletes to free space.
-async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
-    match watched.status() {
-        _ if watched.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
+async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
+    match shared.status() {
+        _ if shared.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
         None => {
-            let percent = watched.recovered();
+            let percent = shared.recovered();
             let starting = format!("starting: {percent} % of the log is read\n");
             (StatusCode::SERVICE_UNAVAILABLE, starting)
         }
-        Some(_) if !watched.is_turning() => {
+        Some(_) if !shared.is_responsive() => {
             (StatusCode::SERVICE_UNAVAILABLE, "the event loop is not responding\n".to_owned())
         }
         Some(status) if status.unready.is_empty() => {
@@ -178,39 +180,39 @@ async fn readyz(State(watched): State<Arc<Watched>>) -> impl IntoResponse {
 }
 
 /// Responds with the node's status as JSON.
-async fn status_json(State(watched): State<Arc<Watched>>, headers: HeaderMap) -> Response {
-    if let Err(refusal) = authorize(&watched, &headers, Wanted::Status) {
+async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap) -> Response {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status) {
         return refusal;
     }
-    let body = serde_json::to_string(&watched.status().unwrap_or_default())
+    let body = serde_json::to_string(&shared.status().unwrap_or_default())
         .expect("a status has only strings, numbers and lists");
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// Responds with the node's metrics for Prometheus. Needs the same permission as the status.
 async fn metrics_text(
-    State((watched, tls)): State<(Arc<Watched>, Option<Arc<Tls>>)>,
+    State((shared, tls)): State<(Arc<SharedState>, Option<Arc<Tls>>)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&watched, &headers, Wanted::Status) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status) {
         return refusal;
     }
-    let Some(mut said) = watched.said() else {
+    let Some(mut report) = shared.report() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n").into_response();
     };
-    said.certificate_expires_at = tls.and_then(|tls| tls.current().expires_at());
-    let text = metrics::text(said, watched.is_turning());
+    report.certificate_expires_at = tls.and_then(|tls| tls.current().expires_at());
+    let text = metrics::text(report, shared.is_responsive());
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
 
 /// Streams a shard's snapshot that includes the entry at index `from`. Errors: 404 if the node has
 /// no replica, 409 if another copy is in progress, 503 if no snapshot can be taken now.
 async fn backup(
-    State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
+    State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&watched, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
         return refusal;
     }
     match backups.copy(ShardId(shard), Index(from), bytes_per_second).await {
@@ -227,11 +229,11 @@ async fn backup(
 
 /// Pauses the node's clients for a backup.
 async fn pause(
-    State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
+    State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(millis): Path<u64>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&watched, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
         return refusal;
     }
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
@@ -239,11 +241,11 @@ async fn pause(
 
 /// Begins snapshots of the listed shards (such as `1,4,7`) at one moment; returns their indexes.
 async fn cut(
-    State((watched, backups)): State<(Arc<Watched>, Arc<AdminEnd>)>,
+    State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(shards): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&watched, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
         return refusal;
     }
     let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
@@ -255,8 +257,8 @@ async fn cut(
 /// Checks a request's credentials. Until the node has published its users, only the still empty
 /// status is served.
 #[expect(clippy::result_large_err, reason = "the error is the answer")]
-fn authorize(watched: &Watched, headers: &HeaderMap, wanted: Wanted) -> Result<(), Response> {
-    let Some(users) = watched.users() else {
+fn authorize(shared: &SharedState, headers: &HeaderMap, wanted: Wanted) -> Result<(), Response> {
+    let Some(users) = shared.users() else {
         let starting = (StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n");
         return if wanted == Wanted::Status { Ok(()) } else { Err(starting.into_response()) };
     };

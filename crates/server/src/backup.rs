@@ -6,7 +6,7 @@
 //! only for one channel poll per turn and for the snapshot itself. A blocking thread reads and
 //! packs the chunks, one at a time and at a bounded rate.
 //!
-//! Invariants: a node sends one copy at a time; a file is pinned exactly as long as its [`Held`]
+//! Invariants: a node sends one copy at a time; a file is pinned exactly as long as its [`PinnedFile`]
 //! exists, which ends when the file is sent or the receiver disconnects or reads nothing for
 //! [`STALLED_AFTER`].
 
@@ -24,7 +24,7 @@ use http_body::Frame;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::disk::FileDisk;
 use crate::sync::mpsc::Receiver;
 use crate::worker::{ToLane, Wake, to_lane};
@@ -35,7 +35,7 @@ const PIECES_AHEAD: usize = 2;
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How long to wait for a lagging replica. A follower under load is always a little behind, but is
 /// still a better source than the leader.
-const BEHIND_FOR: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause of clients that a backup may ask for.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The lowest and highest rate that may be requested, bytes per second.
@@ -44,7 +44,7 @@ const RATE_LIMITS: (u64, u64) = (64 << 10, 1 << 30);
 /// A message from the admin thread to the lane.
 #[derive(Debug)]
 enum Message {
-    Ask(Ask),
+    CopyRequest(CopyRequest),
     Release {
         name: String,
     },
@@ -61,16 +61,16 @@ enum Message {
 #[derive(Debug)]
 struct Cut {
     /// For each shard, the snapshot's index and, once it is durable, its file.
-    snapshots: Vec<(ShardId, Index, Option<Held>)>,
+    snapshots: Vec<(ShardId, Index, Option<PinnedFile>)>,
     answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
 }
 
 #[derive(Debug)]
-struct Ask {
+struct CopyRequest {
     shard: ShardId,
     from: Index,
     asked: Instant,
-    answer: oneshot::Sender<Result<Held, Refusal>>,
+    answer: oneshot::Sender<Result<PinnedFile, Refusal>>,
 }
 
 /// Why a copy is refused.
@@ -86,12 +86,12 @@ pub(crate) enum Refusal {
 
 /// A guard that pins a snapshot file against removal.
 #[derive(Debug)]
-struct Held {
+struct PinnedFile {
     file: SnapshotFile,
     to_lane: ToLane<Message>,
 }
 
-impl Drop for Held {
+impl Drop for PinnedFile {
     fn drop(&mut self) {
         // If the lane has ended, there is nothing to release.
         let _ = self.to_lane.send(Message::Release { name: self.file.name.clone() });
@@ -110,7 +110,7 @@ pub(crate) fn ends(disk: FileDisk, waker: Arc<dyn Wake>) -> (LaneEnd, AdminEnd) 
 pub(crate) struct LaneEnd {
     messages: Receiver<Message>,
     to_lane: ToLane<Message>,
-    asked: Option<Ask>,
+    asked: Option<CopyRequest>,
     cut: Option<Cut>,
 }
 
@@ -119,7 +119,7 @@ impl LaneEnd {
     pub(crate) fn serve(&mut self, node: &mut Node, log: &mut Log, now: Now) {
         while let Ok(message) = self.messages.try_recv() {
             match message {
-                Message::Ask(ask) => self.asked = Some(ask),
+                Message::CopyRequest(request) => self.asked = Some(request),
                 Message::Release { name } => log.release_snapshot(&name),
                 Message::Pause(time) => node.pause_for_backup(now, time.as_micros() as u64),
                 Message::Cut { shards, answers } => self.begin_cut(node, shards, answers),
@@ -128,31 +128,34 @@ impl LaneEnd {
         if self.cut.is_some() {
             self.pin_cut(log);
         }
-        let Some(ask) = self.asked.take_if(|ask| !ask.answer.is_closed()) else { return };
+        let Some(request) = self.asked.take_if(|request| !request.answer.is_closed()) else {
+            return;
+        };
         let mut cut = self.cut.iter().flat_map(|cut| &cut.snapshots);
-        let pinned = cut.find(|(shard, index, _)| (*shard, *index) == (ask.shard, ask.from));
+        let pinned =
+            cut.find(|(shard, index, _)| (*shard, *index) == (request.shard, request.from));
         if let Some((.., Some(held))) = pinned {
-            return drop(ask.answer.send(Ok(self.pin(log, held.file.clone()))));
+            return drop(request.answer.send(Ok(self.pin(log, held.file.clone()))));
         }
-        let answer = match node.request_snapshot(ask.shard, ask.from) {
+        let answer = match node.request_snapshot(request.shard, request.from) {
             SnapshotAnswer::Underway => {
-                self.asked = Some(ask);
+                self.asked = Some(request);
                 return;
             }
-            SnapshotAnswer::Behind(_) if ask.asked.elapsed() < BEHIND_FOR => {
-                self.asked = Some(ask);
+            SnapshotAnswer::Behind(_) if request.asked.elapsed() < CATCH_UP_TIMEOUT => {
+                self.asked = Some(request);
                 return;
             }
             SnapshotAnswer::Behind(at) => Err(Refusal::NotNow(format!(
                 "shard {}: this node's replica is at index {at}, not {}",
-                ask.shard, ask.from
+                request.shard, request.from
             ))),
-            SnapshotAnswer::Durable(index) => self.hold(log, ask.shard, index),
-            SnapshotAnswer::NotHere => Err(Refusal::NotHere(ask.shard)),
+            SnapshotAnswer::Durable(index) => self.pin_snapshot(log, request.shard, index),
+            SnapshotAnswer::NotHere => Err(Refusal::NotHere(request.shard)),
             SnapshotAnswer::NotNow(reason) => Err(Refusal::NotNow(reason)),
         };
         // If the requester is gone, dropping the answer releases the file.
-        drop(ask.answer.send(answer));
+        drop(request.answer.send(answer));
     }
 
     /// Begins a cut in place of any earlier one.
@@ -163,7 +166,7 @@ impl LaneEnd {
         answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
     ) {
         let indexes: Result<Vec<Index>, _> =
-            shards.iter().map(|it| node.cut_snapshot(*it)).collect();
+            shards.iter().map(|it| node.pin_snapshot_index(*it)).collect();
         let begun = shards.into_iter().zip(indexes.iter().flatten());
         let snapshots = begun.map(|(shard, index)| (shard, *index, None)).collect();
         // If the requester is gone, the next turn ends the cut.
@@ -180,7 +183,12 @@ impl LaneEnd {
         self.cut = Some(cut);
     }
 
-    fn hold(&self, log: &mut Log, shard: ShardId, index: Index) -> Result<Held, Refusal> {
+    fn pin_snapshot(
+        &self,
+        log: &mut Log,
+        shard: ShardId,
+        index: Index,
+    ) -> Result<PinnedFile, Refusal> {
         let Some(file) = log.snapshot_at(shard, index).cloned() else {
             let gone = format!("shard {shard}: the snapshot at index {index} was just replaced");
             return Err(Refusal::NotNow(gone));
@@ -188,9 +196,9 @@ impl LaneEnd {
         Ok(self.pin(log, file))
     }
 
-    fn pin(&self, log: &mut Log, file: SnapshotFile) -> Held {
+    fn pin(&self, log: &mut Log, file: SnapshotFile) -> PinnedFile {
         log.hold_snapshot(&file.name);
-        Held { file, to_lane: self.to_lane.clone() }
+        PinnedFile { file, to_lane: self.to_lane.clone() }
     }
 }
 
@@ -235,15 +243,15 @@ impl AdminEnd {
     ) -> Result<Copy, Refusal> {
         let permit = Arc::clone(&self.one).try_acquire_owned().map_err(|_| Refusal::Busy)?;
         let (answer, answered) = oneshot::channel();
-        let ask = Ask { shard, from, asked: Instant::now(), answer };
-        self.to_lane.send(Message::Ask(ask)).map_err(|_| stopping())?;
+        let request = CopyRequest { shard, from, asked: Instant::now(), answer };
+        self.to_lane.send(Message::CopyRequest(request)).map_err(|_| stopping())?;
         let held = answered.await.map_err(|_| stopping())??;
         let (pieces, sent) = mpsc::channel(PIECES_AHEAD);
         let bases = held.file.bases.iter().map(|base| base.bytes);
         let bytes_at_most = held.file.bytes + bases.sum::<u64>();
         let rate = bytes_per_second.clamp(RATE_LIMITS.0, RATE_LIMITS.1);
-        let sending = Sending { held, _permit: permit, disk: self.disk.another(), rate, pieces };
-        tokio::spawn(sending.run());
+        let sender = CopySender { held, _permit: permit, disk: self.disk.another(), rate, pieces };
+        tokio::spawn(sender.run());
         Ok(Copy { bytes_at_most, body: CopyBody { pieces: sent } })
     }
 }
@@ -262,8 +270,8 @@ pub(crate) struct Copy {
 }
 
 /// The task that sends a copy.
-struct Sending {
-    held: Held,
+struct CopySender {
+    held: PinnedFile,
     _permit: OwnedSemaphorePermit,
     disk: FileDisk,
     /// Bytes per second.
@@ -272,7 +280,7 @@ struct Sending {
 }
 
 /// The reader and writer that produce a copy chunk by chunk.
-struct Making {
+struct CopyEncoder {
     disk: FileDisk,
     reader: SnapshotReader,
     /// `None` once the footer is written.
@@ -280,26 +288,26 @@ struct Making {
     next: u32,
 }
 
-impl Sending {
+impl CopySender {
     /// Reads and sends the whole copy. The footer tells the receiver that the copy is complete.
     async fn run(self) {
         let Self { held, disk, rate, pieces, .. } = self;
         let name = held.file.name.clone();
-        let mut making = match blocking(move || Making::open(disk, &name)).await {
-            Ok(making) => making,
+        let mut encoder = match blocking(move || CopyEncoder::open(disk, &name)).await {
+            Ok(encoder) => encoder,
             Err(error) => return give_up(&pieces, error).await,
         };
         let mut due = Instant::now();
         loop {
             let made = blocking(move || {
-                let piece = making.piece()?;
-                Ok((making, piece))
+                let piece = encoder.piece()?;
+                Ok((encoder, piece))
             });
             let made = made.await;
             let piece = match made {
                 Ok((_, None)) => return,
                 Ok((rest, Some(piece))) => {
-                    making = rest;
+                    encoder = rest;
                     piece
                 }
                 Err(error) => return give_up(&pieces, error).await,
@@ -315,7 +323,7 @@ impl Sending {
     }
 }
 
-impl Making {
+impl CopyEncoder {
     fn open(mut disk: FileDisk, name: &str) -> Result<Self, SnapshotError> {
         let (meta, reader) = SnapshotReader::open(&mut disk, name)?;
         // An id only distinguishes files within a directory, and the copy is alone in its own.
@@ -347,7 +355,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Logs the failure and breaks the connection, so the receiver knows that the copy is incomplete.
 async fn give_up(pieces: &mpsc::Sender<std::io::Result<Bytes>>, reason: String) {
-    say(Level::Warning, format_args!("can't copy a snapshot for a backup: {reason}"));
+    log_line(Level::Warning, format_args!("can't copy a snapshot for a backup: {reason}"));
     // The receiver may already have disconnected.
     let _ = pieces.send(Err(std::io::Error::other(reason))).await;
 }
@@ -410,8 +418,8 @@ mod tests {
         let poll = mio::Poll::new().expect("a poller");
         let waker = mio::Waker::new(poll.registry(), mio::Token(0)).expect("a waker");
         let (lane, _admin) = ends(disk, Arc::new(waker));
-        assert!(matches!(lane.hold(&mut log, SHARD, Index(4)), Err(Refusal::NotNow(_))));
-        let held = lane.hold(&mut log, SHARD, INDEX).expect("the snapshot exists");
+        assert!(matches!(lane.pin_snapshot(&mut log, SHARD, Index(4)), Err(Refusal::NotNow(_))));
+        let held = lane.pin_snapshot(&mut log, SHARD, INDEX).expect("the snapshot exists");
         log.discard_snapshot(SHARD, INDEX);
         assert!(!removes_snapshot(&mut log));
         drop(held);

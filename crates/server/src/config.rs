@@ -10,11 +10,11 @@ use crate::tls::TlsConfig;
 
 /// The setting of an optional port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortWish {
+pub enum PortSetting {
     /// The default offset from the plain port. If that port is unavailable, the node only warns.
     Default,
     /// This port. If the port is unavailable, the start fails.
-    Asked(u16),
+    Fixed(u16),
     /// No port.
     Off,
 }
@@ -31,9 +31,9 @@ pub struct Config {
     /// The longest time that a stopping node waits while a shard needs the node for a majority.
     pub stop_wait: Duration,
     /// The port that `CLUSTER SLOTS` advertises.
-    pub cluster_port: PortWish,
+    pub cluster_port: PortSetting,
     /// The port of the health checks.
-    pub http_port: PortWish,
+    pub http_port: PortSetting,
     /// The certificates for TLS connections.
     pub tls: Option<TlsConfig>,
     /// The directory of this node's data; created if missing.

@@ -8,7 +8,7 @@ use flotilla_node::ConnId;
 use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::network::{HOST_SILENCE, Look, Silence};
+use crate::network::{AckSample, HOST_SILENCE, Silence};
 use crate::outbox::Outbox;
 use crate::tls::Session;
 
@@ -18,7 +18,7 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that the remote side gets to close its half of a closed connection. Without that wait,
 /// unread incoming bytes would make the kernel discard the last outgoing bytes.
-pub(crate) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time that a half-closed client stays connected without being sent any reply.
 pub(crate) const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -36,7 +36,7 @@ pub(crate) enum Phase {
     /// Closed by the node; the last bytes are being sent.
     Flushing,
     /// All bytes are sent; the remote side has yet to close.
-    Goodbye,
+    Lingering,
 }
 
 /// The kind of the remote side.
@@ -52,7 +52,7 @@ pub(crate) enum Kind {
 
 /// The encryption between the socket and the node.
 #[derive(Debug)]
-pub(crate) enum Cover {
+pub(crate) enum Encryption {
     /// No encryption.
     None,
     /// Plain or TLS, as the first byte will show.
@@ -73,7 +73,7 @@ pub(crate) struct Connection {
     /// The socket.
     pub(crate) socket: TcpStream,
     /// The encryption between the socket and the node.
-    pub(crate) cover: Cover,
+    pub(crate) encryption: Encryption,
     /// The kind of the remote side.
     pub(crate) kind: Kind,
     /// The number of received bytes that were compared with the link preface.
@@ -100,7 +100,7 @@ pub(crate) struct Connection {
     /// Whether bytes have arrived since the last send.
     pub(crate) unanswered: bool,
     /// Whether the connection was accepted beyond the client limit.
-    pub(crate) surplus: bool,
+    pub(crate) over_limit: bool,
     /// The time at which the current phase times out.
     pub(crate) deadline: Option<Instant>,
     /// The time for which the remote node's host has not acknowledged data.
@@ -126,7 +126,7 @@ impl Connection {
             id,
             name: None,
             socket,
-            cover: Cover::None,
+            encryption: Encryption::None,
             kind,
             preface_bytes: 0,
             phase,
@@ -139,7 +139,7 @@ impl Connection {
             overrun: false,
             paused: false,
             unanswered: false,
-            surplus: false,
+            over_limit: false,
             deadline: None,
             silence: Silence::default(),
         }
@@ -147,7 +147,7 @@ impl Connection {
 
     /// Writes unsent bytes until the socket would block. Returns whether any were written.
     pub(crate) fn write(&mut self, spent: &mut Vec<Vec<u8>>) -> io::Result<bool> {
-        let Cover::Tls(session) = &mut self.cover else {
+        let Encryption::Tls(session) = &mut self.encryption else {
             let before = self.outbox.len();
             self.outbox.write_to(&mut self.socket, spent)?;
             return Ok(self.outbox.len() < before);
@@ -162,21 +162,22 @@ impl Connection {
 
     /// Whether any bytes are unsent.
     pub(crate) fn has_unsent(&self) -> bool {
-        !self.outbox.is_empty() || matches!(&self.cover, Cover::Tls(tls) if tls.has_unsent())
+        !self.outbox.is_empty()
+            || matches!(&self.encryption, Encryption::Tls(tls) if tls.has_unsent())
     }
 
     /// Whether a TLS handshake is in progress or may still begin.
     pub(crate) fn is_in_handshake(&self) -> bool {
-        match &self.cover {
-            Cover::None => false,
-            Cover::Undecided | Cover::Required => true,
-            Cover::Tls(session) => !session.is_open(),
+        match &self.encryption {
+            Encryption::None => false,
+            Encryption::Undecided | Encryption::Required => true,
+            Encryption::Tls(session) => !session.is_open(),
         }
     }
 
     /// Whether the remote side has presented a node's certificate.
     pub(crate) fn is_certified_node(&self) -> bool {
-        matches!(&self.cover, Cover::Tls(session) if session.is_of_node())
+        matches!(&self.encryption, Encryption::Tls(session) if session.is_of_node())
     }
 
     /// Whether a client has sent a request and received nothing since.
@@ -185,13 +186,13 @@ impl Connection {
     }
 
     /// Whether the node still executes this client's requests.
-    pub(crate) fn is_listened_to(&self) -> bool {
+    pub(crate) fn is_served(&self) -> bool {
         !self.overrun && matches!(self.phase, Phase::Open | Phase::HalfClosed)
     }
 
     /// Enables TCP keepalive, which ends an idle link to a dead host. Links with unacknowledged
     /// data are checked by [`Network::end_silent_links`](crate::network::Network).
-    pub(crate) fn watch_peer(&self) {
+    pub(crate) fn enable_keepalive(&self) {
         let probes =
             TcpKeepalive::new().with_time(HOST_SILENCE).with_interval(HOST_SILENCE).with_retries(1);
         // Without kernel support, the node's own deadlines still end the link.
@@ -202,8 +203,8 @@ impl Connection {
     pub(crate) fn is_silent(&mut self, now: Instant) -> bool {
         let is_link = self.kind == Kind::Peer && self.phase != Phase::Dialing;
         is_link
-            && Look::at(&self.socket)
-                .is_some_and(|look| self.silence.lasts(now, look) >= HOST_SILENCE)
+            && AckSample::at(&self.socket)
+                .is_some_and(|sample| self.silence.lasts(now, sample) >= HOST_SILENCE)
     }
 
     /// Returns whether the dial has succeeded; `None` while the dial is in progress.
@@ -220,14 +221,14 @@ impl Connection {
     }
 
     /// Shuts down the sending half, and gives the remote side a moment to close.
-    pub(crate) fn say_goodbye(&mut self) {
-        if let Cover::Tls(session) = &mut self.cover {
+    pub(crate) fn shut_down(&mut self) {
+        if let Encryption::Tls(session) = &mut self.encryption {
             session.end();
             // All other bytes are sent, so the alert fits. If not, the shutdown still follows.
             let _ = session.over(&mut self.socket).flush();
         }
         let _ = self.socket.shutdown(Shutdown::Write);
-        self.phase = Phase::Goodbye;
-        self.deadline = Some(Instant::now() + GOODBYE_TIMEOUT);
+        self.phase = Phase::Lingering;
+        self.deadline = Some(Instant::now() + LINGER_TIMEOUT);
     }
 }

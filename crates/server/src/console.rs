@@ -32,12 +32,12 @@ thread_local! {
 }
 
 /// Labels this thread's future log lines with a node.
-pub(crate) fn speak_for(node: NodeId) {
+pub(crate) fn set_node_label(node: NodeId) {
     NODE.set(Some(node));
 }
 
 /// Wraps the body of a new thread so that the thread inherits the caller's node label.
-pub(crate) fn in_the_same_name<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
+pub(crate) fn inherit_node_label<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let node = NODE.get();
     move || {
         NODE.set(node);
@@ -46,7 +46,7 @@ pub(crate) fn in_the_same_name<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T
 }
 
 /// Prints one log line. Write errors are ignored.
-pub(crate) fn say(level: Level, text: impl fmt::Display) {
+pub(crate) fn log_line(level: Level, text: impl fmt::Display) {
     let level = match level {
         Level::Info => "info",
         Level::Warning => "warning",
@@ -55,23 +55,23 @@ pub(crate) fn say(level: Level, text: impl fmt::Display) {
     let node = NODE.get().map_or_else(String::new, |node| format!(" node={node}"));
     let line = format!("{} {level}{node} {text}\n", Timestamp(wall_ms()));
     let mut console = std::io::stderr().lock();
-    if !takes_more(&console) {
-        UNSAID.fetch_add(1, Ordering::Relaxed);
+    if !is_writable(&console) {
+        DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
         return;
     }
-    let unsaid = UNSAID.swap(0, Ordering::Relaxed);
-    if unsaid > 0 {
-        let _ = writeln!(console, "dropped {unsaid} log lines: standard error was blocked");
+    let dropped = DROPPED_LINES.swap(0, Ordering::Relaxed);
+    if dropped > 0 {
+        let _ = writeln!(console, "dropped {dropped} log lines: standard error was blocked");
     }
     let _ = console.write_all(line.as_bytes());
 }
 
 /// The number of lines dropped because standard error would have blocked.
-static UNSAID: AtomicU64 = AtomicU64::new(0);
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Whether standard error accepts a line without blocking. A pipe that nobody reads would block the
 /// lane, and with the lane all clients.
-fn takes_more(console: &StderrLock<'_>) -> bool {
+fn is_writable(console: &StderrLock<'_>) -> bool {
     let mut console = [PollFd::new(console, PollFlags::OUT)];
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     // If the poll fails, write anyway, as to a closed console.
@@ -80,7 +80,7 @@ fn takes_more(console: &StderrLock<'_>) -> bool {
 
 /// Prints a warning in the format of the node's log.
 pub fn warn(text: impl fmt::Display) {
-    say(Level::Warning, text);
+    log_line(Level::Warning, text);
 }
 
 /// Prints a node's notices, and rate-limits repeated ones.
@@ -95,53 +95,56 @@ impl Console {
         match notice {
             Notice::WaitingFor { addresses } => self.waiting_for(addresses),
             Notice::Founded { cluster } => {
-                say(Level::Info, format_args!("founded cluster={cluster}"));
+                log_line(Level::Info, format_args!("founded cluster={cluster}"));
             }
             Notice::Level { level } => {
-                say(Level::Info, format_args!("the cluster has reached feature level={level}"));
+                log_line(
+                    Level::Info,
+                    format_args!("the cluster has reached feature level={level}"),
+                );
             }
             Notice::Leading { shard, term, leads: true } => {
-                say(Level::Info, format_args!("leads shard={shard} term={term}"));
+                log_line(Level::Info, format_args!("leads shard={shard} term={term}"));
             }
             Notice::Leading { shard, term, leads: false } => {
-                say(Level::Info, format_args!("stopped leading shard={shard} term={term}"));
+                log_line(Level::Info, format_args!("stopped leading shard={shard} term={term}"));
             }
-            Notice::GoesHome { shard } => {
-                say(
+            Notice::TransfersToPreferred { shard } => {
+                log_line(
                     Level::Info,
                     format_args!("transferring leadership to the preferred node shard={shard}"),
                 );
             }
             Notice::Loading { percent } => {
-                say(Level::Info, format_args!("loading percent={percent}"));
+                log_line(Level::Info, format_args!("loading percent={percent}"));
             }
-            Notice::Info(text) => say(Level::Info, text),
-            Notice::Warning(text) | Notice::Restart(text) => say(Level::Warning, text),
-            Notice::Halted { shard, index, reason } => say(
+            Notice::Info(text) => log_line(Level::Info, text),
+            Notice::Warning(text) | Notice::Restart(text) => log_line(Level::Warning, text),
+            Notice::Halted { shard, index, reason } => log_line(
                 Level::Error,
                 format_args!(
                     "halted shard={shard} index={index}: {reason}; the other replicas keep running"
                 ),
             ),
-            Notice::Fatal(text) => say(Level::Error, text),
+            Notice::Fatal(text) => log_line(Level::Error, text),
             Notice::Link { node, up: true } => {
-                say(Level::Info, format_args!("link up node={node}"));
+                log_line(Level::Info, format_args!("link up node={node}"));
             }
             Notice::Link { node, up: false } => {
-                say(Level::Info, format_args!("link down node={node}"));
+                log_line(Level::Info, format_args!("link down node={node}"));
             }
         }
     }
 
     fn waiting_for(&mut self, addresses: &[String]) {
         let now = Instant::now();
-        if let Some((_, said)) = self.waiting.as_ref()
-            && now.duration_since(*said) < WAITING_REPEAT
+        if let Some((_, logged_at)) = self.waiting.as_ref()
+            && now.duration_since(*logged_at) < WAITING_REPEAT
         {
             return;
         }
         self.waiting = Some((addresses.to_vec(), now));
-        say(Level::Info, format_args!("waiting for {}", addresses.join(", ")));
+        log_line(Level::Info, format_args!("waiting for {}", addresses.join(", ")));
     }
 }
 

@@ -16,8 +16,8 @@ use rustix::fs::{
 };
 
 use crate::config::ServerError;
+use crate::preallocation::{AllocationRate, CreateFile, allocate, fill};
 use crate::probe::{WriteMode, open_direct};
-use crate::supply::{Make, Supply, allocate, fill};
 
 const BTRFS: u32 = 0x9123_683e;
 
@@ -79,7 +79,7 @@ pub(crate) struct FileDisk {
     mode: WriteMode,
     /// The last file used, kept open because reads and writes come in runs.
     open: Option<(String, Access, File)>,
-    supply: Supply,
+    preallocation: AllocationRate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,12 @@ enum Access {
 impl FileDisk {
     /// Creates a handle for the files of `directory`.
     pub(crate) fn new(directory: &Path, mode: WriteMode) -> Self {
-        Self { directory: directory.to_owned(), mode, open: None, supply: Supply::default() }
+        Self {
+            directory: directory.to_owned(),
+            mode,
+            open: None,
+            preallocation: AllocationRate::default(),
+        }
     }
 
     /// Returns another handle for the same directory, for another thread.
@@ -126,7 +131,7 @@ impl FileDisk {
                 Access::Read if self.mode == WriteMode::Direct => {
                     OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path)
                 }
-                Access::Read => open_past_cache(&path),
+                Access::Read => open_uncached(&path),
             };
             let file = file.map_err(|error| failed(&path, "open", &error))?;
             self.open = Some((name.to_owned(), access, file));
@@ -136,11 +141,11 @@ impl FileDisk {
     }
 
     /// Like [`Disk::create`], but skips zero-filling because a frame waits for the file.
-    pub(crate) fn create_at_once(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
+    pub(crate) fn create_unfilled(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
         self.make(name, bytes, allocate)
     }
 
-    fn make(&mut self, name: &str, bytes: u64, make: Make) -> Result<(), DiskError> {
+    fn make(&mut self, name: &str, bytes: u64, make: CreateFile) -> Result<(), DiskError> {
         self.forget(name);
         let path = self.path(name);
         let begun = Instant::now();
@@ -150,7 +155,7 @@ impl FileDisk {
             let _ = std::fs::remove_file(&path);
             return Err(failed(&path, "create", &error));
         }
-        self.supply.add(begun, Instant::now());
+        self.preallocation.add(begun, Instant::now());
         self.sync_directory()
     }
 
@@ -177,8 +182,7 @@ impl Disk for FileDisk {
 
     fn size(&mut self, name: &str) -> Result<u64, DiskError> {
         let path = self.path(name);
-        let metadata =
-            std::fs::metadata(&path).map_err(|error| failed(&path, "stat", &error))?;
+        let metadata = std::fs::metadata(&path).map_err(|error| failed(&path, "stat", &error))?;
         Ok(metadata.len())
     }
 
@@ -189,8 +193,8 @@ impl Disk for FileDisk {
     }
 
     fn create(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        let is_rushed = self.supply.is_rushed(Instant::now());
-        self.make(name, bytes, if is_rushed { allocate } else { fill })
+        let is_too_fast = self.preallocation.is_too_fast(Instant::now());
+        self.make(name, bytes, if is_too_fast { allocate } else { fill })
     }
 
     fn write(&mut self, name: &str, offset: u64, data: &[u8]) -> Result<(), DiskError> {
@@ -260,7 +264,7 @@ pub(crate) fn is_no_room(error: &io::Error) -> bool {
 
 /// Opens a file and drops its cached pages, so that reads come from the medium. After a failed sync
 /// the cache may hold unwritten pages that are marked clean [Rebello et al. 2020].
-fn open_past_cache(path: &Path) -> io::Result<File> {
+fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // If the system ignores the advice, the cache has to be trusted.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
@@ -318,9 +322,9 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_room_like_any_other() {
-        let said = |code: i32| is_no_room(&io::Error::from_raw_os_error(code));
-        assert_eq!([libc::ENOSPC, libc::EDQUOT, libc::EIO].map(said), [true, true, false]);
+    fn an_exceeded_quota_counts_as_a_full_disk() {
+        let is_full = |code: i32| is_no_room(&io::Error::from_raw_os_error(code));
+        assert_eq!([libc::ENOSPC, libc::EDQUOT, libc::EIO].map(is_full), [true, true, false]);
     }
 
     #[test]
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_for_which_there_is_no_room_leaves_nothing_behind() {
+    fn a_file_that_does_not_fit_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join("segment");
         std::os::unix::fs::symlink("/dev/full", file).expect("the disk has space");

@@ -22,7 +22,7 @@ use flotilla_node::{Durations, WriteBatch};
 use flotilla_storage::{AlignedBuffer, DiskError, FrameWrite, Log};
 
 use crate::config::ServerError;
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::disk::{FileDisk, LogFile};
 use crate::worker::{Wake, Worker};
 
@@ -59,7 +59,7 @@ pub(crate) struct Frames {
     sync_times: Durations,
     writer: Writer,
     /// The frame that the lane will write inline.
-    here: Option<(InFlight, Arc<LogFile>, FrameWrite)>,
+    inline: Option<(InFlight, Arc<LogFile>, FrameWrite)>,
     /// The frames handed to the writer thread, oldest first.
     in_flight: VecDeque<InFlight>,
     /// The newest frames, which wait for the segment file that the first of them begins.
@@ -97,7 +97,7 @@ impl Frames {
             smoothed_micros: sync_micros.min(SAMPLE_MAX_MICROS),
             sync_times: Durations::default(),
             writer: Worker::start("log writer", waker, writer)?,
-            here: None,
+            inline: None,
             in_flight: VecDeque::new(),
             waiting: VecDeque::new(),
             file_due: None,
@@ -131,7 +131,7 @@ impl Frames {
 
     /// Whether no frame is being written or waiting.
     fn is_idle(&self) -> bool {
-        self.here.is_none() && self.in_flight.is_empty() && self.waiting.is_empty()
+        self.inline.is_none() && self.in_flight.is_empty() && self.waiting.is_empty()
     }
 
     /// Whether the disk is too full for client writes: at most the log's reserve is left.
@@ -157,7 +157,10 @@ impl Frames {
     pub(crate) fn on_file(&mut self, made: Result<(), String>) -> Result<(), ServerError> {
         if let Err(reason) = made {
             if !self.lacks_file {
-                say(Level::Warning, format_args!("{reason}; log writes wait for free disk space"));
+                log_line(
+                    Level::Warning,
+                    format_args!("{reason}; log writes wait for free disk space"),
+                );
             }
             self.log.give_back();
             (self.lacks_file, self.file_due) = (true, Some(Instant::now() + FILE_RETRY));
@@ -194,8 +197,8 @@ impl Frames {
     }
 
     /// Writes the pending inline frame, if any. Call this after the turn's other work.
-    pub(crate) fn write_here(&mut self) -> Result<(), ServerError> {
-        match self.here.take() {
+    pub(crate) fn write_inline(&mut self) -> Result<(), ServerError> {
+        match self.inline.take() {
             Some((in_flight, file, frame)) => self.on_outcome(in_flight, write(&file, frame)),
             None => Ok(()),
         }
@@ -203,7 +206,7 @@ impl Frames {
 
     /// Writes the pending inline frame and collects the writer thread's results.
     pub(crate) fn collect(&mut self) -> Result<(), ServerError> {
-        self.write_here()?;
+        self.write_inline()?;
         while !self.in_flight.is_empty() {
             match self.writer.take()? {
                 Some(outcome) => self.on_writer_outcome(outcome)?,
@@ -227,7 +230,7 @@ impl Frames {
     /// Writes the remaining frames and creates their files, as far as space allows.
     fn write_rest(&mut self) -> Result<(), ServerError> {
         while let Some((name, bytes)) = self.next_file(Instant::now()) {
-            match self.disk.create_at_once(&name, bytes) {
+            match self.disk.create_unfilled(&name, bytes) {
                 Err(error) if !error.is_no_room() => return Err(fatal(error)),
                 made => self.on_file(made.map_err(|error| error.to_string()))?,
             }
@@ -236,7 +239,7 @@ impl Frames {
     }
 
     fn wait_for_writer(&mut self) -> Result<(), ServerError> {
-        self.write_here()?;
+        self.write_inline()?;
         while !self.in_flight.is_empty() {
             let outcome = self.writer.wait()?;
             self.on_writer_outcome(outcome)?;
@@ -244,9 +247,9 @@ impl Frames {
         Ok(())
     }
 
-    /// Hands a frame to the writer thread, or keeps it for the next [`Frames::write_here`].
+    /// Hands a frame to the writer thread, or keeps it for the next [`Frames::write_inline`].
     fn submit(&mut self, frame: FrameWrite, batch: Option<u64>) -> Result<(), ServerError> {
-        self.write_here()?;
+        self.write_inline()?;
         if !self.waiting.is_empty() {
             self.waiting.push_back((frame, batch));
             return Ok(());
@@ -259,11 +262,11 @@ impl Frames {
         let file = self.segment(&frame)?;
         let in_flight = InFlight { frame: frame.sequence, batch };
         if self.in_flight.is_empty() && self.smoothed_micros < inline_below(&frame) {
-            self.here = Some((in_flight, file, frame));
+            self.inline = Some((in_flight, file, frame));
             Ok(())
         } else {
             self.in_flight.push_back(in_flight);
-            self.writer.give((file, frame))
+            self.writer.enqueue((file, frame))
         }
     }
 

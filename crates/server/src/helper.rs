@@ -84,7 +84,7 @@ pub(crate) fn start(
 ) -> Result<Helper, ServerError> {
     let mut work = Work { disk, writers: BTreeMap::new(), readers: BTreeMap::new() };
     Worker::start(name, waker, move |job| {
-        work.carry_out(job).unwrap_or_else(|error| Some(Answer::Failed(error.to_string())))
+        work.execute(job).unwrap_or_else(|error| Some(Answer::Failed(error.to_string())))
     })
 }
 
@@ -112,7 +112,7 @@ struct Unfinished {
 }
 
 impl Work {
-    fn carry_out(&mut self, job: Job) -> Result<Option<Answer>, DiskError> {
+    fn execute(&mut self, job: Job) -> Result<Option<Answer>, DiskError> {
         match job {
             Job::Chore(mut chore) => match chore.run(&mut self.disk) {
                 Ok(()) => Ok(Some(Answer::ChoreDone(chore))),
@@ -123,7 +123,7 @@ impl Work {
                 }
                 Err(error) => Err(error),
             },
-            Job::Create { name, bytes } => match self.disk.create_at_once(&name, bytes) {
+            Job::Create { name, bytes } => match self.disk.create_unfilled(&name, bytes) {
                 Err(error) if !error.is_no_room() => Err(error),
                 made => Ok(Some(Answer::Created(made.map_err(|error| error.to_string())))),
             },

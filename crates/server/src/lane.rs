@@ -18,14 +18,14 @@ use flotilla_storage::{BuildOn, Chore, Damage};
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
 use crate::config::ServerError;
-use crate::console::{Console, Level, say};
+use crate::console::{Console, Level, log_line};
 use crate::frames::Frames;
 use crate::helper::{Answer, Helper, Job};
 use crate::memory::Memory;
 use crate::network::Network;
 use crate::space::Space;
 use crate::usage;
-use crate::watch::{Said, Watched};
+use crate::watch::{Report, SharedState};
 
 /// The lane runs a turn at least this often, so that the watchdog can detect a stuck lane.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -42,11 +42,11 @@ const SCRUB_BYTES: u64 = 1 << 20;
 /// The delay before retrying a failed chore.
 const CHORE_RETRY: Duration = Duration::from_secs(5);
 /// The time allowed for leadership transfers at shutdown.
-const TRANSFERS: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time then allowed for replies to pending requests; longer than the request timeout.
-const LAST_ANSWERS: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
-const LAST_ANSWERS_WITHOUT_LEADER: Duration = Duration::from_secs(1);
+const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub(crate) struct Lane {
     file_maker: Helper,
     remover: Helper,
     backups: LaneEnd,
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     console: Console,
     outputs: Vec<Output>,
     /// Whether the HTTP port is open, so that the published status has readers.
@@ -73,7 +73,7 @@ pub(crate) struct Lane {
     removing: bool,
     scrubbed: Instant,
     /// Whether the node was notified that the disk is full.
-    lacked_room: bool,
+    was_full: bool,
     space: Space,
     memory: Option<Memory>,
     /// The node's next deadline, as of the end of the last turn.
@@ -103,7 +103,7 @@ pub(crate) struct Parts {
     /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
     /// The state shared with other threads.
-    pub(crate) watched: Arc<Watched>,
+    pub(crate) shared: Arc<SharedState>,
     /// The tracker of free disk space.
     pub(crate) space: Space,
     /// The memory usage and limit of the process.
@@ -126,7 +126,7 @@ impl Lane {
             file_maker,
             remover,
             backups,
-            watched,
+            shared,
             space,
             memory,
             publishes,
@@ -141,7 +141,7 @@ impl Lane {
             file_maker,
             remover,
             backups,
-            watched,
+            shared,
             console: Console::default(),
             outputs: Vec::new(),
             publishes,
@@ -151,7 +151,7 @@ impl Lane {
             removals: VecDeque::new(),
             removing: false,
             scrubbed: Instant::now(),
-            lacked_room: false,
+            was_full: false,
             space,
             memory,
             due: Time(0),
@@ -164,12 +164,12 @@ impl Lane {
     pub(crate) fn run(mut self, stop_wait: Duration) -> Result<(), ServerError> {
         // Measure first, so that the first message to other nodes names this node's file system.
         self.measure(Instant::now());
-        self.settle(self.clock.now())?;
-        while !self.watched.is_stopping() {
+        self.finish_turn(self.clock.now())?;
+        while !self.shared.is_stopping() {
             self.turn()?;
         }
-        say(Level::Info, "stopping");
-        self.hand_over(stop_wait)?;
+        log_line(Level::Info, "stopping");
+        self.transfer_leaderships(stop_wait)?;
         self.stop()
     }
 
@@ -178,13 +178,13 @@ impl Lane {
         // reads the messages that may make the timer obsolete.
         let before = self.clock.now();
         let awake = self.wait(before)?;
-        self.watched.count_turn();
+        self.shared.count_turn();
         let now = self.clock.now();
-        self.take_files(now)?;
+        self.collect_file_results(now)?;
         let node = &mut self.node;
         self.network.deliver(&mut |event| node.handle(now, event));
         self.wake_if_due(before, now);
-        self.settle(now)?;
+        self.finish_turn(now)?;
         self.note_turn(awake);
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Lane {
         self.node.note_turn(began, micros);
         if micros > self.late_micros {
             let millis = micros / 1_000;
-            say(
+            log_line(
                 Level::Warning,
                 format_args!("one turn took {millis} ms; leaders may change at such times"),
             );
@@ -206,7 +206,7 @@ impl Lane {
     /// time of waking up.
     fn wait(&mut self, before: Now) -> Result<Now, ServerError> {
         if let Some((name, bytes)) = self.frames.next_file(Instant::now()) {
-            self.file_maker.give(Job::Create { name, bytes })?;
+            self.file_maker.enqueue(Job::Create { name, bytes })?;
         }
         let busy = self.network.is_ready() || self.due <= before.time;
         let asleep_from = Instant::now();
@@ -264,11 +264,11 @@ impl Lane {
 
     /// Ends the turn and executes the node's outputs, until no more events follow. The most urgent
     /// work comes first: packets to nodes, then the log, then replies to clients.
-    fn settle(&mut self, mut now: Now) -> Result<(), ServerError> {
+    fn finish_turn(&mut self, mut now: Now) -> Result<(), ServerError> {
         loop {
             let mut outputs = std::mem::take(&mut self.outputs);
             let write = self.node.end_turn(now, &mut outputs);
-            let carried_out = outputs.drain(..).try_for_each(|output| self.carry_out(output));
+            let carried_out = outputs.drain(..).try_for_each(|output| self.execute(output));
             self.outputs = outputs;
             carried_out?;
             self.network.flush_peers();
@@ -279,13 +279,13 @@ impl Lane {
             while let Some(bytes) = self.network.next_spent() {
                 self.node.reuse(bytes);
             }
-            self.frames.write_here()?;
+            self.frames.write_inline()?;
             if write.is_some() {
                 now = self.clock.now();
             }
             let node = &mut self.node;
-            let mut more = self.network.deliver_news(&mut |event| node.handle(now, event));
-            more |= self.tell_written(now);
+            let mut more = self.network.deliver_pending(&mut |event| node.handle(now, event));
+            more |= self.notify_written(now);
             if !more {
                 self.due = self.node.deadline();
                 return Ok(());
@@ -294,7 +294,7 @@ impl Lane {
     }
 
     /// Notifies the node of the batches that have become durable. Returns whether there were any.
-    fn tell_written(&mut self, now: Now) -> bool {
+    fn notify_written(&mut self, now: Now) -> bool {
         let mut any = false;
         while let Some(sequence) = self.frames.next_written() {
             let durable_through = self.frames.log().durable_through();
@@ -304,7 +304,7 @@ impl Lane {
         any
     }
 
-    fn carry_out(&mut self, output: Output) -> Result<(), ServerError> {
+    fn execute(&mut self, output: Output) -> Result<(), ServerError> {
         match output {
             Output::Send { conn, bytes } => self.network.send(conn, bytes),
             Output::Close { conn } => self.network.close(conn),
@@ -316,17 +316,17 @@ impl Lane {
                 self.begin_snapshot(shard, *meta, upon)?;
             }
             Output::SnapshotAppend { shard, chunk } => {
-                self.helper.give(Job::Append { shard, chunk })?;
+                self.helper.enqueue(Job::Append { shard, chunk })?;
             }
-            Output::SnapshotFinish { shard } => self.helper.give(Job::Finish { shard })?,
-            Output::SnapshotAbort { shard } => self.helper.give(Job::Abort { shard })?,
+            Output::SnapshotFinish { shard } => self.helper.enqueue(Job::Finish { shard })?,
+            Output::SnapshotAbort { shard } => self.helper.enqueue(Job::Abort { shard })?,
             Output::SnapshotRead { shard, index, number } => {
                 self.read_snapshot(shard, index, number)?;
             }
             Output::Notice(Notice::Restart(reason)) => {
-                say(Level::Warning, format_args!("{reason}; restarting the node"));
+                log_line(Level::Warning, format_args!("{reason}; restarting the node"));
                 // A stopping node does not restart.
-                if !self.watched.is_stopping() {
+                if !self.shared.is_stopping() {
                     return Err(ServerError::Restart);
                 }
             }
@@ -349,7 +349,7 @@ impl Lane {
         });
         let (writer, name) = log.snapshot_writer(shard, meta);
         self.space.begin(shard, name.clone());
-        self.helper.give(Job::Begin { shard, writer: Box::new(writer), name, upon })
+        self.helper.enqueue(Job::Begin { shard, writer: Box::new(writer), name, upon })
     }
 
     fn read_snapshot(
@@ -361,11 +361,11 @@ impl Lane {
         let Some(file) = self.frames.log().snapshot_at(shard, index).cloned() else {
             let reason = format!("the snapshot of shard {shard} at index {index} no longer exists");
             let event = Event::SnapshotChunk { shard, index, number, result: Err(reason) };
-            self.network.tell(event);
+            self.network.push_event(event);
             return Ok(());
         };
         self.frames.log().hold_snapshot(&file.name);
-        self.helper.give(Job::Read { file: Box::new(file), number })
+        self.helper.enqueue(Job::Read { file: Box::new(file), number })
     }
 
     /// Returns the next result of any helper thread.
@@ -379,9 +379,9 @@ impl Lane {
     }
 
     /// Passes the results of the helper threads and the writer thread to the node.
-    fn take_files(&mut self, now: Now) -> Result<(), ServerError> {
+    fn collect_file_results(&mut self, now: Now) -> Result<(), ServerError> {
         self.frames.collect()?;
-        self.tell_written(now);
+        self.notify_written(now);
         while let Some(answer) = self.next_answer()? {
             if let Answer::ChoreDone(Chore::Remove { name })
             | Answer::ChoreFailed(Chore::Remove { name }, _) = &answer
@@ -396,7 +396,7 @@ impl Lane {
                 }
                 Answer::ChoreFailed(chore, reason) => {
                     self.frames.log().chore_fails(&chore);
-                    say(Level::Warning, format_args!("{reason}; will retry"));
+                    log_line(Level::Warning, format_args!("{reason}; will retry"));
                     self.failed_chores.push((Instant::now() + CHORE_RETRY, chore));
                     continue;
                 }
@@ -407,11 +407,11 @@ impl Lane {
                 Answer::NoRoom { shard, reason } => {
                     self.space.end(shard, true);
                     self.frames.log().give_back();
-                    say(Level::Warning, format_args!("{reason}; will retry"));
+                    log_line(Level::Warning, format_args!("{reason}; will retry"));
                     Event::SnapshotFailed { shard }
                 }
                 Answer::Begun { shard, index, kept } => {
-                    Event::SnapshotKept { shard, index, slots: kept }
+                    Event::SnapshotReused { shard, index, slots: kept }
                 }
                 Answer::Appended { shard } => Event::SnapshotAppended { shard },
                 Answer::Stored(stored) => {
@@ -440,7 +440,7 @@ impl Lane {
             return Ok(());
         }
         self.chores_asked = now;
-        self.tell_damage();
+        self.report_damage();
         self.measure(now);
         let log = self.frames.log();
         self.failed_chores.retain(|(retry_at, chore)| {
@@ -458,22 +458,22 @@ impl Lane {
         self.node.note_log_on_disk(log.live_bytes());
         for chore in chores {
             if let Chore::Remove { name } = &chore {
-                self.space.removes(name);
+                self.space.queue_removal(name);
                 self.removals.push_back(chore);
             } else if matches!(chore, Chore::Prepare { .. }) {
                 if self.frames.lacks_file() {
                     // The disk may have space for only one file, and a frame waits for its own.
                     self.failed_chores.push((now + CHORE_RETRY, chore));
                 } else {
-                    self.file_maker.give(Job::Chore(chore))?;
+                    self.file_maker.enqueue(Job::Chore(chore))?;
                 }
             } else {
-                self.helper.give(Job::Chore(chore))?;
+                self.helper.enqueue(Job::Chore(chore))?;
             }
         }
         self.remove_next()?;
         self.frames.write_waiting()?;
-        self.note_room();
+        self.notify_disk_full();
         Ok(())
     }
 
@@ -490,7 +490,7 @@ impl Lane {
             }
             self.node.handle(now, Event::Memory(memory.measure()));
         }
-        let allowance = self.space.allowance(free, self.node.disk_bytes_kept());
+        let allowance = self.space.allowance(free, self.node.reserved_disk_bytes());
         let log = self.frames.log();
         log.allow_files(allowance);
         if allowance < log.space().needless_bytes {
@@ -504,34 +504,34 @@ impl Lane {
             && let Some(chore) = self.removals.pop_front()
         {
             self.removing = true;
-            self.remover.give(Job::Chore(chore))?;
+            self.remover.enqueue(Job::Chore(chore))?;
         }
         Ok(())
     }
 
     /// Logs damage found at runtime, and reports the damage to the node for repair.
-    fn tell_damage(&mut self) {
+    fn report_damage(&mut self) {
         for damage in self.frames.log().take_damage() {
-            say(Level::Warning, &damage);
+            log_line(Level::Warning, &damage);
             match damage {
                 Damage::Frame { entries, .. } => {
                     for (shard, indexes) in entries {
-                        self.network.tell(Event::Damaged { shard, indexes });
+                        self.network.push_event(Event::Damaged { shard, indexes });
                     }
                 }
                 Damage::Snapshot { file, .. } => {
                     let (shard, index) = (file.shard, file.meta.index);
-                    self.network.tell(Event::SnapshotDamaged { shard, index });
+                    self.network.push_event(Event::SnapshotDamaged { shard, index });
                 }
             }
         }
     }
 
     /// Notifies the node when the disk becomes full, and when space is free again.
-    fn note_room(&mut self) {
-        let lacks = self.frames.is_full();
-        if std::mem::replace(&mut self.lacked_room, lacks) != lacks {
-            self.network.tell(Event::Room { lacks });
+    fn notify_disk_full(&mut self) {
+        let is_full = self.frames.is_full();
+        if std::mem::replace(&mut self.was_full, is_full) != is_full {
+            self.network.push_event(Event::DiskFull { is_full });
         }
     }
 
@@ -543,7 +543,7 @@ impl Lane {
         self.published = Some(now);
         self.node.note_process(usage::process());
         if self.publishes {
-            self.watched.publish(Said {
+            self.shared.publish(Report {
                 status: self.node.status(self.clock.now()),
                 figures: self.node.figures(),
                 sync_times: self.frames.sync_times().clone(),
@@ -553,28 +553,29 @@ impl Lane {
         }
     }
 
-    /// Keeps serving until leadership is transferred, and for at most `patience` while a shard
+    /// Keeps serving until leadership is transferred, and for at most `timeout` while a shard
     /// needs this node.
-    fn hand_over(&mut self, patience: Duration) -> Result<(), ServerError> {
+    fn transfer_leaderships(&mut self, timeout: Duration) -> Result<(), ServerError> {
         let (began, now) = (Instant::now(), self.clock.now());
         self.node.begin_stop(now);
-        self.settle(now)?;
-        let mut told = None;
-        while !self.watched.is_hurrying() {
+        self.finish_turn(now)?;
+        let mut logged = None;
+        while !self.shared.is_stop_forced() {
             let waited = began.elapsed();
-            let reason = self.node.stop_waits_for().filter(|_| waited < patience);
+            let reason = self.node.stop_blocker().filter(|_| waited < timeout);
             if reason.is_none()
-                && (waited >= TRANSFERS.max(patience) || !self.node.is_transferring())
+                && (waited >= TRANSFER_TIMEOUT.max(timeout) || !self.node.is_transferring())
             {
                 break;
             }
-            if let Some(text) = reason.as_ref().filter(|_| reason != told && waited >= SLEEP_MAX) {
-                let seconds = patience.as_secs();
-                say(
+            if let Some(text) = reason.as_ref().filter(|_| reason != logged && waited >= SLEEP_MAX)
+            {
+                let seconds = timeout.as_secs();
+                log_line(
                     Level::Warning,
                     format_args!("delaying shutdown for up to {seconds} s: {text}"),
                 );
-                told = reason;
+                logged = reason;
             }
             self.turn()?;
         }
@@ -587,9 +588,10 @@ impl Lane {
         let began = Instant::now();
         let has_time = |lane: &Self| {
             let is_served = lane.node.reaches_leaders();
-            began.elapsed() < if is_served { LAST_ANSWERS } else { LAST_ANSWERS_WITHOUT_LEADER }
+            began.elapsed() < if is_served { DRAIN_TIMEOUT } else { LEADERLESS_DRAIN_TIMEOUT }
         };
-        let owes = |lane: &Self| lane.network.owes_answers() || lane.node.owes_answers();
+        let owes =
+            |lane: &Self| lane.network.has_pending_requests() || lane.node.has_pending_requests();
         while owes(&self) && has_time(&self) {
             self.turn()?;
         }

@@ -35,7 +35,6 @@ mod connection;
 mod console;
 mod disk;
 mod frames;
-mod guard;
 mod helper;
 mod lane;
 mod memory;
@@ -44,12 +43,13 @@ mod network;
 mod outbox;
 mod own_address;
 mod ports;
+mod preallocation;
 mod probe;
 mod process;
+mod process_setup;
 mod recovering;
 mod space;
 mod start;
-mod supply;
 mod sync;
 mod tls;
 mod usage;
@@ -61,7 +61,7 @@ mod tests;
 #[cfg(all(test, feature = "threads"))]
 mod threads;
 
-pub use config::{Config, PortWish, ServerError};
+pub use config::{Config, PortSetting, ServerError};
 pub use console::warn;
 pub use disk::create_durably;
 pub use flotilla_node::{

@@ -33,7 +33,7 @@ impl Memory {
     /// Sets the joint limit of the nodes of a process: the configured limit, or their share.
     pub(crate) fn of(config: &Config, nodes_here: usize) -> Self {
         let share = || {
-            let all = nodes_beside(&config.layout, config.me).max(nodes_here) as u64;
+            let all = nodes_on_host(&config.layout, config.me).max(nodes_here) as u64;
             limit() / 100 * SHARE_PERCENT / all * nodes_here as u64
         };
         let max_bytes = config.max_memory.unwrap_or_else(share);
@@ -57,7 +57,7 @@ impl Memory {
 }
 
 /// Counts the layout's nodes on this node's host.
-fn nodes_beside(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
+fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let own = layout.address(me).and_then(host);
     layout.nodes.iter().filter(|address| host(address) == own).count()
@@ -150,7 +150,7 @@ mod tests {
     fn nodes_of_one_address_share_a_machine() {
         let nodes = ["10.0.0.1:7001", "10.0.0.1:7002", "10.0.0.2:7001"].map(str::to_owned);
         let layout = Layout::local(&nodes, 1, 3).expect("a layout");
-        let beside = |node| nodes_beside(&layout, flotilla_shard::NodeId(node));
+        let beside = |node| nodes_on_host(&layout, flotilla_shard::NodeId(node));
         assert_eq!([1, 2, 3].map(beside), [2, 2, 1]);
     }
 }

@@ -18,15 +18,15 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::watch::Said;
+use crate::watch::Report;
 
 /// The content type of [`text`].
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Encodes all metrics of a node; `is_up` is whether the lane is responsive.
-pub(crate) fn text(said: Said, is_up: bool) -> String {
+pub(crate) fn text(report: Report, is_up: bool) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Figures { said, is_up }));
+    registry.register_collector(Box::new(Figures { report, is_up }));
     let mut text = String::new();
     encode(&mut text, &registry).expect("writing to a String never fails");
     text
@@ -35,15 +35,15 @@ pub(crate) fn text(said: Said, is_up: bool) -> String {
 /// The values for one scrape.
 #[derive(Debug)]
 struct Figures {
-    said: Said,
+    report: Report,
     is_up: bool,
 }
 
 impl Collector for Figures {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families(encoder);
-        redis::write(&self.said, self.is_up, &mut families)?;
-        flotilla::write(&self.said, &mut families)
+        redis::write(&self.report, self.is_up, &mut families)?;
+        flotilla::write(&self.report, &mut families)
     }
 }
 

@@ -1,11 +1,11 @@
 //! All sockets of a lane: non-blocking accepting, dialling, reading, writing and closing.
 //!
 //! Readiness is edge-triggered, so this module remembers a socket's readiness until a call would
-//! block. Invariants: a connection is in `numbers` exactly while the node knows the connection; a
+//! block. Invariants: a connection is in `index_by_id` exactly while the node knows the connection; a
 //! readable connection that is not blocked is in one of the two `ready` lists; a connection with
 //! unsent bytes is in one of the two `dirty` lists or waits for its socket to become writable.
 
-mod covered;
+mod encryption;
 mod inputs;
 mod outputs;
 mod readiness;
@@ -17,16 +17,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{ConnId, Event, Face};
+use flotilla_node::{ConnId, Event, PortKind};
 use mio::net::TcpListener;
 use mio::{Token, Waker};
 
 use crate::connection::{Connection, Kind, Phase};
 use crate::tls::Tls;
-use covered::Refusals;
-use readiness::{Readiness, Seen};
+use encryption::Refusals;
+use readiness::{Readiness, ReadyEvents};
 use resolver::Resolver;
-pub(crate) use silence::{HOST_SILENCE, Look, Silence};
+pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
 
 /// The one buffer that all sockets are read into, bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -34,7 +34,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// client, because many clients send all their requests before they read a reply.
 const CLIENT_CONGESTED_BYTES: usize = 1 << 20;
 /// The number of checks of a link within the time for which its host may be silent.
-const LOOKS: u32 = 6;
+const LINK_CHECKS: u32 = 6;
 /// The most events per poll.
 const EVENTS: usize = 1_024;
 
@@ -46,13 +46,13 @@ const FIRST_CONNECTION: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Network {
     readiness: Readiness,
-    seen: Seen,
+    seen: ReadyEvents,
     waker: Arc<Waker>,
     resolver: Resolver,
     listeners: Vec<Listener>,
-    places: Vec<Option<Connection>>,
+    connections: Vec<Option<Connection>>,
     free: Vec<usize>,
-    numbers: HashMap<ConnId, usize>,
+    index_by_id: HashMap<ConnId, usize>,
     ready_peers: Vec<usize>,
     ready_clients: Vec<usize>,
     dirty_peers: Vec<usize>,
@@ -62,12 +62,12 @@ pub(crate) struct Network {
     /// The indexes of connections with a deadline; some deadlines may have been cleared.
     timed: Vec<usize>,
     /// The events that arose while outputs were executed.
-    news: VecDeque<Event<'static>>,
+    pending_events: VecDeque<Event<'static>>,
     buffer: Box<[u8]>,
     /// The TLS certificates, if configured.
     tls: Option<Arc<Tls>>,
     /// The buffer for decrypted bytes.
-    opened: Vec<u8>,
+    plaintext: Vec<u8>,
     /// The number of handshake steps still allowed in this turn.
     handshakes_left: usize,
     refusals: Refusals,
@@ -79,13 +79,13 @@ pub(crate) struct Network {
     /// Whether reading from clients has stopped.
     stopping: bool,
     /// The time of the last check for links to dead hosts.
-    links_seen: Instant,
+    links_checked_at: Instant,
 }
 
 #[derive(Debug)]
 struct Listener {
     socket: TcpListener,
-    face: Face,
+    port_kind: PortKind,
     /// Whether the port accepts only TLS.
     only_tls: bool,
     ready: bool,
@@ -98,23 +98,23 @@ impl Network {
         let (readiness, waker) = Readiness::new(WAKER)?;
         Ok(Self {
             readiness,
-            seen: Seen::with_capacity(EVENTS),
+            seen: ReadyEvents::with_capacity(EVENTS),
             resolver: Resolver::new(Arc::clone(&waker)),
             waker,
             listeners: Vec::new(),
-            places: Vec::new(),
+            connections: Vec::new(),
             free: Vec::new(),
-            numbers: HashMap::new(),
+            index_by_id: HashMap::new(),
             ready_peers: Vec::new(),
             ready_clients: Vec::new(),
             dirty_peers: Vec::new(),
             dirty_clients: Vec::new(),
             spent: Vec::new(),
             timed: Vec::new(),
-            news: VecDeque::new(),
+            pending_events: VecDeque::new(),
             buffer: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
             tls: None,
-            opened: Vec::new(),
+            plaintext: Vec::new(),
             handshakes_left: 0,
             refusals: Refusals::default(),
             accepted: 0,
@@ -122,7 +122,7 @@ impl Network {
             accepted_max,
             woken: false,
             stopping: false,
-            links_seen: Instant::now(),
+            links_checked_at: Instant::now(),
         })
     }
 
@@ -137,32 +137,36 @@ impl Network {
     }
 
     /// Enables TLS on all ports.
-    pub(crate) fn take_tls(&mut self, tls: Arc<Tls>) {
+    pub(crate) fn enable_tls(&mut self, tls: Arc<Tls>) {
         self.tls = Some(tls);
     }
 
     /// Accepts connections on a port.
-    pub(crate) fn listen(&mut self, socket: std::net::TcpListener, face: Face) -> io::Result<()> {
+    pub(crate) fn listen(
+        &mut self,
+        socket: std::net::TcpListener,
+        port_kind: PortKind,
+    ) -> io::Result<()> {
         let only_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required());
-        self.listen_as(socket, face, only_tls)
+        self.listen_as(socket, port_kind, only_tls)
     }
 
     /// Accepts only TLS connections on a port.
     pub(crate) fn listen_for_tls(&mut self, socket: std::net::TcpListener) -> io::Result<()> {
-        self.listen_as(socket, Face::Plain, true)
+        self.listen_as(socket, PortKind::Plain, true)
     }
 
     fn listen_as(
         &mut self,
         socket: std::net::TcpListener,
-        face: Face,
+        port_kind: PortKind,
         only_tls: bool,
     ) -> io::Result<()> {
         let mut socket = TcpListener::from_std(socket);
         let token = Token(FIRST_LISTENER + self.listeners.len());
         assert!(token.0 < FIRST_CONNECTION, "a lane has few listeners");
         self.readiness.add(&mut socket, token)?;
-        self.listeners.push(Listener { socket, face, only_tls, ready: true, retry_at: None });
+        self.listeners.push(Listener { socket, port_kind, only_tls, ready: true, retry_at: None });
         Ok(())
     }
 
@@ -174,16 +178,16 @@ impl Network {
     }
 
     /// Whether any client waits for a reply or has unsent bytes.
-    pub(crate) fn owes_answers(&self) -> bool {
-        self.places.iter().flatten().any(|connection| {
+    pub(crate) fn has_pending_requests(&self) -> bool {
+        self.connections.iter().flatten().any(|connection| {
             connection.kind == Kind::Client && (connection.unanswered || connection.has_unsent())
         })
     }
 
     /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(crate) fn poll(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut seen = std::mem::replace(&mut self.seen, Seen::with_capacity(0));
-        self.readiness.look(timeout, &mut seen)?;
+        let mut seen = std::mem::replace(&mut self.seen, ReadyEvents::with_capacity(0));
+        self.readiness.wait(timeout, &mut seen)?;
         for event in seen.events() {
             match event.token() {
                 WAKER => self.woken = true,
@@ -204,7 +208,7 @@ impl Network {
         self.woken
             || !self.ready_peers.is_empty()
             || !self.ready_clients.is_empty()
-            || !self.news.is_empty()
+            || !self.pending_events.is_empty()
             || self.listeners.iter().any(|listener| listener.ready)
     }
 
@@ -216,25 +220,27 @@ impl Network {
     /// Returns the next time at which work is due even if no socket becomes ready.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
-        let phases = self.timed.iter().filter_map(|&at| self.places[at].as_ref()?.deadline);
+        let phases = self.timed.iter().filter_map(|&at| self.connections[at].as_ref()?.deadline);
         retries.chain(phases).chain(self.resolver.deadline()).min()
     }
 
     /// Closes links to dead hosts. Call this at least every second.
     pub(crate) fn end_silent_links(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.links_seen) < HOST_SILENCE / LOOKS {
+        if now.saturating_duration_since(self.links_checked_at) < HOST_SILENCE / LINK_CHECKS {
             return;
         }
-        self.links_seen = now;
-        for at in 0..self.places.len() {
-            if self.places[at].as_mut().is_some_and(|link| link.is_silent(now)) {
+        self.links_checked_at = now;
+        for at in 0..self.connections.len() {
+            if self.connections[at].as_mut().is_some_and(|link| link.is_silent(now)) {
                 self.on_broken(at);
             }
         }
     }
 
     fn on_ready(&mut self, at: usize, event: &mio::event::Event) {
-        let Some(connection) = self.places.get_mut(at).and_then(Option::as_mut) else { return };
+        let Some(connection) = self.connections.get_mut(at).and_then(Option::as_mut) else {
+            return;
+        };
         if connection.phase == Phase::Dialing {
             return self.on_dial_progress(at);
         }
@@ -254,7 +260,7 @@ impl Network {
 
     /// Whether reading from a connection is suspended.
     fn is_blocked(&self, at: usize) -> bool {
-        self.places[at].as_ref().is_some_and(|connection| {
+        self.connections[at].as_ref().is_some_and(|connection| {
             let client = connection.kind != Kind::Peer;
             connection.paused || (client && self.stopping) || connection.phase == Phase::HalfClosed
         })
@@ -263,7 +269,7 @@ impl Network {
     /// Queues a readable connection for reading, unless the connection is blocked.
     fn queue(&mut self, at: usize) {
         let blocked = self.is_blocked(at);
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         let client = connection.kind != Kind::Peer;
         if connection.readable && !connection.queued && !blocked {
             connection.queued = true;
@@ -273,10 +279,10 @@ impl Network {
 
     /// Removes a connection from the table and from all lists, and closes its socket.
     fn remove(&mut self, at: usize) {
-        let Some(connection) = self.places[at].take() else { return };
-        self.numbers.remove(&connection.id);
+        let Some(connection) = self.connections[at].take() else { return };
+        self.index_by_id.remove(&connection.id);
         if connection.awaits_answer() {
-            self.readiness.on_answered(connection.id);
+            self.readiness.on_reply(connection.id);
         }
         if connection.id < ConnId::FIRST_DIALED {
             self.accepted_open -= 1;
@@ -294,26 +300,26 @@ impl Network {
     }
 
     fn insert(&mut self, mut connection: Connection) -> io::Result<usize> {
-        let at = self.free.last().copied().unwrap_or(self.places.len());
+        let at = self.free.last().copied().unwrap_or(self.connections.len());
         match connection.kind {
             Kind::Peer => self.readiness.add_urgent(&mut connection.socket, token(at))?,
             _ => self.readiness.add(&mut connection.socket, token(at))?,
         }
-        if at == self.places.len() {
-            self.places.push(None);
+        if at == self.connections.len() {
+            self.connections.push(None);
         } else {
             self.free.pop();
         }
         if connection.deadline.is_some() {
             self.timed.push(at);
         }
-        self.numbers.insert(connection.id, at);
-        self.places[at] = Some(connection);
+        self.index_by_id.insert(connection.id, at);
+        self.connections[at] = Some(connection);
         Ok(at)
     }
 
     fn set_deadline(&mut self, at: usize, deadline: Instant) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         if connection.deadline.replace(deadline).is_none() {
             self.timed.push(at);
         }

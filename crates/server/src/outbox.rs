@@ -97,20 +97,20 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// A socket that accepts `room` bytes in all, at most `step` at a time.
-    struct Narrow {
+    /// A socket that accepts `capacity` bytes in all, at most `step` at a time.
+    struct MockSocket {
         got: Vec<u8>,
-        room: usize,
+        capacity: usize,
         step: usize,
     }
 
-    impl Write for Narrow {
+    impl Write for MockSocket {
         fn write(&mut self, bytes: &[u8]) -> Result<usize> {
-            let count = bytes.len().min(self.step).min(self.room);
+            let count = bytes.len().min(self.step).min(self.capacity);
             if count == 0 {
                 return Err(ErrorKind::WouldBlock.into());
             }
-            self.room -= count;
+            self.capacity -= count;
             self.got.extend_from_slice(&bytes[..count]);
             Ok(count)
         }
@@ -130,15 +130,15 @@ mod tests {
         for step in [1, 7, 1_000, 40_000, 1 << 20] {
             let (mut outbox, mut spent) = (Outbox::default(), Vec::new());
             let mut expected = Vec::new();
-            let mut socket = Narrow { got: Vec::new(), room: 0, step };
+            let mut socket = MockSocket { got: Vec::new(), capacity: 0, step };
             for (number, size) in [1, 20_000, 3, 16_384, 0, 5, 50_000].into_iter().enumerate() {
                 let piece = vec![number as u8; size];
                 expected.extend_from_slice(&piece);
                 outbox.push(piece, &mut spent);
-                socket.room = size / 2;
+                socket.capacity = size / 2;
                 outbox.write_to(&mut socket, &mut spent).expect("a full socket is no error");
             }
-            socket.room = usize::MAX;
+            socket.capacity = usize::MAX;
             outbox.write_to(&mut socket, &mut spent).expect("the socket has space");
             assert!(outbox.is_empty());
             assert_eq!(spent.len(), 6, "every buffer is returned for reuse");
@@ -152,7 +152,7 @@ mod tests {
         for _ in 0..200 {
             outbox.push(vec![b'x'; JOIN_BYTES], &mut spent);
         }
-        let mut socket = Narrow { got: Vec::new(), room: usize::MAX, step: usize::MAX };
+        let mut socket = MockSocket { got: Vec::new(), capacity: usize::MAX, step: usize::MAX };
         outbox.write_to(&mut socket, &mut spent).expect("the socket has space");
         assert_eq!(socket.got.len(), 200 * JOIN_BYTES);
     }

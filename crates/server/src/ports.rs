@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::config::{PortWish, ServerError};
-use crate::console::{Level, say};
+use crate::config::{PortSetting, ServerError};
+use crate::console::{Level, log_line};
 
 /// The offset of the default cluster port from the plain port.
 pub const CLUSTER_PORT_DISTANCE: u16 = 1_000;
@@ -24,9 +24,9 @@ pub const HTTP_PORT_DISTANCE: u16 = 20_000;
 const BACKLOG: i32 = 1_024;
 
 /// The longest wait for a port that is in use but has no listener: `TIME_WAIT` lasts a minute.
-const PATIENCE: Duration = Duration::from_secs(70);
+const PORT_TIMEOUT: Duration = Duration::from_secs(70);
 /// The longest wait for a port that the node can do without.
-const LITTLE_PATIENCE: Duration = Duration::from_secs(2);
+const OPTIONAL_PORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 
@@ -47,22 +47,22 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// Opens the ports; an error names the first requested port that is unavailable. `nodes` are
-    /// the addresses of all nodes; `waits` returns whether to keep waiting for a port.
+    /// the addresses of all nodes; `keep_waiting` returns whether to keep waiting for a port.
     pub(crate) fn open(
         address: SocketAddr,
-        (cluster, http): (PortWish, PortWish),
+        (cluster, http): (PortSetting, PortSetting),
         tls: Option<u16>,
         nodes: &[String],
-        waits: &dyn Fn() -> bool,
+        keep_waiting: &dyn Fn() -> bool,
     ) -> Result<Self, ServerError> {
-        let listen = |ip, port| listen_while(ip, port, PATIENCE, waits);
-        let try_to_listen = |ip, port| listen_while(ip, port, LITTLE_PATIENCE, waits);
+        let listen = |ip, port| listen_while(ip, port, PORT_TIMEOUT, keep_waiting);
+        let try_to_listen = |ip, port| listen_while(ip, port, OPTIONAL_PORT_TIMEOUT, keep_waiting);
         let plain = listen(address.ip(), address.port())?;
         let mut warnings = Vec::new();
-        let mut open = |wish, distance, name| match wish {
-            PortWish::Off => Ok(None),
-            PortWish::Asked(port) => listen(address.ip(), port).map(Some),
-            PortWish::Default => Ok(default_port(address, distance, nodes, &try_to_listen)
+        let mut open = |setting, distance, name| match setting {
+            PortSetting::Off => Ok(None),
+            PortSetting::Fixed(port) => listen(address.ip(), port).map(Some),
+            PortSetting::Default => Ok(default_port(address, distance, nodes, &try_to_listen)
                 .map_err(|error| {
                     let flag = str::to_lowercase(name);
                     let advice = format!("use another --port, or --{flag}-port of `run`");
@@ -104,30 +104,30 @@ fn default_port(
 
 /// Listens on a port, and waits if only a connection, not a listener, occupies the port.
 pub fn listen(ip: IpAddr, port: u16) -> Result<TcpListener, ServerError> {
-    listen_while(ip, port, PATIENCE, &|| true)
+    listen_while(ip, port, PORT_TIMEOUT, &|| true)
 }
 
-/// Like `listen`, but waits for at most `patience`, and only while `waits` returns true.
+/// Like `listen`, but waits for at most `timeout`, and only while `keep_waiting` returns true.
 fn listen_while(
     ip: IpAddr,
     port: u16,
-    patience: Duration,
-    waits: &dyn Fn() -> bool,
+    timeout: Duration,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<TcpListener, ServerError> {
-    let until = Instant::now() + patience;
-    let mut is_told = false;
+    let until = Instant::now() + timeout;
+    let mut has_warned = false;
     loop {
         match listen_once(ip, port) {
             Err(ServerError::PortInUse { .. })
-                if !has_listener(port) && Instant::now() < until && waits() => {}
+                if !has_listener(port) && Instant::now() < until && keep_waiting() => {}
             outcome => return outcome,
         }
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut has_warned, true) {
             let text = format_args!(
                 "port {port} on {ip} belongs to a connection of another program, and nobody \
                  listens there: waiting until it is free"
             );
-            say(Level::Warning, text);
+            log_line(Level::Warning, text);
         }
         thread::sleep(ATTEMPT_EVERY);
     }
@@ -213,11 +213,11 @@ mod tests {
         let (_held, port) = taken();
         let open = |plain: u16, cluster| {
             let address = SocketAddr::new(LOCALHOST, plain);
-            Ports::open(address, (cluster, PortWish::Off), None, &[], &|| true)
+            Ports::open(address, (cluster, PortSetting::Off), None, &[], &|| true)
         };
-        let error = open(port, PortWish::Off).expect_err("the port is in use");
+        let error = open(port, PortSetting::Off).expect_err("the port is in use");
         assert!(error.to_string().starts_with(&format!("port {port} on 127.0.0.1 is in use")));
-        assert!(matches!(open(0, PortWish::Asked(port)), Err(ServerError::PortInUse { .. })));
+        assert!(matches!(open(0, PortSetting::Fixed(port)), Err(ServerError::PortInUse { .. })));
     }
 
     #[test]
@@ -264,11 +264,11 @@ mod tests {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("there are sockets");
         socket.bind(&SocketAddr::new(LOCALHOST, port).into()).expect("the port is free");
         let holder = std::cell::Cell::new(Some(socket));
-        let waits = || {
+        let keep_waiting = || {
             holder.take();
             true
         };
-        listen_while(LOCALHOST, port, PATIENCE, &waits).expect("the port was released");
+        listen_while(LOCALHOST, port, PORT_TIMEOUT, &keep_waiting).expect("the port was released");
         assert!(holder.take().is_none(), "the listener had to wait");
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Probe {
 
 impl Probe {
     /// Probes a directory by writing to it.
-    pub(crate) fn look_at(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn measure_disk(directory: &Path) -> io::Result<Self> {
         let path = directory.join(PROBE_FILE);
         let outcome = measure(&path);
         let removed = std::fs::remove_file(&path);
@@ -72,7 +72,7 @@ fn measure(path: &Path) -> io::Result<(WriteMode, u64)> {
     file.write_all_at(&block, 0)?;
     file.sync_all()?;
     // A file system may refuse O_DIRECT at once or only at the first write.
-    let direct = if takes_our_blocks(&file) {
+    let direct = if supports_block_alignment(&file) {
         open_direct(path).and_then(|file| file.write_all_at(&block, 0).map(|()| file))
     } else {
         Err(io::ErrorKind::Unsupported.into())
@@ -96,11 +96,11 @@ fn measure(path: &Path) -> io::Result<(WriteMode, u64)> {
 
 /// Whether direct IO accepts block-aligned buffers and offsets. True if the kernel does not report
 /// alignments (before 6.1); a trial write then decides.
-fn takes_our_blocks(file: &File) -> bool {
+fn supports_block_alignment(file: &File) -> bool {
     let asked = StatxFlags::DIOALIGN;
     let found = statx(file, "", AtFlags::EMPTY_PATH, asked).ok();
-    let said = found.filter(|found| found.stx_mask & asked.bits() != 0);
-    said.is_none_or(|found| alignment_fits(found.stx_dio_mem_align, found.stx_dio_offset_align))
+    let reported = found.filter(|found| found.stx_mask & asked.bits() != 0);
+    reported.is_none_or(|found| alignment_fits(found.stx_dio_mem_align, found.stx_dio_offset_align))
 }
 
 /// An alignment of 0 means that O_DIRECT is unsupported.
@@ -180,17 +180,17 @@ mod tests {
     #[test]
     fn the_probe_measures_and_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        let probe = Probe::look_at(directory.path()).expect("a writable directory");
+        let probe = Probe::measure_disk(directory.path()).expect("a writable directory");
         assert!(probe.sync_micros < 10_000_000);
         assert_eq!(std::fs::read_dir(directory.path()).expect("the path exists").count(), 0);
     }
 
     #[test]
-    fn a_disk_without_room_for_the_probe_is_taken_for_a_usual_one() {
+    fn a_disk_too_full_to_probe_gets_defaults() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join(PROBE_FILE);
         std::os::unix::fs::symlink("/dev/full", file).expect("the disk has space");
-        let probe = Probe::look_at(directory.path()).expect("a node can start there");
+        let probe = Probe::measure_disk(directory.path()).expect("a node can start there");
         assert_eq!(
             (probe.mode, probe.sync_micros),
             (WriteMode::WriteThenSync, UNKNOWN_SYNC_MICROS)

@@ -15,13 +15,13 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::config::{Config, ServerError};
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::memory::Memory;
 use crate::network::Network;
 use crate::start::run_node;
-use crate::watch::Watched;
+use crate::watch::SharedState;
 use crate::worker::{Wake, spawn};
-use crate::{console, guard};
+use crate::{console, process_setup};
 
 /// Runs nodes until the process receives a stop request. Errors are fatal; the caller prints the
 /// error and exits with 1.
@@ -30,13 +30,13 @@ use crate::{console, guard};
 /// which restarts all its nodes.
 pub fn run(nodes: Vec<Config>) -> Result<(), ServerError> {
     match run_once(nodes) {
-        Err(ServerError::Restart) => Err(start_again()),
+        Err(ServerError::Restart) => Err(reexec()),
         ended => ended,
     }
 }
 
 /// Re-executes this program in the same process; returns only on failure.
-fn start_again() -> ServerError {
+fn reexec() -> ServerError {
     // `/proc/self/exe` works even if a newer program has replaced the file.
     let mut arguments = std::env::args_os();
     let mut program = Command::new("/proc/self/exe");
@@ -46,9 +46,9 @@ fn start_again() -> ServerError {
 }
 
 fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
-    let clients_max = guard::raise_descriptors(nodes.len());
-    guard::take_small_pages();
-    guard::take_name();
+    let clients_max = process_setup::raise_descriptors(nodes.len());
+    process_setup::disable_huge_pages();
+    process_setup::set_process_name();
     let parent = nodes.iter().find_map(|node| node.parent);
     let several = nodes.len() > 1;
     let memory = nodes.first().map(|node| Memory::of(node, nodes.len()));
@@ -56,34 +56,34 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     for node in nodes {
         let network =
             Network::new(clients_max).map_err(ServerError::system("can't watch sockets"))?;
-        let watched = Arc::new(Watched::default());
-        lanes.all.push((Arc::clone(&watched), network.waker()));
-        ready.push((node, network, watched));
+        let shared = Arc::new(SharedState::default());
+        lanes.all.push((Arc::clone(&shared), network.waker()));
+        ready.push((node, network, shared));
     }
     let lanes = Arc::new(lanes);
     start_signals(&lanes)?;
     if let Some(parent) = parent {
-        guard::end_with_parent(parent)?;
+        process_setup::end_with_parent(parent)?;
     }
-    let run = |(node, network, watched): (Config, Network, Arc<Watched>)| {
+    let run = |(node, network, shared): (Config, Network, Arc<SharedState>)| {
         let all_end = EndAll(&lanes);
         if several {
-            console::speak_for(node.me);
+            console::set_node_label(node.me);
         }
-        let ended = run_node(&node, network, Arc::clone(&watched), memory.clone());
-        watched.end();
+        let ended = run_node(&node, network, Arc::clone(&shared), memory.clone());
+        shared.end();
         if matches!(ended, Err(ServerError::Left(_))) && parent.is_some() {
             // `up` starts all nodes that it has founded, and keeps running the remaining members.
-            say(Level::Info, format_args!("node {} has left the cluster", node.me));
+            log_line(Level::Info, format_args!("node {} has left the cluster", node.me));
             std::mem::forget(all_end);
             return Ok(());
         }
         if ended.is_err() {
-            lanes.hurry();
+            lanes.force_stop();
         }
         if several && let Err(error) = &ended {
             // Log the error now, because the other nodes may take a while to stop.
-            say(Level::Error, error);
+            log_line(Level::Error, error);
         }
         ended
     };
@@ -117,24 +117,24 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
 /// All lanes of the process, to stop them.
 #[derive(Debug, Default)]
 struct Lanes {
-    all: Vec<(Arc<Watched>, Arc<dyn Wake>)>,
+    all: Vec<(Arc<SharedState>, Arc<dyn Wake>)>,
     /// Whether a signal has requested a stop; the process then does not restart.
-    told: AtomicBool,
+    stop_requested: AtomicBool,
 }
 
 impl Lanes {
     fn stop(&self) {
-        self.all.iter().for_each(|(watched, lane)| watched.stop(&**lane));
+        self.all.iter().for_each(|(shared, lane)| shared.stop(&**lane));
     }
 
-    fn hurry(&self) {
-        self.all.iter().for_each(|(watched, _)| watched.hurry());
+    fn force_stop(&self) {
+        self.all.iter().for_each(|(shared, _)| shared.force_stop());
     }
 
     /// Returns the result of the process, given the result of its nodes.
     fn conclude(&self, ended: Result<(), ServerError>) -> Result<(), ServerError> {
         match ended {
-            Err(ServerError::Restart) if self.told.load(Ordering::Relaxed) => Ok(()),
+            Err(ServerError::Restart) if self.stop_requested.load(Ordering::Relaxed) => Ok(()),
             ended => ended,
         }
     }
@@ -156,8 +156,8 @@ fn start_signals(lanes: &Arc<Lanes>) -> Result<(), ServerError> {
     let lanes = Arc::clone(lanes);
     spawn("signals", move || {
         for _ in signals.forever() {
-            if lanes.told.swap(true, Ordering::Relaxed) {
-                lanes.hurry();
+            if lanes.stop_requested.swap(true, Ordering::Relaxed) {
+                lanes.force_stop();
             }
             lanes.stop();
         }
@@ -169,10 +169,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_told_to_stop_does_not_begin_anew() {
+    fn a_stopping_process_does_not_restart() {
         let lanes = Lanes::default();
         assert!(matches!(lanes.conclude(Err(ServerError::Restart)), Err(ServerError::Restart)));
-        lanes.told.store(true, Ordering::Relaxed);
+        lanes.stop_requested.store(true, Ordering::Relaxed);
         assert!(lanes.conclude(Err(ServerError::Restart)).is_ok());
         assert!(lanes.conclude(Err(ServerError::Node("it failed".to_owned()))).is_err());
     }

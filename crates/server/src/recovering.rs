@@ -5,46 +5,49 @@ use std::time::{Duration, Instant};
 
 use flotilla_storage::{Disk, DiskError, ReadFilter};
 
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::disk::FileDisk;
-use crate::watch::Watched;
+use crate::watch::SharedState;
 
 /// The file name suffix of segments.
 const SEGMENT_SUFFIX: &str = ".log";
 /// The interval between progress lines.
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// A disk wrapper that counts the log bytes read. Recovery reads each segment twice: to find the
 /// end of the log, and to replay it. Skipped bytes make the last step of progress larger.
 #[derive(Debug)]
 pub(crate) struct ObservedDisk<'a> {
     disk: &'a mut FileDisk,
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     read: u64,
     /// The expected total of bytes to read.
     total: u64,
-    said: Instant,
+    logged_at: Instant,
 }
 
 impl<'a> ObservedDisk<'a> {
     /// Wraps `disk` and computes the expected total.
-    pub(crate) fn new(disk: &'a mut FileDisk, watched: &Arc<Watched>) -> Result<Self, DiskError> {
+    pub(crate) fn new(
+        disk: &'a mut FileDisk,
+        shared: &Arc<SharedState>,
+    ) -> Result<Self, DiskError> {
         let mut total = 0;
         for name in disk.list()?.iter().filter(|name| name.ends_with(SEGMENT_SUFFIX)) {
             total += 2 * disk.size(name)?;
         }
-        let (watched, said) = (Arc::clone(watched), Instant::now());
-        Ok(Self { disk, watched, read: 0, total, said })
+        let (shared, logged_at) = (Arc::clone(shared), Instant::now());
+        Ok(Self { disk, shared, read: 0, total, logged_at })
     }
 
     fn count(&mut self, bytes: usize) {
         self.read = (self.read + bytes as u64).min(self.total);
         let percent = (self.read * 100).checked_div(self.total).unwrap_or(100);
         let percent = u8::try_from(percent).expect("a percentage is at most 100");
-        self.watched.set_recovered(percent);
-        if self.said.elapsed() >= SAY_EVERY {
-            self.said = Instant::now();
-            say(Level::Info, format_args!("reading the log percent={percent}"));
+        self.shared.set_recovered(percent);
+        if self.logged_at.elapsed() >= LOG_EVERY {
+            self.logged_at = Instant::now();
+            log_line(Level::Info, format_args!("reading the log percent={percent}"));
         }
     }
 }
@@ -55,7 +58,7 @@ impl ReadFilter for ObservedDisk<'_> {
     }
 
     fn filtered_read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
-        if self.watched.is_stopping() {
+        if self.shared.is_stopping() {
             return Err(DiskError::Failed("the node is stopping".to_owned()));
         }
         let read = self.disk.read(name, offset, len);
@@ -78,11 +81,11 @@ mod tests {
         for (name, bytes) in [("segment-000001.log", 8_192), ("shard-1.snap", 4_096)] {
             disk.create(name, bytes).expect("the disk has space");
         }
-        let watched = Arc::new(Watched::default());
-        let mut observed = ObservedDisk::new(&mut disk, &watched).expect("readable");
+        let shared = Arc::new(SharedState::default());
+        let mut observed = ObservedDisk::new(&mut disk, &shared).expect("readable");
         let mut read = |name, bytes| {
             observed.read(name, 0, bytes).expect("the path exists");
-            watched.recovered()
+            shared.recovered()
         };
         assert_eq!(read("shard-1.snap", 4_096), 0);
         assert_eq!(read("segment-000001.log", 4_096), 25);

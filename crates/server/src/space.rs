@@ -28,7 +28,7 @@ pub(crate) struct Space {
     /// The files queued for removal or being removed, with their sizes.
     removals: BTreeMap<String, u64>,
     /// Whether the last snapshot did not fit; no space is then reserved for another.
-    lacked_room: bool,
+    was_full: bool,
 }
 
 impl Space {
@@ -40,7 +40,7 @@ impl Space {
             measured: None,
             unfinished: BTreeMap::new(),
             removals: BTreeMap::new(),
-            lacked_room: false,
+            was_full: false,
         }
     }
 
@@ -72,7 +72,7 @@ impl Space {
     /// `kept` are reserved for snapshots. If a snapshot does not fit anyway, the log may use all
     /// space for deletes, which shrink the next snapshot.
     pub(crate) fn allowance(&self, free: u64, kept: u64) -> u64 {
-        if self.lacked_room { u64::MAX } else { free.saturating_sub(kept) }
+        if self.was_full { u64::MAX } else { free.saturating_sub(kept) }
     }
 
     /// Records the start of a snapshot file.
@@ -81,13 +81,13 @@ impl Space {
     }
 
     /// Records that a snapshot file is complete or did not fit.
-    pub(crate) fn end(&mut self, shard: ShardId, lacked_room: bool) {
+    pub(crate) fn end(&mut self, shard: ShardId, was_full: bool) {
         self.unfinished.remove(&shard);
-        self.lacked_room = lacked_room;
+        self.was_full = was_full;
     }
 
     /// Records that a file is queued for removal.
-    pub(crate) fn removes(&mut self, name: &str) {
+    pub(crate) fn queue_removal(&mut self, name: &str) {
         let bytes = self.size(name);
         self.removals.insert(name.to_owned(), bytes);
     }
@@ -133,7 +133,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let mut space = Space::new(directory.path());
         std::fs::write(directory.path().join("old"), [0; 5_000]).expect("the disk has space");
-        space.removes("old");
+        space.queue_removal("old");
         std::fs::remove_file(directory.path().join("old")).expect("the file exists");
         assert_eq!(space.removals.values().sum::<u64>(), 5_000);
         space.removed("old");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gets_no_file_in_the_room_of_a_snapshot_unless_there_is_none() {
+    fn the_log_leaves_space_for_a_snapshot_unless_none_fits() {
         let mut space = Space::new(Path::new("/"));
         assert_eq!((space.allowance(50, 20), space.allowance(50, 60)), (30, 0));
         space.end(ShardId(1), true);

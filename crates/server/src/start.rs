@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{
-    Boot, BootError, FORMER_DISK_IS_LOST, Face, Node, Options as NodeOptions, Secrets,
+    Boot, BootError, FORMER_DISK_IS_LOST, Node, Options as NodeOptions, PortKind, Secrets,
 };
 use flotilla_storage::{Options as StorageOptions, RecoverError, RecoveredLane, Recovery};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::clock::Clock;
 use crate::config::{Config, ServerError};
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::disk::{FileDisk, lock_directory, overwrite_in_place};
 use crate::frames::Frames;
 use crate::lane::{Lane, Parts};
@@ -25,11 +25,11 @@ use crate::probe::{Probe, WriteMode};
 use crate::recovering::ObservedDisk;
 use crate::space::{Space, total_bytes};
 use crate::tls::{Tls, TlsConfig};
-use crate::watch::{Watched, start_watchdog};
+use crate::watch::{SharedState, start_watchdog};
 use crate::{admin, backup, helper};
 
 /// If startup takes longer than this, connections that are waiting to be accepted are closed.
-const WAITED_FOR: Duration = Duration::from_secs(1);
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A segment takes at most one in this many parts of the disk, unless it would be very small.
 const SEGMENTS_OF_DISK: u64 = 256;
@@ -39,56 +39,57 @@ const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 pub(crate) fn run_node(
     config: &Config,
     mut network: Network,
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     memory: Option<Memory>,
 ) -> Result<(), ServerError> {
     let address = own_address(config)?;
     let tls = config.tls.clone().map(Tls::read).transpose()?.map(Arc::new);
     if let Some(tls) = &tls {
-        network.take_tls(Arc::clone(tls));
+        network.enable_tls(Arc::clone(tls));
     }
-    let waits = || !watched.is_stopping();
+    let keep_waiting = || !shared.is_stopping();
     let optional = (config.cluster_port, config.http_port);
     let tls_port = config.tls.as_ref().and_then(|tls| tls.port);
-    let ports = match Ports::open(address, optional, tls_port, &config.layout.nodes, &waits) {
-        Err(_) if watched.is_stopping() => return Ok(()),
+    let ports = match Ports::open(address, optional, tls_port, &config.layout.nodes, &keep_waiting)
+    {
+        Err(_) if shared.is_stopping() => return Ok(()),
         ports => ports?,
     };
     let opened = Instant::now();
     let _lock = lock_directory(&config.data)?;
     if let Err(error) = overwrite_in_place(&config.data) {
-        say(
+        log_line(
             Level::Warning,
             format_args!(
                 "can't disable btrfs's copy on write ({error}): a full disk will stop the node"
             ),
         );
     }
-    let probe = Probe::look_at(&config.data).map_err(|error| ServerError::Directory {
+    let probe = Probe::measure_disk(&config.data).map_err(|error| ServerError::Directory {
         path: config.data.clone(),
         reason: error.to_string(),
     })?;
-    announce(config, address, &ports, &probe, network.accepted_max());
+    log_startup(config, address, &ports, &probe, network.accepted_max());
 
     let clock = Clock::new();
     let mut disk = FileDisk::new(&config.data, probe.mode);
-    let (backups, asking) = backup::ends(disk.another(), network.waker());
+    let (backups, admin_end) = backup::ends(disk.another(), network.waker());
     let publishes = ports.http.is_some();
     if let Some(http) = &ports.http {
         // The HTTP port reports startup progress; clients wait, connected, until the node exists.
         let http = http.try_clone().map_err(ServerError::system("can't share the HTTP port"))?;
-        admin::start(http, Arc::clone(&watched), asking, tls.clone())?;
+        admin::start(http, Arc::clone(&shared), admin_end, tls.clone())?;
     }
     let seed = random()?;
     let failed = |error: RecoverError| ServerError::Recovery {
         path: config.data.clone(),
         reason: error.to_string(),
     };
-    let storage = fitting(config.storage.clone(), total_bytes(&config.data));
-    let read = ObservedDisk::new(&mut disk, &watched)
+    let storage = fit_to_disk(config.storage.clone(), total_bytes(&config.data));
+    let read = ObservedDisk::new(&mut disk, &shared)
         .map_err(RecoverError::from)
         .and_then(|mut disk| Recovery::read(&mut disk, storage, seed));
-    if watched.is_stopping() {
+    if shared.is_stopping() {
         // Nothing on disk has been changed yet.
         return Ok(());
     }
@@ -103,12 +104,14 @@ pub(crate) fn run_node(
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
     let Ports { plain, cluster, tls: tls_port, .. } = ports;
-    for (port, face) in [(Some(plain), Face::Plain), (cluster, Face::Cluster)] {
+    for (port, port_kind) in [(Some(plain), PortKind::Plain), (cluster, PortKind::Cluster)] {
         if let Some(port) = port {
-            if opened.elapsed() > WAITED_FOR {
-                turn_away(&port);
+            if opened.elapsed() > BACKLOG_AGE_MAX {
+                close_backlog(&port);
             }
-            network.listen(port, face).map_err(ServerError::system("can't accept connections"))?;
+            network
+                .listen(port, port_kind)
+                .map_err(ServerError::system("can't accept connections"))?;
         }
     }
     if let Some(port) = tls_port {
@@ -118,7 +121,7 @@ pub(crate) fn run_node(
     if let Some(tls) = &tls {
         tls.watch()?;
     }
-    start_watchdog(&watched)?;
+    start_watchdog(&shared)?;
     let late_micros = config.options.election_timeout_ms * 1_000 / 2;
     let space = Space::new(&config.data);
     let parts = Parts {
@@ -130,7 +133,7 @@ pub(crate) fn run_node(
         file_maker,
         remover,
         backups,
-        watched,
+        shared,
         space,
         memory,
         publishes,
@@ -140,14 +143,14 @@ pub(crate) fn run_node(
 }
 
 /// Shrinks segments on a small disk: some always exist, and space for several is kept free.
-fn fitting(storage: StorageOptions, disk_bytes: u64) -> StorageOptions {
+fn fit_to_disk(storage: StorageOptions, disk_bytes: u64) -> StorageOptions {
     let most = (disk_bytes / SEGMENTS_OF_DISK).max(SMALL_SEGMENT_BYTES);
     StorageOptions { segment_bytes: storage.segment_bytes.min(most), ..storage }
 }
 
 /// Closes the connections that wait to be accepted. Their clients may have timed out and retried
 /// elsewhere long ago, so their stale requests must not be executed now.
-fn turn_away(port: &TcpListener) {
+fn close_backlog(port: &TcpListener) {
     while port.accept().is_ok() {}
 }
 
@@ -207,7 +210,7 @@ fn start_node(
     };
     match Node::new(boot, clock.now()) {
         Err(BootError::Left(node)) if config.options.serve.is_some() => {
-            say(
+            log_line(
                 Level::Info,
                 format_args!("node {node} has left: deleting its data and joining again"),
             );
@@ -242,7 +245,7 @@ fn report_recovery(lane: &RecoveredLane) {
         return;
     }
     let report = &lane.report;
-    say(
+    log_line(
         Level::Info,
         format_args!(
             "recovered shards={} snapshots={} frames={} segments={} last-frame={}",
@@ -254,10 +257,10 @@ fn report_recovery(lane: &RecoveredLane) {
         ),
     );
     for damaged in &report.damage {
-        say(Level::Warning, damaged);
+        log_line(Level::Warning, damaged);
     }
     if let Some(cut) = &report.cut {
-        say(
+        log_line(
             Level::Info,
             format_args!(
                 "truncated the log's incomplete, unacknowledged tail: {} at offset {} ({})",
@@ -286,7 +289,7 @@ fn tls(config: Option<&TlsConfig>) -> String {
 }
 
 /// Logs the node's addresses, its disk, and warnings about its configuration.
-fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, clients: usize) {
+fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, clients: usize) {
     let port = |port| match Ports::number(port) {
         0 => "off".to_owned(),
         number => number.to_string(),
@@ -302,7 +305,7 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
         Some(_) => format!("node {}", config.layout.address(config.me).unwrap_or_default()),
         None => format!("node {} of {}", config.me, config.layout.nodes.len()),
     };
-    say(
+    log_line(
         Level::Info,
         format_args!(
             "{place} at {address} cluster-port={} http-port={} tls={} data={} \
@@ -315,11 +318,11 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
         ),
     );
     for warning in &ports.warnings {
-        say(Level::Warning, warning);
+        log_line(Level::Warning, warning);
     }
     let has_ca = config.tls.as_ref().is_some_and(|tls| tls.nodes_ca.is_some());
     if !address.ip().is_loopback() && !has_ca && config.options.link_secrets.is_empty() {
-        say(
+        log_line(
             Level::Warning,
             format_args!(
                 "links between nodes are not authenticated: anyone reaching port {} can pretend to \
@@ -329,7 +332,7 @@ fn announce(config: &Config, address: SocketAddr, ports: &Ports, probe: &Probe, 
         );
     }
     if !address.ip().is_loopback() && config.options.password.is_none() {
-        say(
+        log_line(
             Level::Warning,
             format_args!(
                 "{} is not a loopback address and no password is given: unless users have been set \
@@ -351,7 +354,8 @@ mod tests {
 
     #[test]
     fn small_disks_have_small_segments() {
-        let on = |disk_bytes| fitting(StorageOptions::default(), disk_bytes).segment_bytes >> 20;
+        let on =
+            |disk_bytes| fit_to_disk(StorageOptions::default(), disk_bytes).segment_bytes >> 20;
         assert_eq!([700 << 20, 2 << 30, 1 << 40, 0].map(on), [4, 8, 16, 4]);
     }
 
@@ -361,9 +365,9 @@ mod tests {
         let address = port.local_addr().expect("the socket is bound");
         let mut early = TcpStream::connect(address).expect("the port is open");
         early.write_all(b"PING\r\n").expect("it is connected");
-        turn_away(&port);
-        let said = early.read(&mut [0; 8]);
-        assert!(!matches!(said, Ok(1..)), "the connection is closed without a reply");
+        close_backlog(&port);
+        let reply = early.read(&mut [0; 8]);
+        assert!(!matches!(reply, Ok(1..)), "the connection is closed without a reply");
         let _late = TcpStream::connect(address).expect("the port is still open");
         port.accept().expect("the late connection is waiting");
     }

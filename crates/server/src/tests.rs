@@ -76,7 +76,7 @@ fn make_file(frames: &mut Frames, disk: &mut FileDisk) {
     if let Some((name, bytes)) = frames.next_file(Instant::now()) {
         let names = disk.list().expect("the directory can be read");
         assert!(!names.iter().any(|there| **there == *name), "the lane did not create the file");
-        let made = disk.create_at_once(&name, bytes).map_err(|error| error.to_string());
+        let made = disk.create_unfilled(&name, bytes).map_err(|error| error.to_string());
         frames.on_file(made).expect("the disk has space");
     }
 }
@@ -86,7 +86,7 @@ fn frames_come_back_however_they_were_written() {
     let poll = Poll::new().expect("a poller");
     let waker = waker(&poll);
     let directory = tempfile::tempdir().expect("a directory for the test");
-    let probe = Probe::look_at(directory.path()).expect("a writable directory");
+    let probe = Probe::measure_disk(directory.path()).expect("a writable directory");
     let slow_disk_micros = 1_000;
     for (name, mode, sync_micros) in [
         ("inline", probe.mode, 0),
@@ -127,28 +127,28 @@ fn chunk(content: &[u8]) -> SnapshotChunk {
 fn a_snapshot_is_written_completed_and_read_by_the_helper() {
     let poll = Poll::new().expect("a poller");
     let directory = tempfile::tempdir().expect("a directory for the test");
-    let mode = Probe::look_at(directory.path()).expect("a writable directory").mode;
+    let mode = Probe::measure_disk(directory.path()).expect("a writable directory").mode;
     let (mut log, _) = recover(directory.path(), mode, 7);
     let helper =
         helper::start("helper thread", FileDisk::new(directory.path(), mode), waker(&poll));
     let helper = helper.expect("a thread");
-    let give = |job| helper.give(job).expect("the thread runs");
+    let enqueue = |job| helper.enqueue(job).expect("the thread runs");
     let answer = || wait_for(|| helper.take().expect("the thread runs"));
 
     let configuration = Configuration { voters: vec![ReplicaId(1)], ..Configuration::default() };
     let meta = SnapshotMeta { index: Index(5), term: Term(1), configuration };
     for complete in [false, true] {
         let (writer, name) = log.snapshot_writer(SHARD, meta.clone());
-        give(Job::Begin { shard: SHARD, writer: Box::new(writer), name, upon: None });
-        give(Job::Append { shard: SHARD, chunk: chunk(&[1; 10_000]) });
+        enqueue(Job::Begin { shard: SHARD, writer: Box::new(writer), name, upon: None });
+        enqueue(Job::Append { shard: SHARD, chunk: chunk(&[1; 10_000]) });
         assert!(matches!(answer(), Answer::Appended { .. }));
         if !complete {
-            give(Job::Abort { shard: SHARD });
+            enqueue(Job::Abort { shard: SHARD });
         }
     }
-    give(Job::Append { shard: SHARD, chunk: chunk(b"second") });
+    enqueue(Job::Append { shard: SHARD, chunk: chunk(b"second") });
     assert!(matches!(answer(), Answer::Appended { .. }));
-    give(Job::Finish { shard: SHARD });
+    enqueue(Job::Finish { shard: SHARD });
     let Answer::Stored(stored) = answer() else { panic!("expected a stored snapshot") };
     let file = stored.file;
     let names: Vec<_> = std::fs::read_dir(directory.path())
@@ -160,13 +160,13 @@ fn a_snapshot_is_written_completed_and_read_by_the_helper() {
 
     let expected = [Some(chunk(&[1; 10_000])), Some(chunk(b"second")), None];
     for (number, expected) in (0..).zip(expected) {
-        give(Job::Read { file: Box::new(file.clone()), number });
+        enqueue(Job::Read { file: Box::new(file.clone()), number });
         let Answer::Chunk { result, .. } = answer() else { panic!("expected a chunk") };
         let digest = file.digest;
         assert_eq!(result, Ok(ReadChunk { digest, chunks: 2, chunk: expected }));
     }
     let gone = SnapshotFile { name: "gone.snap".to_owned(), ..file };
-    give(Job::Read { file: Box::new(gone), number: 0 });
+    enqueue(Job::Read { file: Box::new(gone), number: 0 });
     let Answer::Chunk { result, .. } = answer() else { panic!("expected a chunk") };
     assert!(result.expect_err("there is no such file").contains("gone.snap"));
 }

@@ -25,13 +25,13 @@ use crate::disk::FileDisk;
 use crate::frames::Frames;
 use crate::probe::WriteMode;
 use crate::tests::batch;
-use crate::watch::{STUCK_LOOKS, Watchdog, Watched};
+use crate::watch::{STUCK_CHECKS, SharedState, Watchdog};
 use crate::worker::{Wake, Worker, to_lane};
 
 /// The number of schedules for each scheduler: depth-first, random and PCT.
-const ORDERS: usize = 4_000;
+const SCHEDULES: usize = 4_000;
 /// The number of schedules for scenarios that write files.
-const ORDERS_OF_FILES: usize = 150;
+const FILE_SCHEDULES: usize = 150;
 /// The log needs more stack than Shuttle's default.
 const STACK_BYTES: usize = 1 << 20;
 /// The bug depth for the PCT scheduler.
@@ -45,12 +45,12 @@ fn run(scheduler: impl Scheduler + 'static, scene: fn()) {
 }
 
 /// Runs a scenario under many schedules.
-fn in_many_orders(scene: fn()) {
-    run(DfsScheduler::new(Some(ORDERS), false), scene);
-    in_drawn_orders(ORDERS, scene);
+fn run_many_schedules(scene: fn()) {
+    run(DfsScheduler::new(Some(SCHEDULES), false), scene);
+    run_random_schedules(SCHEDULES, scene);
 }
 
-fn in_drawn_orders(orders: usize, scene: fn()) {
+fn run_random_schedules(orders: usize, scene: fn()) {
     run(RandomScheduler::new_from_seed(7, orders), scene);
     run(PctScheduler::new_from_seed(7, DEPTH, orders), scene);
 }
@@ -58,31 +58,31 @@ fn in_drawn_orders(orders: usize, scene: fn()) {
 /// The waker of a test lane, which sleeps on it as a real lane does on its sockets. A wake ends the
 /// current or the next sleep, and repeated wakes coalesce.
 #[derive(Debug, Default)]
-struct Bell {
-    rung: Mutex<bool>,
-    ringing: Condvar,
+struct TestWaker {
+    woken: Mutex<bool>,
+    condvar: Condvar,
 }
 
-impl Bell {
+impl TestWaker {
     fn sleep(&self) {
-        let mut rung = self.rung.lock().expect("the lock is not poisoned");
-        while !std::mem::take(&mut *rung) {
-            rung = self.ringing.wait(rung).expect("the lock is not poisoned");
+        let mut woken = self.woken.lock().expect("the lock is not poisoned");
+        while !std::mem::take(&mut *woken) {
+            woken = self.condvar.wait(woken).expect("the lock is not poisoned");
         }
     }
 }
 
-impl Wake for Bell {
+impl Wake for TestWaker {
     fn wake(&self) {
-        *self.rung.lock().expect("the lock is not poisoned") = true;
-        self.ringing.notify_one();
+        *self.woken.lock().expect("the lock is not poisoned") = true;
+        self.condvar.notify_one();
     }
 }
 
 /// A guard that wakes a test lane when dropped.
-struct RingsAtItsEnd(Arc<Bell>);
+struct WakeOnDrop(Arc<TestWaker>);
 
-impl Drop for RingsAtItsEnd {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.wake();
     }
@@ -90,16 +90,16 @@ impl Drop for RingsAtItsEnd {
 
 #[test]
 fn a_lane_sees_every_answer_in_order() {
-    in_many_orders(|| {
-        let bell = Arc::new(Bell::default());
+    run_many_schedules(|| {
+        let wakeup = Arc::new(TestWaker::default());
         let halves = |job: u64| (job.is_multiple_of(2)).then_some(job / 2);
-        let worker = Worker::start("worker", bell.clone(), halves).expect("a thread");
+        let worker = Worker::start("worker", wakeup.clone(), halves).expect("a thread");
         for job in 0..5 {
-            worker.give(job).expect("the worker runs");
+            worker.enqueue(job).expect("the worker runs");
         }
         let mut seen = Vec::new();
         while seen.len() < 3 {
-            bell.sleep();
+            wakeup.sleep();
             while let Some(answer) = worker.take().expect("the worker runs") {
                 seen.push(answer);
             }
@@ -110,16 +110,16 @@ fn a_lane_sees_every_answer_in_order() {
 
 #[test]
 fn a_worker_ends_with_its_lane() {
-    in_many_orders(|| {
-        let (bell, ended) = (Arc::new(Bell::default()), Arc::new(Bell::default()));
-        let rings = RingsAtItsEnd(Arc::clone(&ended));
+    run_many_schedules(|| {
+        let (wakeup, ended) = (Arc::new(TestWaker::default()), Arc::new(TestWaker::default()));
+        let wake_on_drop = WakeOnDrop(Arc::clone(&ended));
         let same = move |job: u64| {
-            let _alive = &rings;
+            let _alive = &wake_on_drop;
             Some(job)
         };
-        let worker = Worker::start("worker", bell.clone(), same).expect("a thread");
-        worker.give(1).expect("the worker runs");
-        worker.give(2).expect("the worker runs");
+        let worker = Worker::start("worker", wakeup.clone(), same).expect("a thread");
+        worker.enqueue(1).expect("the worker runs");
+        worker.enqueue(2).expect("the worker runs");
         assert_eq!(worker.wait().expect("the worker runs"), 1);
         drop(worker);
         ended.sleep();
@@ -127,46 +127,46 @@ fn a_worker_ends_with_its_lane() {
 }
 
 #[test]
-fn a_lane_hears_all_who_share_its_bell() {
-    in_many_orders(|| {
-        let bell = Arc::new(Bell::default());
-        let (sender, messages) = to_lane(bell.clone());
-        let worker = Worker::start("worker", bell.clone(), Some).expect("a thread");
-        worker.give(9).expect("the worker runs");
+fn a_lane_receives_from_all_senders_that_share_its_waker() {
+    run_many_schedules(|| {
+        let wakeup = Arc::new(TestWaker::default());
+        let (sender, messages) = to_lane(wakeup.clone());
+        let worker = Worker::start("worker", wakeup.clone(), Some).expect("a thread");
+        worker.enqueue(9).expect("the worker runs");
         for name in [0, 10] {
             let sender = sender.clone();
             thread::spawn(move || (1..=2).for_each(|n| sender.send(name + n).expect("sent")));
         }
-        let (mut heard, mut answered) = (Vec::new(), None);
-        while heard.len() < 4 || answered.is_none() {
-            bell.sleep();
-            heard.extend(messages.try_iter());
+        let (mut received, mut answered) = (Vec::new(), None);
+        while received.len() < 4 || answered.is_none() {
+            wakeup.sleep();
+            received.extend(messages.try_iter());
             answered = answered.or(worker.take().expect("the worker runs"));
         }
-        let of = |low| heard.iter().copied().filter(move |n| (low..low + 3).contains(n));
-        assert!(of(1).eq([1, 2]) && of(11).eq([11, 12]), "each in its order: {heard:?}");
+        let of = |low| received.iter().copied().filter(move |n| (low..low + 3).contains(n));
+        assert!(of(1).eq([1, 2]) && of(11).eq([11, 12]), "each in its order: {received:?}");
         assert_eq!(answered, Some(9));
     });
 }
 
 #[test]
-fn a_stop_is_heard_by_a_lane_that_sleeps() {
-    in_many_orders(|| {
-        let (bell, watched) = (Arc::new(Bell::default()), Arc::new(Watched::default()));
-        let (waker, asked) = (bell.clone(), Arc::clone(&watched));
+fn a_stop_request_wakes_a_sleeping_lane() {
+    run_many_schedules(|| {
+        let (wakeup, shared) = (Arc::new(TestWaker::default()), Arc::new(SharedState::default()));
+        let (waker, asked) = (wakeup.clone(), Arc::clone(&shared));
         thread::spawn(move || asked.stop(&*waker));
-        while !watched.is_stopping() {
-            bell.sleep();
+        while !shared.is_stopping() {
+            wakeup.sleep();
         }
     });
 }
 
 #[test]
 fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
-    in_many_orders(|| {
-        let watched = Arc::new(Watched::default());
-        let mut watchdog = Watchdog::new(Arc::clone(&watched));
-        let (lane, (turned, turns)) = (Arc::clone(&watched), channel());
+    run_many_schedules(|| {
+        let shared = Arc::new(SharedState::default());
+        let mut watchdog = Watchdog::new(Arc::clone(&shared));
+        let (lane, (turned, turns)) = (Arc::clone(&shared), channel());
         thread::spawn(move || {
             for _ in 0..2 {
                 lane.count_turn();
@@ -174,18 +174,18 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
             }
         });
         // Under any schedule, a lane that has turned since the previous check is not stuck.
-        for _ in 1..STUCK_LOOKS {
-            assert!(!watchdog.finds_it_stuck());
+        for _ in 1..STUCK_CHECKS {
+            assert!(!watchdog.check_stuck());
         }
-        let alive = Arc::clone(&watched);
+        let alive = Arc::clone(&shared);
         let probe = thread::spawn(move || alive.is_alive());
         assert!(probe.join().expect("no panic"), "one check short of stuck");
         turns.iter().for_each(drop);
-        watched.count_turn();
-        assert!(!watchdog.finds_it_stuck());
-        let stuck = (0..=STUCK_LOOKS).find(|_| watchdog.finds_it_stuck());
-        assert_eq!(stuck, Some(STUCK_LOOKS), "the lane has turned for the last time");
-        assert!(!watched.is_alive());
+        shared.count_turn();
+        assert!(!watchdog.check_stuck());
+        let stuck = (0..=STUCK_CHECKS).find(|_| watchdog.check_stuck());
+        assert_eq!(stuck, Some(STUCK_CHECKS), "the lane has turned for the last time");
+        assert!(!shared.is_alive());
     });
 }
 
@@ -204,8 +204,8 @@ fn frames_come_in_order(sync_micros: u64) {
         let mut disk = FileDisk::new(path, WriteMode::WriteThenSync);
         let options = Options { segment_bytes: 64 << 10, ..Options::default() };
         let (log, _) = Log::recover(&mut disk, options, 7).expect("a blank directory is fine");
-        let bell = Arc::new(Bell::default());
-        let mut frames = Frames::new(log, disk, sync_micros, bell.clone()).expect("a thread");
+        let wakeup = Arc::new(TestWaker::default());
+        let mut frames = Frames::new(log, disk, sync_micros, wakeup.clone()).expect("a thread");
         let mut written = Vec::new();
         for sequence in 1..=5 {
             frames.append(&batch(sequence)).expect("the disk has space");
@@ -214,7 +214,7 @@ fn frames_come_in_order(sync_micros: u64) {
             written.extend(std::iter::from_fn(|| frames.next_written()));
         }
         while written.len() < 5 {
-            bell.sleep();
+            wakeup.sleep();
             frames.collect().expect("the disk has space");
             written.extend(std::iter::from_fn(|| frames.next_written()));
         }
@@ -225,30 +225,30 @@ fn frames_come_in_order(sync_micros: u64) {
 
 #[test]
 fn frames_of_the_writer_thread_come_in_order() {
-    in_drawn_orders(ORDERS_OF_FILES, || frames_come_in_order(1_000));
+    run_random_schedules(FILE_SCHEDULES, || frames_come_in_order(1_000));
 }
 
 /// After the first frame the disk counts as fast, so the lane would write inline. It must not while
 /// the writer thread has a frame.
 #[test]
 fn frames_of_the_lane_wait_for_those_of_the_writer() {
-    in_drawn_orders(ORDERS_OF_FILES, || frames_come_in_order(155));
+    run_random_schedules(FILE_SCHEDULES, || frames_come_in_order(155));
 }
 
 /// Shows that these tests can fail: a wake that precedes its message is detected as lost.
 #[test]
 #[should_panic(expected = "deadlock")]
 fn a_wake_that_comes_too_early_is_noticed() {
-    in_many_orders(|| {
-        let (bell, said) = (Arc::new(Bell::default()), Arc::new(AtomicU64::new(0)));
-        let (waker, speaks) = (Arc::clone(&bell), Arc::clone(&said));
+    run_many_schedules(|| {
+        let (wakeup, flag) = (Arc::new(TestWaker::default()), Arc::new(AtomicU64::new(0)));
+        let (waker, setter) = (Arc::clone(&wakeup), Arc::clone(&flag));
         thread::spawn(move || {
             waker.wake();
             thread::yield_now();
-            speaks.store(1, Ordering::SeqCst);
+            setter.store(1, Ordering::SeqCst);
         });
-        while said.load(Ordering::SeqCst) == 0 {
-            bell.sleep();
+        while flag.load(Ordering::SeqCst) == 0 {
+            wakeup.sleep();
         }
     });
 }

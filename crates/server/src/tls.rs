@@ -23,7 +23,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::config::ServerError;
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::sync::{Mutex, thread};
 use crate::worker::spawn;
 
@@ -35,7 +35,7 @@ pub use trial::Authority;
 
 /// The interval between checks of the files. Changed files are reloaded once two checks agree,
 /// since a certificate and its key are written one after the other.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// A node's TLS configuration. All files are in the PEM format.
 #[derive(Clone, Debug)]
@@ -62,33 +62,33 @@ impl TlsConfig {
     }
 
     /// Returns a value that changes when any of the files does; `None` while a file is missing.
-    fn stamp(&self) -> Option<Stamp> {
-        let stamp = |file| {
+    fn versions(&self) -> Option<FileVersions> {
+        let versions = |file| {
             let about = std::fs::metadata(file).ok()?;
             Some((about.ino(), about.size(), about.mtime(), about.mtime_nsec()))
         };
-        self.files().map(stamp).collect()
+        self.files().map(versions).collect()
     }
 }
 
 /// The inode, size and modification time of each file.
-type Stamp = Vec<(u64, u64, i64, i64)>;
+type FileVersions = Vec<(u64, u64, i64, i64)>;
 
 /// Decides when to reload the files.
 #[derive(Debug)]
 struct Watch {
     /// The state of the files when they were last read.
-    read: Option<Stamp>,
+    read: Option<FileVersions>,
     /// The state of the files at the last check.
-    seen: Option<Stamp>,
+    seen: Option<FileVersions>,
 }
 
 impl Watch {
     /// Records a check, and returns whether to reload. Missing files are expected to reappear.
-    fn is_due(&mut self, now: Option<Stamp>) -> bool {
-        let rests = now.is_some() && now == self.seen;
+    fn is_due(&mut self, now: Option<FileVersions>) -> bool {
+        let is_stable = now.is_some() && now == self.seen;
         self.seen = now;
-        let due = rests && self.seen != self.read;
+        let due = is_stable && self.seen != self.read;
         if due {
             self.read.clone_from(&self.seen);
         }
@@ -101,14 +101,14 @@ impl Watch {
 pub(crate) struct Tls {
     config: TlsConfig,
     /// The state of the files when they were first read.
-    first: Option<Stamp>,
+    first: Option<FileVersions>,
     current: Mutex<Arc<Certificates>>,
 }
 
 impl Tls {
     /// Reads the files.
     pub(crate) fn read(config: TlsConfig) -> Result<Self, ServerError> {
-        let first = config.stamp();
+        let first = config.versions();
         let current = Certificates::read(&config).map_err(ServerError::Tls)?;
         Ok(Self { config, first, current: Mutex::new(Arc::new(current)) })
     }
@@ -124,18 +124,18 @@ impl Tls {
         let mut watch = Watch { read: self.first.clone(), seen: None };
         spawn("certificates", move || {
             loop {
-                thread::sleep(LOOK_EVERY);
-                if watch.is_due(tls.config.stamp()) {
-                    tls.read_again();
+                thread::sleep(CHECK_EVERY);
+                if watch.is_due(tls.config.versions()) {
+                    tls.reload();
                 }
             }
         })
     }
 
     /// Reloads the files, unless they are inconsistent or only the new certificate has expired.
-    fn read_again(&self) {
+    fn reload(&self) {
         match Certificates::read(&self.config) {
-            Ok(new) if new.has_expired() && !self.current().has_expired() => say(
+            Ok(new) if new.has_expired() && !self.current().has_expired() => log_line(
                 Level::Warning,
                 format_args!(
                     "the certificate {} has expired: replace it; new connections get the \
@@ -146,9 +146,12 @@ impl Tls {
             Ok(new) => {
                 *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
                 let file = self.config.certificate.display();
-                say(Level::Info, format_args!("new connections get the new certificate {file}"));
+                log_line(
+                    Level::Info,
+                    format_args!("new connections get the new certificate {file}"),
+                );
             }
-            Err(reason) => say(
+            Err(reason) => log_line(
                 Level::Warning,
                 format_args!("{reason}; new connections get the previous certificates"),
             ),
@@ -161,7 +164,7 @@ impl Tls {
     }
 
     /// Whether links between nodes use TLS.
-    pub(crate) fn covers_links(&self) -> bool {
+    pub(crate) fn encrypts_links(&self) -> bool {
         self.config.nodes_ca.is_some()
     }
 

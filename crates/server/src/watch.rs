@@ -6,18 +6,18 @@ use std::time::Duration;
 use flotilla_node::{Durations, Figures, Status, Users};
 
 use crate::config::ServerError;
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::sync::thread;
 use crate::worker::{Wake, spawn};
 
 /// A lane that has run no turn for this many checks, one per second, is stuck.
-pub(crate) const STUCK_LOOKS: u64 = 30;
+pub(crate) const STUCK_CHECKS: u64 = 30;
 /// A lane that has run no turn for this many checks is unresponsive.
-const HUNG_LOOKS: u64 = 3;
+const UNRESPONSIVE_CHECKS: u64 = 3;
 /// The interval between checks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The size of a block that the allocator maps separately from the system, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The number of blocks freed in a row. Each free makes the allocator scan at most a quarter of its
@@ -26,7 +26,7 @@ const BLOCKS: usize = 5;
 
 /// The status and metrics that a lane publishes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct Report {
     /// The node's view of itself and the cluster.
     pub(crate) status: Status,
     /// The node's counters.
@@ -41,18 +41,18 @@ pub(crate) struct Said {
 
 /// The state shared by a lane and the threads that watch the lane.
 #[derive(Debug, Default)]
-pub(crate) struct Watched {
+pub(crate) struct SharedState {
     turns: AtomicU64,
-    idle_looks: AtomicU64,
+    idle_checks: AtomicU64,
     stopping: AtomicBool,
-    hurrying: AtomicBool,
+    stop_forced: AtomicBool,
     ended: AtomicBool,
     /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
-    said: Mutex<Option<Said>>,
+    report: Mutex<Option<Report>>,
 }
 
-impl Watched {
+impl SharedState {
     /// Counts a turn of the lane.
     pub(crate) fn count_turn(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
@@ -60,12 +60,12 @@ impl Watched {
 
     /// Whether the lane has run a turn within the last 30 seconds.
     pub(crate) fn is_alive(&self) -> bool {
-        self.idle_looks.load(Ordering::Relaxed) < STUCK_LOOKS
+        self.idle_checks.load(Ordering::Relaxed) < STUCK_CHECKS
     }
 
     /// Whether the lane has run a turn within the last few seconds, as even an idle lane does.
-    pub(crate) fn is_turning(&self) -> bool {
-        self.idle_looks.load(Ordering::Relaxed) < HUNG_LOOKS
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.idle_checks.load(Ordering::Relaxed) < UNRESPONSIVE_CHECKS
     }
 
     /// Requests a stop, and wakes the lane.
@@ -80,13 +80,13 @@ impl Watched {
     }
 
     /// Makes the lane stop without waiting for other nodes.
-    pub(crate) fn hurry(&self) {
-        self.hurrying.store(true, Ordering::Relaxed);
+    pub(crate) fn force_stop(&self) {
+        self.stop_forced.store(true, Ordering::Relaxed);
     }
 
     /// Whether the lane is to stop without waiting for other nodes.
-    pub(crate) fn is_hurrying(&self) -> bool {
-        self.hurrying.load(Ordering::Relaxed)
+    pub(crate) fn is_stop_forced(&self) -> bool {
+        self.stop_forced.load(Ordering::Relaxed)
     }
 
     /// Records that the lane has ended, so that the watchdog ends too.
@@ -105,42 +105,42 @@ impl Watched {
     }
 
     /// Publishes the lane's status and metrics.
-    pub(crate) fn publish(&self, said: Said) {
-        *self.said.lock().unwrap_or_else(PoisonError::into_inner) = Some(said);
+    pub(crate) fn publish(&self, report: Report) {
+        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
     }
 
     /// Returns the last published status and metrics.
-    pub(crate) fn said(&self) -> Option<Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn report(&self) -> Option<Report> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the last published status of the node.
     pub(crate) fn status(&self) -> Option<Status> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.as_ref().map(|said| said.status.clone())
+        let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        report.as_ref().map(|report| report.status.clone())
     }
 
     /// Returns the last published users.
     pub(crate) fn users(&self) -> Option<Arc<Users>> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.as_ref().map(|said| Arc::clone(&said.users))
+        let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        report.as_ref().map(|report| Arc::clone(&report.users))
     }
 }
 
 /// Starts a thread that ends the process when the lane is stuck: a dead node is better than a node
 /// that keeps its connections and never replies. The thread counts checks, not time, since a
 /// process that was suspended and resumed is not stuck. The thread also releases freed memory.
-pub(crate) fn start_watchdog(watched: &Arc<Watched>) -> Result<(), ServerError> {
-    let mut watchdog = Watchdog::new(Arc::clone(watched));
+pub(crate) fn start_watchdog(shared: &Arc<SharedState>) -> Result<(), ServerError> {
+    let mut watchdog = Watchdog::new(Arc::clone(shared));
     let watch = move || {
         loop {
-            thread::sleep(LOOK_EVERY);
-            if watchdog.watched.ended.load(Ordering::Relaxed) {
+            thread::sleep(CHECK_EVERY);
+            if watchdog.shared.ended.load(Ordering::Relaxed) {
                 return;
             }
             return_freed_memory();
-            if watchdog.finds_it_stuck() {
-                say(Level::Error, "the event loop has been stuck for 30 seconds: exiting");
+            if watchdog.check_stuck() {
+                log_line(Level::Error, "the event loop has been stuck for 30 seconds: exiting");
                 std::process::exit(1);
             }
         }
@@ -161,24 +161,24 @@ fn return_freed_memory() {
 /// Checks periodically that a lane makes progress.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     /// The lane's turn count at the last check.
     seen: u64,
 }
 
 impl Watchdog {
     /// Creates a watchdog that has not checked yet.
-    pub(crate) fn new(watched: Arc<Watched>) -> Self {
-        Self { watched, seen: 0 }
+    pub(crate) fn new(shared: Arc<SharedState>) -> Self {
+        Self { shared, seen: 0 }
     }
 
     /// Runs one check. Returns whether the lane has run no turn for too many checks.
-    pub(crate) fn finds_it_stuck(&mut self) -> bool {
-        let turns = self.watched.turns.load(Ordering::Relaxed);
-        let looks = self.watched.idle_looks.load(Ordering::Relaxed);
-        let idle = if turns == self.seen { looks + 1 } else { 0 };
-        self.watched.idle_looks.store(idle, Ordering::Relaxed);
+    pub(crate) fn check_stuck(&mut self) -> bool {
+        let turns = self.shared.turns.load(Ordering::Relaxed);
+        let checks = self.shared.idle_checks.load(Ordering::Relaxed);
+        let idle = if turns == self.seen { checks + 1 } else { 0 };
+        self.shared.idle_checks.store(idle, Ordering::Relaxed);
         self.seen = turns;
-        idle > STUCK_LOOKS
+        idle > STUCK_CHECKS
     }
 }

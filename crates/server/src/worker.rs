@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::config::ServerError;
-use crate::console::in_the_same_name;
+use crate::console::inherit_node_label;
 use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::sync::thread;
 
@@ -88,7 +88,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
     }
 
     /// Queues a job.
-    pub(crate) fn give(&self, job: J) -> Result<(), ServerError> {
+    pub(crate) fn enqueue(&self, job: J) -> Result<(), ServerError> {
         self.jobs.send(job).map_err(|_| self.gone())
     }
 
@@ -116,7 +116,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ServerError> {
     thread::Builder::new()
         .name(name.to_owned())
-        .spawn(in_the_same_name(run))
+        .spawn(inherit_node_label(run))
         .map(drop)
         .map_err(ServerError::system("can't start a thread"))
 }

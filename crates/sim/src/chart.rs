@@ -92,7 +92,9 @@ fn is_idle(what: &str) -> bool {
     let words = message.split(' ').skip(2);
     let mut words = words.filter(|word| !word.is_empty());
     words.all(|word| {
-        word.contains("Heartbeat(") || word.contains(":Matched(") || word.starts_with("Claims(")
+        word.contains("Heartbeat(")
+            || word.contains(":Matched(")
+            || word.starts_with("Announcement(")
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_node::Face;
+use flotilla_node::PortKind;
 
 use crate::history::{KeyState, OperationId};
 use crate::queue::Micros;
@@ -11,7 +11,7 @@ use crate::workload::Command;
 /// A client.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) face: Face,
+    pub(crate) port_kind: PortKind,
     /// The machine it dials.
     pub(crate) home: usize,
     pub(crate) link: Link,
@@ -65,9 +65,9 @@ pub(crate) struct Pending {
 
 impl Client {
     /// A client of one face of a machine.
-    pub(crate) fn new(face: Face, home: usize) -> Self {
+    pub(crate) fn new(port_kind: PortKind, home: usize) -> Self {
         Self {
-            face,
+            port_kind,
             home,
             link: Link::None,
             dials: 0,
@@ -85,7 +85,7 @@ impl Client {
     /// A client that asks a machine what its script says, and nothing else; any error is a failure
     /// of the run.
     pub(crate) fn auditor(home: usize) -> Self {
-        Self { improvises: false, strict: true, ..Self::new(Face::Plain, home) }
+        Self { improvises: false, strict: true, ..Self::new(PortKind::Plain, home) }
     }
 
     /// Whether there is nothing that it waits for or is to ask.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use flotilla_node::{ConnId, DiskSpace, Event, Face, Inspection, Node, Output, ReadChunk};
+use flotilla_node::{ConnId, DiskSpace, Event, Inspection, Node, Output, PortKind, ReadChunk};
 use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
 use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
@@ -298,7 +298,7 @@ pub(crate) struct Frame {
 /// An event that waits for the next turn.
 #[derive(Debug)]
 pub(crate) enum Incoming {
-    Accepted { conn: ConnId, face: Face, remote: String, local: String },
+    Accepted { conn: ConnId, port_kind: PortKind, remote: String, local: String },
     Dialed { conn: ConnId, connected: bool },
     Received { conn: ConnId, bytes: Vec<u8> },
     Closed { conn: ConnId },
@@ -307,11 +307,11 @@ pub(crate) enum Incoming {
     Written { sequence: u64, durable_through: u64 },
     Damaged { shard: ShardId, indexes: Vec<Index> },
     SnapshotDamaged { shard: ShardId, index: Index },
-    SnapshotKept { shard: ShardId, index: Index, slots: Vec<(Slot, Slot)> },
+    SnapshotReused { shard: ShardId, index: Index, slots: Vec<(Slot, Slot)> },
     SnapshotAppended { shard: ShardId },
     SnapshotStored { shard: ShardId, index: Index },
     SnapshotFailed { shard: ShardId },
-    Room { lacks: bool },
+    DiskFull { is_full: bool },
     Disk(DiskSpace),
     SnapshotChunk { shard: ShardId, index: Index, number: u32, result: Result<ReadChunk, String> },
 }
@@ -324,8 +324,8 @@ impl Incoming {
                 take(Event::Received { conn, bytes: &bytes });
                 return bytes;
             }
-            Self::Accepted { conn, face, remote, local } => {
-                take(Event::Accepted { conn, face, remote, local });
+            Self::Accepted { conn, port_kind, remote, local } => {
+                take(Event::Accepted { conn, port_kind, remote, local });
             }
             Self::Dialed { conn, connected } => take(Event::Dialed { conn, connected }),
             Self::Closed { conn } => take(Event::Closed { conn }),
@@ -334,15 +334,15 @@ impl Incoming {
             Self::Written { sequence, durable_through } => {
                 take(Event::Written { sequence, durable_through });
             }
-            Self::SnapshotKept { shard, index, slots } => {
-                take(Event::SnapshotKept { shard, index, slots });
+            Self::SnapshotReused { shard, index, slots } => {
+                take(Event::SnapshotReused { shard, index, slots });
             }
             Self::Damaged { shard, indexes } => take(Event::Damaged { shard, indexes }),
             Self::SnapshotDamaged { shard, index } => take(Event::SnapshotDamaged { shard, index }),
             Self::SnapshotAppended { shard } => take(Event::SnapshotAppended { shard }),
             Self::SnapshotStored { shard, index } => take(Event::SnapshotStored { shard, index }),
             Self::SnapshotFailed { shard } => take(Event::SnapshotFailed { shard }),
-            Self::Room { lacks } => take(Event::Room { lacks }),
+            Self::DiskFull { is_full } => take(Event::DiskFull { is_full }),
             Self::Disk(space) => take(Event::Disk(space)),
             Self::SnapshotChunk { shard, index, number, result } => {
                 take(Event::SnapshotChunk { shard, index, number, result });

@@ -1,4 +1,8 @@
 //! The one source of chance of a run: xoshiro256** seeded by splitmix64 [Blackman and Vigna, 2018].
+//!
+//! Recorded seeds and golden scripts depend on this exact sequence.
+
+use flotilla_raft::SplitMix64;
 
 /// Numbers that look random; the sequence of them is a function of the seed.
 #[derive(Clone, Debug)]
@@ -9,15 +13,8 @@ pub struct Random {
 impl Random {
     /// The sequence of `seed`.
     pub fn new(seed: u64) -> Self {
-        let mut at = seed;
-        let mut word = || {
-            at = at.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut mixed = at;
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            mixed ^ (mixed >> 31)
-        };
-        Self { state: [word(), word(), word(), word()] }
+        let mut seeder = SplitMix64::new(seed);
+        Self { state: std::array::from_fn(|_| seeder.draw()) }
     }
 
     /// The next number.

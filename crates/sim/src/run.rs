@@ -181,7 +181,8 @@ impl World {
         self.await_answers(0, self.now() + ANSWERED_WITHIN - GRACE)?;
         self.check_times(&out)?;
         // A node gives up what its client has left by a clock that may be slow.
-        let hold = self.config.node.hold_ms * (1_000 + self.config.drift_ppm * 2 / 1_000);
+        let hold =
+            self.config.node.request_timeout_ms * (1_000 + self.config.drift_ppm * 2 / 1_000);
         let mut quiet = (repair + hold).max(ended) + SECOND;
         if self.config.workload.expiring_percent > 0 {
             quiet = quiet.max(ended + LIVES_MAX + 2 * self.config.wall_error_ms() * 1_000);
@@ -286,7 +287,7 @@ impl World {
 
     fn all_settled(&self) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        processes.all(|process| process.node.is_settled() != Some(false))
+        processes.all(|process| process.node.has_all_memberships() != Some(false))
     }
 
     /// Every key once more, through some node.

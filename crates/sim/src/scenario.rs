@@ -124,7 +124,7 @@ pub fn family(name: &str, seed: u64) -> Config {
         }
         // Snapshots of them take longer, and a follower whose log is full takes no entries until it
         // has made one: slow disks need longer for that than the shortest time of some runs.
-        config.node.hold_ms = config.node.hold_ms.max(COLLECTIONS_HOLD_MS);
+        config.node.request_timeout_ms = config.node.request_timeout_ms.max(COLLECTIONS_HOLD_MS);
         config.workload.has_workers |= seed >= WORKERS_FROM;
         if seed >= SCRIPTS_FROM {
             config.workload.scripts_percent = 20;
@@ -236,7 +236,7 @@ fn usual(random: &mut Random) -> (Config, Mix) {
     let mut node = flotilla_node::Options {
         election_timeout_ms,
         heartbeat_ms: election_timeout_ms / 4,
-        hold_ms: random.between(500, 3_000),
+        request_timeout_ms: random.between(500, 3_000),
         idle_entry_ms: 1_000,
         max_unread_bytes: 64 << 10,
         snapshot_log_bytes: if random.chance(40) { random.between(16, 128) << 10 } else { 1 << 20 },
@@ -547,8 +547,8 @@ fn one_victim(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.disk_latency = *random.pick(&[50, 150, 400]);
     config.node.election_timeout_ms = random.between(200, 300);
     config.node.heartbeat_ms = 40;
-    config.node.home_ms = *random.pick(&[300, 1_000]);
-    config.node.hold_ms = 3_000;
+    config.node.preferred_leader_delay_ms = *random.pick(&[300, 1_000]);
+    config.node.request_timeout_ms = 3_000;
     config.node.snapshot_log_bytes = *random.pick(&[12 << 10, 64 << 10, 1 << 20]);
     config.workload.rest = 20 * MILLI;
     config.lasts_max = random.between(100, 1_500) * MILLI;
@@ -657,7 +657,7 @@ fn streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     // Much is asked before what was asked first is durable.
     config.latency = *random.pick(&[100, 500, 2_000]);
     config.disk_latency = *random.pick(&[500, 3_000, 12_000]);
-    config.node.hold_ms = random.between(250, 900);
+    config.node.request_timeout_ms = random.between(250, 900);
     config.workload.plain_clients = random.between(4, 7) as usize;
     config.workload.pipeline_max = 8;
     config.workload.eager_percent = random.between(30, 80);
@@ -711,7 +711,7 @@ fn sectors(config: &mut Config, mix: &mut Mix) {
     config.layout = local(3, 2, 3);
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 30;
-    config.node.hold_ms = 3_000;
+    config.node.request_timeout_ms = 3_000;
     config.node.snapshot_log_bytes = 12 << 10;
     config.storage.segment_bytes = 32 << 10;
     config.storage.max_segments = 4;

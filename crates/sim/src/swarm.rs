@@ -44,7 +44,7 @@ pub(crate) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
         mix.weights.push((Fault::TornTransfer, 1 << random.below(3)));
     }
     config.node.reserve_micros = *random.pick(&[0, 2_000, 10_000, 10_000]);
-    config.node.home_ms = *random.pick(&[300, 2_000, 10_000]);
+    config.node.preferred_leader_delay_ms = *random.pick(&[300, 2_000, 10_000]);
     config.node.idle_entry_ms = *random.apart().pick(&[500, 1_000, 3_000]);
     config.turn_delay = *random.pick(&[60, 60, 1_000, 3_000]);
     config.workload.together = random.chance(50);
@@ -64,7 +64,7 @@ fn times(config: &mut Config, random: &mut Random) {
     config.drift_ppm = *random.pick(&[0, 200, 200, 200_000]);
     config.node.election_timeout_ms = *random.pick(&[120, 250, 400, 400]);
     config.node.heartbeat_ms = config.node.election_timeout_ms / *random.pick(&[3, 4, 10]);
-    config.node.hold_ms = *random.pick(&[300, 1_000, 3_000]);
+    config.node.request_timeout_ms = *random.pick(&[300, 1_000, 3_000]);
 }
 
 fn sizes(config: &mut Config, random: &mut Random) {

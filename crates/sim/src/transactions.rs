@@ -40,7 +40,7 @@ pub(crate) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 pub(crate) fn locks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
     contention(config, random);
-    config.node.hold_ms = 3_000;
+    config.node.request_timeout_ms = 3_000;
     config.workload.expiring_percent = 0;
     config.latency = random.between(100, 400);
     config.disk_latency = random.between(50, 400);

@@ -7,7 +7,7 @@ mod scrub;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use flotilla_raft::{Entry, Index, SnapshotMeta, Write};
+use flotilla_raft::{Entry, Index, SnapshotMeta, SplitMix64, Write};
 use flotilla_shard::ShardId;
 
 use crate::buffer::AlignedBuffer;
@@ -110,26 +110,11 @@ struct Floors {
     attested: u64,
 }
 
-/// Numbers that look random; the sequence of them is a function of the seed [Steele et al., 2014].
-#[derive(Clone, Debug)]
-pub(crate) struct SplitMix(pub(crate) u64);
-
-impl SplitMix {
-    /// The next number, never 0.
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)).max(1)
-    }
-}
-
 /// The log that all shards of one lane share.
 #[derive(Clone, Debug)]
 pub struct Log {
     options: Options,
-    random: SplitMix,
+    random: SplitMix64,
     shards: BTreeMap<ShardId, ShardLog>,
     node_state: Option<Vec<u8>>,
     /// A newer one may have been lost.
@@ -166,7 +151,7 @@ pub struct Log {
 
 /// What recovery hands to a log.
 pub(crate) struct Parts {
-    pub(crate) random: SplitMix,
+    pub(crate) random: SplitMix64,
     pub(crate) shards: BTreeMap<ShardId, ShardLog>,
     pub(crate) node_state: Option<Vec<u8>>,
     pub(crate) incomplete: bool,
@@ -379,7 +364,7 @@ impl Log {
         shard: ShardId,
         meta: SnapshotMeta,
     ) -> (SnapshotWriter, String) {
-        SnapshotWriter::new(shard, meta, self.random.next())
+        SnapshotWriter::new(shard, meta, self.random.draw().max(1))
     }
 
     /// The newest snapshot of a shard, if it is the one at index `since` and can be read, for

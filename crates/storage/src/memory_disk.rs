@@ -8,8 +8,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::SplitMix64;
+
 use crate::disk::{Disk, DiskError};
-use crate::log::SplitMix;
 
 const SECTOR: u64 = 512;
 /// What is kept in one piece of memory, bytes.
@@ -94,13 +95,13 @@ impl MemoryDisk {
 
     /// Loses a random part, chosen by `seed`, of everything that was not synced.
     pub fn crash(&mut self, seed: u64) {
-        let mut random = SplitMix(seed);
+        let mut random = SplitMix64::new(seed);
         self.counters.crashes += 1;
         for file in self.files.values_mut() {
             self.counters.lost_sectors += file.crash(&mut random);
         }
         for change in std::mem::take(&mut self.unsynced_names) {
-            if random.next() & 1 == 0 {
+            if random.draw() & 1 == 0 {
                 change.apply(&mut self.durable_names);
             } else {
                 self.counters.lost_names += 1;
@@ -399,15 +400,15 @@ impl File {
     }
 
     /// Keeps a random part of what was not synced; gives back how many sectors are lost.
-    fn crash(&mut self, random: &mut SplitMix) -> u64 {
+    fn crash(&mut self, random: &mut SplitMix64) -> u64 {
         let mut lost = self.dropped.len() as u64;
         for (sector, medium) in std::mem::take(&mut self.dropped) {
             self.set_sector(sector, &medium);
         }
         // In one crash nearly nothing is lost, in another nearly everything.
-        let chance = random.next() % 5;
+        let chance = random.draw() % 5;
         for (sector, medium) in std::mem::take(&mut self.unsynced) {
-            if random.next() % 4 >= chance {
+            if random.draw() % 4 >= chance {
                 continue;
             }
             lost += 1;
@@ -415,7 +416,7 @@ impl File {
         }
         if self.size > self.durable_size {
             let grown = self.size - self.durable_size;
-            self.resize(self.durable_size + random.next() % (grown + 1));
+            self.resize(self.durable_size + random.draw() % (grown + 1));
         }
         self.durable_size = self.size;
         lost

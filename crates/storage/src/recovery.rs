@@ -29,6 +29,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_raft::SplitMix64;
+
 use flotilla_raft::Recovered;
 use flotilla_shard::ShardId;
 
@@ -39,7 +41,7 @@ use crate::error::{DamagedFrame, RecoverError};
 use crate::frame::read_frame;
 use crate::image::Image;
 use crate::live::{Live, Place, ShardLog};
-use crate::log::{Log, Options, Parts, SplitMix};
+use crate::log::{Log, Options, Parts};
 use crate::replay::{Frame, Replay};
 use crate::scan::{Content, Found, Slot};
 use crate::segment::{FreeFile, Segment, Segments};
@@ -473,9 +475,8 @@ fn build(
     let highest = search.highest_sequence.max(chain.last_kept());
     let sequence = if blank { 0 } else { highest + SEQUENCE_JUMP };
     // The seed alone may repeat (a replayed run); with the sequence no nonce comes twice.
-    let mut random = SplitMix(seed);
-    random.0 ^= SplitMix(sequence).next();
-    let log = survey.found.first().map_or_else(|| random.next(), |found| found.header.log);
+    let mut random = SplitMix64::new(seed ^ SplitMix64::new(sequence).draw());
+    let log = survey.found.first().map_or_else(|| random.draw().max(1), |found| found.header.log);
     let segments = chain_segments(survey, chain, &options, log, search.highest_number);
     let newest = segments.chain.back().map_or(0, |segment| segment.number);
     let parts = Parts {

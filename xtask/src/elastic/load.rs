@@ -1,13 +1,16 @@
-//! Clients that overwrite values at a fixed rate, and increment a counter with each batch.
+//! The load of an event: clients that overwrite values at a fixed rate and increment a counter with
+//! each batch, beside [`Mixed`] clients.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
+
+use super::connection::{Connection, number};
+use super::mixed::Mixed;
 
 const VALUE_BYTES: u64 = 4_000;
 /// A value repeats so many random bytes, so that snapshots leave the shared disk some room.
@@ -16,6 +19,9 @@ const NOISE_BYTES: usize = 4_000_037;
 /// `SET`s that a connection sends at once.
 const BATCH: u64 = 16;
 const CONNECTIONS: u64 = 40;
+const MIXED_CLIENTS: usize = 2;
+/// The pause between the steps of a mixed client.
+const MIXED_PAUSE: Duration = Duration::from_millis(20);
 /// A prime, so that a connection walks through all keys in no particular order.
 const STRIDE: u64 = 7_919;
 
@@ -28,14 +34,33 @@ pub(super) struct Load {
 struct Shared {
     ends: AtomicBool,
     bytes: AtomicU64,
-    /// Since when batches are timed, and how long each took.
-    times: Mutex<(Instant, Vec<Duration>)>,
+    times: Mutex<Times>,
+}
+
+/// The latencies since a moment.
+struct Times {
+    since: Instant,
+    batches: Vec<Duration>,
+    /// The longest step of a mixed client.
+    longest_step: Duration,
+}
+
+impl Times {
+    fn new() -> Self {
+        Self { since: Instant::now(), batches: Vec::new(), longest_step: Duration::ZERO }
+    }
+}
+
+impl Shared {
+    fn times(&self) -> MutexGuard<'_, Times> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Load {
     /// Overwrites values of `bytes` in all at `bytes_per_second`, on the nodes at these ports.
     pub(super) fn start(ports: &[u16], bytes: u64, bytes_per_second: u64) -> Self {
-        let times = Mutex::new((Instant::now(), Vec::new()));
+        let times = Mutex::new(Times::new());
         let shared = Arc::new(Shared { ends: false.into(), bytes: 0.into(), times });
         let every =
             Duration::from_micros(CONNECTIONS * BATCH * VALUE_BYTES * 1_000_000 / bytes_per_second);
@@ -43,7 +68,13 @@ impl Load {
             let shared = Arc::clone(&shared);
             thread::spawn(move || write(Client::connect(port, number)?, bytes, every, &shared))
         };
-        let clients = (0..CONNECTIONS).zip(ports.iter().cycle()).map(client).collect();
+        let mixed = |number: usize| {
+            let [writer, consumer] = [number, number + 1].map(|at| ports[at % ports.len()]);
+            let shared = Arc::clone(&shared);
+            thread::spawn(move || mix(Mixed::connect(writer, consumer)?, &shared))
+        };
+        let writers = (0..CONNECTIONS).zip(ports.iter().cycle()).map(client);
+        let clients = writers.chain((0..MIXED_CLIENTS).map(mixed)).collect();
         Self { shared, clients }
     }
 
@@ -55,14 +86,17 @@ impl Load {
 
     /// Rate and latencies since the last call.
     pub(super) fn take_figures(&self) -> String {
-        let mut times = self.shared.times.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, mut times) = std::mem::replace(&mut *times, (Instant::now(), Vec::new()));
+        let Times { since, batches: mut times, longest_step } =
+            std::mem::replace(&mut *self.shared.times(), Times::new());
         times.sort_unstable();
         let bytes = times.len() as u64 * BATCH * VALUE_BYTES;
         let rate = bytes as f64 / since.elapsed().as_secs_f64() / 1e6;
         let [p99, longest] = [times.get(times.len() * 99 / 100), times.last()]
             .map(|time| time.copied().unwrap_or_default());
-        format!("{rate:.1} MB/s, p99 {p99:.0?}, longest wait {longest:.0?}")
+        format!(
+            "{rate:.1} MB/s, p99 {p99:.0?}, longest wait {longest:.0?}, \
+             of mixed clients {longest_step:.0?}"
+        )
     }
 
     /// Ends the clients. Fails if one got an error, or its counter was not exact.
@@ -86,7 +120,7 @@ fn write(mut client: Client, bytes: u64, every: Duration, shared: &Shared) -> an
     while !shared.ends.load(Ordering::Relaxed) {
         let began = Instant::now();
         client.set((next..next + BATCH).map(|key| key * STRIDE % keys))?;
-        shared.times.lock().unwrap_or_else(PoisonError::into_inner).1.push(began.elapsed());
+        shared.times().batches.push(began.elapsed());
         shared.bytes.fetch_add(BATCH * VALUE_BYTES, Ordering::Relaxed);
         // A client that was held up makes good a second at most.
         due = (due + every).max(began.checked_sub(Duration::from_secs(1)).unwrap_or(began));
@@ -96,28 +130,38 @@ fn write(mut client: Client, bytes: u64, every: Duration, shared: &Shared) -> an
     Ok(())
 }
 
+fn mix(mut client: Mixed, shared: &Shared) -> anyhow::Result<()> {
+    for step in (0..).take_while(|_| !shared.ends.load(Ordering::Relaxed)) {
+        let began = Instant::now();
+        client.step(step)?;
+        let mut times = shared.times();
+        times.longest_step = times.longest_step.max(began.elapsed());
+        drop(times);
+        thread::sleep(MIXED_PAUSE);
+    }
+    Ok(())
+}
+
 struct Client {
-    stream: BufReader<TcpStream>,
+    connection: Connection,
     number: u64,
     /// The last value of its counter.
-    count: Option<u64>,
+    count: Option<i64>,
     /// Random bytes, from which values are cut.
     noise: Vec<u8>,
 }
 
 impl Client {
     fn connect(port: u16, number: u64) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_nodelay(true)?;
         let next = |state: &u64| Some(state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29));
         let words = std::iter::successors(Some(number + 1), next).flat_map(u64::to_le_bytes);
         let noise = words.take(NOISE_BYTES + RANDOM_BYTES).collect();
-        Ok(Self { stream: BufReader::new(stream), number, count: None, noise })
+        Ok(Self { connection: Connection::open(port)?, number, count: None, noise })
     }
 
     /// Sets these keys, and increments the client's counter, which must rise by exactly one.
     fn set(&mut self, keys: impl Iterator<Item = u64>) -> anyhow::Result<()> {
-        let (mut request, mut line, mut count) = (Vec::new(), String::new(), 0);
+        let (mut request, mut count) = (Vec::new(), 0);
         for key in keys {
             write!(request, "*3\r\n$3\r\nSET\r\n$10\r\n{key:010}\r\n${VALUE_BYTES}\r\n")?;
             let random = &self.noise[key as usize * RANDOM_BYTES % NOISE_BYTES..][..RANDOM_BYTES];
@@ -126,13 +170,9 @@ impl Client {
             count += 1;
         }
         write!(request, "INCR counter:{}\r\n", self.number)?;
-        self.stream.get_mut().write_all(&request)?;
-        for _ in 0..=count {
-            line.clear();
-            self.stream.read_line(&mut line)?;
-            ensure!(line.starts_with(['+', ':']), "a client was answered '{}'", line.trim());
-        }
-        let counted = line[1..].trim().parse().context("the counter is no number")?;
+        self.connection.send(&request)?;
+        (0..count).try_for_each(|_| self.connection.reply().map(drop))?;
+        let counted = number(&self.connection.reply()?)?;
         let before = self.count.replace(counted);
         ensure!(
             before.is_none_or(|it| it + 1 == counted),

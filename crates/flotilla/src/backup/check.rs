@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use flotilla_cli::progress::Progress;
 use flotilla_kv::{Audit, Audited, SnapshotItem};
 use flotilla_shard::SLOTS;
 use flotilla_storage::{SnapshotFile, SnapshotReader};
 
 use super::manifest::{Manifest, ShardCopy};
-use crate::progress::Progress;
 use crate::read_only::ReadOnly;
 
 /// Reads a copy of a shard through and gives its keys to `on_key`; after each chunk `on_chunk` is

@@ -5,9 +5,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::time::Duration;
 
 use anyhow::Context as _;
-
-use crate::client::Stream;
-use crate::login::Login;
+use flotilla_cli::client::Stream;
+use flotilla_cli::login::Login;
 
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -20,6 +20,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
+use flotilla_cli::login::{self, Login};
+use flotilla_cli::progress::{Progress, mib};
 use flotilla_resp::Value;
 use flotilla_shard::{Slot, slot_of};
 
@@ -27,8 +29,6 @@ use self::consistent::{Cut, Indexes};
 use self::fetch::{Refused, Wanted, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
-use crate::login::{self, Login};
-use crate::progress::{Progress, mib};
 use crate::restore::Pipe;
 use crate::status::{look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};

@@ -76,7 +76,7 @@ impl Item {
             key: item.key().to_vec(),
             database: item.database(),
             expires_at_ms: item.expires_at_ms(),
-            sums: (item.bytes(), item.word()),
+            sums: (item.bytes(), item.key_digest()),
             value,
         }
     }

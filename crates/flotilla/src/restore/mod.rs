@@ -18,6 +18,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Context as _, anyhow, bail};
+use flotilla_cli::login::Login;
+use flotilla_cli::progress::Progress;
 use flotilla_resp::Value;
 use serde_json::json;
 
@@ -27,8 +29,6 @@ pub(crate) use self::pipe::Pipe;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;
 use crate::backup::{Manifest, check, read_through};
-use crate::login::Login;
-use crate::progress::Progress;
 use crate::status::look_at_founded;
 
 /// What is done with a batch.

@@ -4,10 +4,9 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use flotilla_cli::client::Stream;
+use flotilla_cli::login::Login;
 use flotilla_resp::{Value, encode_command, parse_value};
-
-use crate::client::Stream;
-use crate::login::Login;
 
 /// How long a node may take to answer, which includes how long it holds a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);

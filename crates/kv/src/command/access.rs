@@ -37,7 +37,7 @@ impl Spec {
     ) -> impl Iterator<Item = (usize, &'a [u8], KeyUse)> + use<'a> {
         let first = self.use_of_first(args);
         let others =
-            if self.other_key_flags.is_empty() { first } else { told(self.other_key_flags) };
+            if self.other_key_flags.is_empty() { first } else { key_use_of(self.other_key_flags) };
         let first_key = self.first_key as usize;
         let keys = self.keys(args).into_iter().flatten();
         keys.map(move |(at, key)| (at, key, if at == first_key { first } else { others }))
@@ -62,13 +62,13 @@ impl Spec {
         match self.name {
             "set" => KeyUse { reads: args.iter().skip(3).any(reads_former_value), writes: true },
             "bitfield" => KeyUse { reads: true, writes: !only_gets(args) },
-            _ => told(self.key_flags),
+            _ => key_use_of(self.key_flags),
         }
     }
 }
 
 /// Converts Redis's key flags to a key access.
-fn told(flags: &[&str]) -> KeyUse {
+fn key_use_of(flags: &[&str]) -> KeyUse {
     let changes = |flag: &&str| matches!(*flag, "insert" | "update" | "delete");
     KeyUse { reads: flags.contains(&"access"), writes: flags.iter().any(changes) }
 }
@@ -151,9 +151,9 @@ mod tests {
         let every = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let is_of_data = |spec: &&Spec| spec.has_keys() && !spec.is_of_node();
         for spec in every.filter(is_of_data) {
-            let writes = [spec.key_flags, spec.other_key_flags].map(|it| told(it).writes);
-            let is_beside = matches!(spec.name, "xreadgroup" | "flotilla|watch");
-            let changes_key = spec.is_write() && !is_beside;
+            let writes = [spec.key_flags, spec.other_key_flags].map(|it| key_use_of(it).writes);
+            let writes_only_metadata = matches!(spec.name, "xreadgroup" | "flotilla|watch");
+            let changes_key = spec.is_write() && !writes_only_metadata;
             assert_eq!(writes.contains(&true), changes_key, "{}", spec.name);
         }
     }

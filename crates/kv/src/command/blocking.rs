@@ -5,7 +5,7 @@
 
 use super::{Spec, Timeout, entry_of};
 use crate::args::{Args, ArgsBuf};
-use crate::execute::stream::reading::Asked;
+use crate::execute::stream::reading::XreadArgs;
 use crate::execute::{Failure, timeout};
 
 /// The timeout of a request in milliseconds, where 0 means forever; `None` if the request never
@@ -18,7 +18,7 @@ pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
         Timeout::None => return None,
         Timeout::First => args.get(1),
         Timeout::Last => args.iter().last(),
-        Timeout::Block => return Asked::parse(args).ok()?.timeout_ms.map(Ok),
+        Timeout::Block => return XreadArgs::parse(args).ok()?.timeout_ms.map(Ok),
     };
     Some(timeout::seconds(text?).map_err(Failure::into_text))
 }
@@ -44,14 +44,14 @@ pub struct StreamEnd<'a> {
 /// arrived since the previous attempt.
 pub fn stream_ends(args: Args<'_>) -> Vec<StreamEnd<'_>> {
     let is_read = entry_of(args).is_some_and(|spec| spec.name == "xread");
-    let asked = Asked::parse(args).ok().filter(|_| is_read);
-    let streams = asked.into_iter().flat_map(Asked::streams);
+    let parsed = XreadArgs::parse(args).ok().filter(|_| is_read);
+    let streams = parsed.into_iter().flat_map(XreadArgs::streams);
     let at_end = streams.filter(|(.., id)| *id == b"$");
     at_end.map(|(key, id_at, _)| StreamEnd { key, id_at }).collect()
 }
 
 /// A copy of the request with the arguments at these indexes replaced.
-pub fn with_words(args: Args<'_>, words: &[(usize, &[u8])]) -> ArgsBuf {
+pub fn with_args_replaced(args: Args<'_>, words: &[(usize, &[u8])]) -> ArgsBuf {
     let mut changed = ArgsBuf::new().with_context_of(args);
     for (at, word) in args.iter().enumerate() {
         let other = words.iter().find(|(other_at, _)| *other_at == at);
@@ -90,7 +90,7 @@ mod tests {
         let end = |key, id_at| StreamEnd { key, id_at };
         assert_eq!(ends, [end(&b"$"[..], 7), end(b"c", 9)]);
         assert_eq!(blocking_timeout(args.as_args()), Some(Ok(5)));
-        let changed = with_words(args.as_args(), &[(7, b"1-1"), (9, b"0-0")]);
+        let changed = with_args_replaced(args.as_args(), &[(7, b"1-1"), (9, b"0-0")]);
         let words: Vec<&[u8]> = changed.as_args().iter().skip(4).collect();
         assert_eq!(words, [&b"$"[..], b"b", b"c", b"1-1", b"7", b"0-0"]);
         assert_eq!((changed.as_args().database(), stream_ends(changed.as_args())), (3, vec![]));

@@ -3,7 +3,7 @@
 //! Replies are RESP3 as [`crate::execute`] writes them. If any part fails, the first error in the
 //! order of the parts is the whole reply, so the result is deterministic.
 
-use crate::words::of_words;
+use crate::hashing::hash_words;
 use flotilla_resp::encode;
 
 /// The rule for merging the replies of a command's parts into one reply.
@@ -62,7 +62,7 @@ impl Combine {
 fn sum(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let mut total = 0_i64;
     for part in parts {
-        let (number, rest) = headed_number(part.reply, b':')?;
+        let (number, rest) = parse_header(part.reply, b':')?;
         total = total.checked_add(number).filter(|_| rest.is_empty())?;
     }
     encode::integer(out, total);
@@ -81,7 +81,7 @@ fn concat(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let mut total = 0_usize;
     let mut bodies = Vec::with_capacity(parts.len());
     for part in parts {
-        let (count, body) = headed_number(part.reply, b'*')?;
+        let (count, body) = parse_header(part.reply, b'*')?;
         total = total.checked_add(usize::try_from(count).ok()?)?;
         bodies.push(body);
     }
@@ -98,7 +98,7 @@ fn streams(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let is_resp2 = first.starts_with(b"*");
     let (mut total, mut bodies) = (0_usize, Vec::new());
     for part in parts.iter().filter(|part| !matches!(part.reply, b"_\r\n" | b"*-1\r\n")) {
-        let (count, body) = headed_number(part.reply, if is_resp2 { b'*' } else { b'%' })?;
+        let (count, body) = parse_header(part.reply, if is_resp2 { b'*' } else { b'%' })?;
         total = total.checked_add(usize::try_from(count).ok()?)?;
         bodies.push(body);
     }
@@ -117,10 +117,10 @@ fn streams(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
 fn choose(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let (mut choices, mut total, mut random) = (Vec::new(), 0, 0);
     for part in parts.iter().filter(|part| part.reply != b"_\r\n") {
-        let (keys, rest) = headed_number(part.reply.strip_prefix(b"*3\r\n")?, b':')?;
-        let (drawn, key) = headed_number(rest, b':')?;
+        let (keys, rest) = parse_header(part.reply.strip_prefix(b"*3\r\n")?, b':')?;
+        let (drawn, key) = parse_header(rest, b':')?;
         total += u128::from(u64::try_from(keys).ok()?);
-        random = of_words(random, drawn as u64, 0);
+        random = hash_words(random, drawn as u64, 0);
         choices.push((total, key));
     }
     let chosen =
@@ -136,7 +136,7 @@ fn interleave(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let total = parts.iter().map(|part| part.positions.len()).sum();
     let mut elements: Vec<&[u8]> = vec![&[]; total];
     for part in parts {
-        let (count, mut rest) = headed_number(part.reply, b'*')?;
+        let (count, mut rest) = parse_header(part.reply, b'*')?;
         if usize::try_from(count).ok()? != part.positions.len() {
             return None;
         }
@@ -157,7 +157,7 @@ fn interleave(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
 }
 
 /// Parses a line of a type byte and a number; returns the number and the remaining bytes.
-fn headed_number(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
+fn parse_header(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
     let line_bytes = reply.iter().position(|&byte| byte == b'\r')?;
     let (line, rest) = reply.split_at(line_bytes);
     let rest = rest.strip_prefix(b"\r\n")?;
@@ -170,7 +170,7 @@ fn string_or_null(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let Some(rest) = bytes.strip_prefix(b"_\r\n") {
         return Some((&bytes[..3], rest));
     }
-    let (length, body) = headed_number(bytes, b'$')?;
+    let (length, body) = parse_header(bytes, b'$')?;
     let header_bytes = bytes.len() - body.len();
     let element_bytes = usize::try_from(length).ok()?.checked_add(header_bytes + 2)?;
     bytes.split_at_checked(element_bytes)

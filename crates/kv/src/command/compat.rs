@@ -158,10 +158,10 @@ fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
         return;
     }
     line(page, format_args!("| command | difference |\n|---|---|"));
-    let mut told: Vec<&str> = Vec::new();
+    let mut written: Vec<&str> = Vec::new();
     for spec in &others {
-        if !told.contains(&spec.difference) {
-            told.push(spec.difference);
+        if !written.contains(&spec.difference) {
+            written.push(spec.difference);
             let alike = others.iter().copied().filter(|other| other.difference == spec.difference);
             let alike = names(&alike.collect::<Vec<_>>());
             line(page, format_args!("| {alike} | {} |", spec.difference));

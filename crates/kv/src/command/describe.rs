@@ -114,15 +114,15 @@ fn key_specifications(spec: &Spec, out: &mut Vec<u8>) {
     let has_others = !spec.other_key_flags.is_empty();
     let other_flags = if has_others { spec.other_key_flags } else { spec.key_flags };
     // The first key gets its own specification if its flags differ.
-    let is_cut = has_others && spec.last_key != spec.first_key;
-    let fixed = usize::from(spec.first_key > 0) + usize::from(is_cut);
+    let is_split = has_others && spec.last_key != spec.first_key;
+    let fixed = usize::from(spec.first_key > 0) + usize::from(is_split);
     let further = match spec.further_keys {
         FurtherKeys::None => 0,
         FurtherKeys::Counted(_) | FurtherKeys::CountedPairs(_) | FurtherKeys::Streams(_) => 1,
         FurtherKeys::After(_, words) => words.len(),
     };
     encode::set_header(out, fixed + further);
-    if is_cut {
+    if is_split {
         fixed_keys(spec.key_flags, spec.first_key, spec.first_key, spec.key_step, out);
         fixed_keys(other_flags, spec.first_key + 1, spec.last_key, spec.key_step, out);
     } else if spec.first_key > 0 {

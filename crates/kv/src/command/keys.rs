@@ -3,7 +3,7 @@
 use super::{FurtherKeys, Spec};
 use crate::args::Args;
 use crate::execute::parse_i64;
-use crate::execute::stream::reading::Asked;
+use crate::execute::stream::reading::XreadArgs;
 use flotilla_shard::{Slot, slot_of};
 use thiserror::Error;
 
@@ -63,7 +63,7 @@ impl Spec {
     }
 
     /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns.
-    pub fn reads_others(&self, args: Args<'_>) -> bool {
+    pub fn reads_pattern_keys(&self, args: Args<'_>) -> bool {
         matches!(self.name, "sort" | "sort_ro") && names_patterns(args)
     }
 
@@ -104,7 +104,7 @@ impl FurtherKeys {
                     count.filter(|&count| count <= args.len().saturating_sub(at + 1) / step);
                 (at + 1, count.unwrap_or(0))
             }
-            Self::Streams(_) => Asked::parse(args).map_or((0, 0), Asked::keys),
+            Self::Streams(_) => XreadArgs::parse(args).map_or((0, 0), XreadArgs::keys),
             Self::None | Self::After(..) => (0, 0),
         };
         let (from, words) = match self {

@@ -113,11 +113,11 @@ fn unknown_command(args: Args<'_>, text: &mut Vec<u8>) {
 }
 
 fn clipped(word: &[u8], bytes_max: usize) -> &[u8] {
-    let word = shown(word);
+    let word = until_nul(word);
     &word[..word.len().min(bytes_max)]
 }
 
 /// The part of a client's argument that an error echoes: up to the first zero byte, as in Redis.
-pub fn shown(word: &[u8]) -> &[u8] {
+pub fn until_nul(word: &[u8]) -> &[u8] {
     word.split(|&byte| byte == 0).next().unwrap_or_default()
 }

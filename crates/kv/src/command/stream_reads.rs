@@ -4,7 +4,7 @@
 
 use super::entry_of;
 use crate::args::{Args, ArgsBuf};
-use crate::execute::stream::reading::Asked;
+use crate::execute::stream::reading::XreadArgs;
 
 /// The most bytes of options that the parts of one command may repeat in total.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
@@ -33,18 +33,18 @@ pub struct StreamRead {
 /// parts would repeat more than 16 MiB of options.
 pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
     entry_of(args).filter(|spec| matches!(spec.name, "xread" | "xreadgroup"))?;
-    let asked = Asked::parse(args).ok()?;
-    let (first_key, count) = asked.keys();
+    let parsed = XreadArgs::parse(args).ok()?;
+    let (first_key, count) = parsed.keys();
     let options: Vec<&[u8]> = args.iter().take(first_key).collect();
     let options = ArgsBuf::from_slices(&options).with_context_of(args);
     if options.as_args().bytes().len().saturating_mul(count) > REPEATED_BYTES_MAX {
         return None;
     }
-    let each = asked.streams().map(|(key, _, id)| {
+    let each = parsed.streams().map(|(key, _, id)| {
         let mut args = options.clone();
         args.push(key);
         args.push(id);
-        StreamRead { key: key.to_vec(), args, is_id_valid: asked.accepts(id) }
+        StreamRead { key: key.to_vec(), args, is_id_valid: parsed.accepts(id) }
     });
-    Some(StreamReads { group: asked.group().map(<[u8]>::to_vec), each: each.collect() })
+    Some(StreamReads { group: parsed.group().map(<[u8]>::to_vec), each: each.collect() })
 }

@@ -20,7 +20,7 @@ mod string;
 mod transactions;
 
 use super::{Combine, FurtherKeys, Reach, Run, Spec, Timeout};
-use crate::words::{ROOTS, ends};
+use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The groups, in the order of the documentation.
 static GROUPS: [&[Spec]; 18] = [
@@ -59,7 +59,7 @@ const COUNTS: (usize, usize) = {
 };
 
 /// The total number of commands and subcommands.
-pub(super) const NUMBERS: usize = COUNTS.0 + COUNTS.1;
+pub(super) const COMMAND_COUNT: usize = COUNTS.0 + COUNTS.1;
 
 /// Every command of every group, with its number.
 pub(super) static COMMANDS: [Spec; COUNTS.0] = {
@@ -102,13 +102,14 @@ static SUBCOMMANDS: [Spec; COUNTS.1] = {
 /// The entry of a top-level command by its name in any case.
 #[inline]
 pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
-    let ends = cased_ends(name);
+    let ends = folded_ends(name);
     let mut bucket = bucket(ends, name.len());
     loop {
         let known = INDEX[bucket].as_ref()?;
         if known.ends == ends
             && known.spec.name.len() == name.len()
-            && (known.is_told_by_ends || name.eq_ignore_ascii_case(known.spec.name.as_bytes()))
+            && (known.is_identified_by_ends
+                || name.eq_ignore_ascii_case(known.spec.name.as_bytes()))
         {
             return Some(known.spec);
         }
@@ -127,23 +128,23 @@ pub(super) static SET: &Spec = {
 
 /// A command in the index.
 #[derive(Clone, Copy)]
-struct Known {
+struct IndexEntry {
     /// The first and last bytes of the name, case-folded.
     ends: (u64, u64),
     /// Whether `ends` and the length identify the name without a full comparison.
-    is_told_by_ends: bool,
+    is_identified_by_ends: bool,
     spec: &'static Spec,
 }
 
 /// Whether a name's first and last bytes cover the whole name, and the name has only letters, so
 /// that no other byte case-folds to one of the name's bytes.
-const fn is_told_by_ends(name: &[u8]) -> bool {
-    let (mut at, mut is_told) = (0, name.len() <= 16);
+const fn is_identified_by_ends(name: &[u8]) -> bool {
+    let (mut at, mut is_identified) = (0, name.len() <= 16);
     while at < name.len() {
-        is_told = is_told && name[at].is_ascii_alphabetic();
+        is_identified = is_identified && name[at].is_ascii_alphabetic();
         at += 1;
     }
-    is_told
+    is_identified
 }
 
 /// A power of two at least four times the number of commands: most lookups take one probe, and an
@@ -151,21 +152,21 @@ const fn is_told_by_ends(name: &[u8]) -> bool {
 const BUCKETS: usize = 1024;
 
 /// The hash index of command names, built at compile time; open addressing with linear probing.
-static INDEX: [Option<Known>; BUCKETS] = index();
+static INDEX: [Option<IndexEntry>; BUCKETS] = index();
 
 #[expect(clippy::large_stack_arrays, reason = "the array is built at compile time")]
-const fn index() -> [Option<Known>; BUCKETS] {
+const fn index() -> [Option<IndexEntry>; BUCKETS] {
     let mut buckets = [None; BUCKETS];
     let mut at = 0;
     while at < COMMANDS.len() {
         let spec = &COMMANDS[at];
-        let ends = cased_ends(spec.name.as_bytes());
-        let is_told_by_ends = is_told_by_ends(spec.name.as_bytes());
+        let ends = folded_ends(spec.name.as_bytes());
+        let is_identified_by_ends = is_identified_by_ends(spec.name.as_bytes());
         let mut bucket = bucket(ends, spec.name.len());
         while buckets[bucket].is_some() {
             bucket = (bucket + 1) % BUCKETS;
         }
-        buckets[bucket] = Some(Known { ends, is_told_by_ends, spec });
+        buckets[bucket] = Some(IndexEntry { ends, is_identified_by_ends, spec });
         at += 1;
     }
     buckets
@@ -174,12 +175,12 @@ const fn index() -> [Option<Known>; BUCKETS] {
 /// The bucket of a name with these ends and this length.
 const fn bucket(ends: (u64, u64), length: usize) -> usize {
     // Every input byte affects the highest bits of the product.
-    let mixed = (ends.0 ^ ends.1.rotate_left(32) ^ length as u64).wrapping_mul(ROOTS[1]);
+    let mixed = (ends.0 ^ ends.1.rotate_left(32) ^ length as u64).wrapping_mul(MIX_CONSTANTS[1]);
     (mixed >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
 /// The first and last bytes of a name, case-folded.
-const fn cased_ends(name: &[u8]) -> (u64, u64) {
+const fn folded_ends(name: &[u8]) -> (u64, u64) {
     const LOWER: u64 = 0x2020_2020_2020_2020;
     let (first, last) = ends(name);
     (first | LOWER, last | LOWER)
@@ -212,7 +213,7 @@ const NODE: Spec = Spec {
     replies_by_protocol: false,
     timeout: Timeout::None,
     subcommands: &[],
-    flaw: None,
+    argument_error: None,
     run: Run::Node,
 };
 

@@ -9,9 +9,9 @@ use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
 use super::range::write_part;
-use super::{BYTES_PER_ELEMENT, Lookup, MAX_VALUE_BYTES, Reading, Writing, note_work};
+use super::{BYTES_PER_ELEMENT, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, record_work};
 use crate::args::{Args, ArgsIter};
-use crate::command::shown;
+use crate::command::until_nul;
 use flotilla_resp::encode;
 
 /// The limit of bit offsets, as in Redis; writes are limited further by [`MAX_VALUE_BYTES`].
@@ -45,7 +45,7 @@ fn offset_of(text: &[u8], width: Option<u32>) -> Result<u64, Failure> {
 }
 
 /// `SETBIT key offset value`
-pub(crate) fn setbit(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn setbit(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, offset) = (call.arg(1), offset_of(call.arg(2), None)?);
     let bit = integer(call.arg(3)).ok().filter(|bit| matches!(bit, 0 | 1)).ok_or(NO_BIT)? as u8;
     let found = call.string(key)?;
@@ -62,7 +62,7 @@ pub(crate) fn setbit(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `GETBIT key offset`
-pub(crate) fn getbit(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn getbit(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let offset = offset_of(call.arg(2), None)?;
     let found = call.string(call.arg(1))?;
     encode::integer(out, found.map_or(0, |found| i64::from(bit_of(found.value, offset).0)));
@@ -70,10 +70,10 @@ pub(crate) fn getbit(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 }
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`
-pub(crate) fn bitcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bitcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let part = match call.args.len() {
-        2 => Part { start: 0, end: Some(-1), is_in_bits: false },
-        4 | 5 => Part {
+        2 => BitRange { start: 0, end: Some(-1), is_in_bits: false },
+        4 | 5 => BitRange {
             start: integer(call.arg(2))?,
             end: Some(integer(call.arg(3))?),
             is_in_bits: call.args.get(4).map_or(Ok(false), unit)?,
@@ -85,7 +85,7 @@ pub(crate) fn bitcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     // Two indexes before the start would both be clamped to the first bit.
     let is_reversed = part.start < 0 && part.end.is_some_and(|end| end < 0 && part.start > end);
     let bits = if is_reversed { 0..0 } else { part.bits_of(value.len()) };
-    note_work(value.len() / BYTES_PER_ELEMENT);
+    record_work(value.len() / BYTES_PER_ELEMENT);
     encode::integer(out, count_ones(value, bits) as i64);
     Ok(())
 }
@@ -93,7 +93,7 @@ pub(crate) fn bitcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
 ///
 /// The string counts as padded with zeros, unless an end was given.
-pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bitpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let bit = integer(call.arg(2))?;
     if !matches!(bit, 0 | 1) {
         return Err(NO_BIT_TO_FIND);
@@ -101,7 +101,7 @@ pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     if call.args.len() > 6 {
         return Err(Failure::Syntax);
     }
-    let part = Part {
+    let part = BitRange {
         start: call.args.get(3).map_or(Ok(0), integer)?,
         is_in_bits: call.args.get(5).map_or(Ok(false), unit)?,
         end: call.args.get(4).map(integer).transpose()?,
@@ -110,7 +110,7 @@ pub(crate) fn bitpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         // All bits of a missing key are 0.
         None => -bit,
         Some(found) => {
-            note_work(found.value.len() / BYTES_PER_ELEMENT);
+            record_work(found.value.len() / BYTES_PER_ELEMENT);
             let bits = part.bits_of(found.value.len());
             let end = if part.end.is_none() && bit == 0 && !bits.is_empty() {
                 bits.end as i64
@@ -134,13 +134,13 @@ fn unit(word: &[u8]) -> Result<bool, Failure> {
 }
 
 /// An inclusive range of a string; negative indexes count from the end.
-struct Part {
+struct BitRange {
     start: i64,
     end: Option<i64>,
     is_in_bits: bool,
 }
 
-impl Part {
+impl BitRange {
     /// The range as bit positions in a string of `bytes` bytes.
     fn bits_of(&self, bytes: usize) -> Range<usize> {
         let (total, width) = if self.is_in_bits { (bytes * 8, 1) } else { (bytes, 8) };
@@ -153,7 +153,7 @@ impl Part {
 }
 
 /// Sets the bits of a byte outside a range to `others`; `at` is the offset of the byte's first bit.
-fn within(byte: u8, at: usize, bits: &Range<usize>, others: bool) -> u8 {
+fn mask_outside(byte: u8, at: usize, bits: &Range<usize>, others: bool) -> u8 {
     let before = bits.start.saturating_sub(at).min(8);
     let behind = (at + 8).saturating_sub(bits.end).min(8);
     let inside = (0xFF_u16 >> before) as u8 & (0xFF_u16 << behind) as u8;
@@ -165,7 +165,7 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
         return 0;
     }
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
-    let edge = |at: usize| within(value[at], at * 8, &bits, false).count_ones() as usize;
+    let edge = |at: usize| mask_outside(value[at], at * 8, &bits, false).count_ones() as usize;
     if first == last {
         return edge(first);
     }
@@ -182,7 +182,7 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
     }
     // Flip the bits if necessary, so that the search is always for a 1.
     let flipped = |at: usize| {
-        let byte = within(value[at], at * 8, &bits, !is_one);
+        let byte = mask_outside(value[at], at * 8, &bits, !is_one);
         if is_one { byte } else { !byte }
     };
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
@@ -197,7 +197,7 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
 }
 
 /// `BITOP AND | OR | XOR | NOT destkey key [key ...]`: shorter strings are padded with zeros.
-pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let combine: fn(u8, u8) -> u8 = match Keyword::of(call.arg(1)).as_slice() {
         b"and" => |one, other| one & other,
         b"or" => |one, other| one | other,
@@ -215,7 +215,7 @@ pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
             return Err(SOURCES_TOO_LONG);
         }
     }
-    note_work(total / BYTES_PER_ELEMENT);
+    record_work(total / BYTES_PER_ELEMENT);
     let mut result = Vec::with_capacity(longest);
     for (number, key) in keys().enumerate() {
         let found = call.string(key)?;
@@ -240,7 +240,7 @@ pub(crate) fn bitop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     if result.is_empty() {
         call.remove(destination);
     } else {
-        call.keyspace.padded += result.len();
+        call.keyspace.generated_bytes += result.len();
         call.set_string(destination, &result, None);
     }
     encode::integer(out, result.len() as i64);
@@ -327,7 +327,7 @@ fn overflow(word: &[u8]) -> Result<Overflow, Failure> {
 }
 
 fn field_type(text: &[u8]) -> Result<(bool, u32), Failure> {
-    let (is_signed, digits) = match shown(text) {
+    let (is_signed, digits) = match until_nul(text) {
         [b'i', digits @ ..] => (true, digits),
         [b'u', digits @ ..] => (false, digits),
         _ => (false, &[][..]),
@@ -400,7 +400,7 @@ impl Field {
 
 /// `BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value |
 /// INCRBY encoding offset increment ...]`
-pub(crate) fn bitfield(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, count, end) = (call.arg(1), count_actions(call.args)?, written_end(call.args));
     let bytes = call.string(key)?.map_or(0, |found| found.value.len());
     if end > MAX_VALUE_BYTES {
@@ -439,7 +439,7 @@ pub(crate) fn bitfield(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), 
 }
 
 /// `BITFIELD_RO key [GET encoding offset [GET encoding offset ...]]`
-pub(crate) fn bitfield_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bitfield_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = count_actions(call.args)?;
     let found = call.string(call.arg(1));
     if written_end(call.args) > 0 {

@@ -3,35 +3,35 @@
 use super::failure::Failure;
 use super::long_double::LongDouble;
 use super::number::{integer, parse_i64};
-use super::{Lookup, Writing};
+use super::{Lookup, WriteCall};
 use crate::values::Element;
 use flotilla_resp::encode;
 
 /// `INCR key`
-pub(crate) fn incr(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn incr(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     add(call, 1, out)
 }
 
 /// `DECR key`
-pub(crate) fn decr(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn decr(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     add(call, -1, out)
 }
 
 /// `INCRBY key increment`
-pub(crate) fn incrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn incrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let increment = integer(call.arg(2))?;
     add(call, increment, out)
 }
 
 /// `DECRBY key decrement`
-pub(crate) fn decrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn decrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let decrement = integer(call.arg(2))?;
     let increment = decrement.checked_neg().ok_or(Failure::DecrementOverflow)?;
     add(call, increment, out)
 }
 
 /// Adds to the integer; the key keeps its expiry.
-fn add(call: &mut Writing<'_>, increment: i64, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn add(call: &mut WriteCall<'_>, increment: i64, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let (number, expires_at_ms) = match call.string(key)? {
         Some(found) => (parse_i64(found.value).ok_or(Failure::NotInteger)?, found.expires_at_ms),
@@ -49,7 +49,7 @@ const INFINITE_INCREMENT: Failure = Failure::Text(b"ERR value is NaN or Infinity
 const NO_FLOAT_IN_HASH: Failure = Failure::Text(b"ERR hash value is not a float");
 
 /// `INCRBYFLOAT key increment`: the key keeps its expiry.
-pub(crate) fn incrbyfloat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn incrbyfloat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let found = call.string(call.arg(1))?;
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);
     let before = found.map_or(Some(Ok(LongDouble::ZERO)), |found| LongDouble::parse(found.value));
@@ -61,7 +61,7 @@ pub(crate) fn incrbyfloat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(
 }
 
 /// `HINCRBYFLOAT key field increment`
-pub(crate) fn hincrbyfloat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hincrbyfloat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (field, increment) = (call.arg(2), LongDouble::parse(call.arg(3)).ok_or(NO_FLOAT)?);
     let increment = increment.map_err(|_| INFINITE_INCREMENT)?;
     let sum = call.edit_hash(call.arg(1), |hash| {

@@ -2,14 +2,14 @@
 
 use super::failure::Failure;
 use super::number::parse_i64;
-use crate::command::shown;
+use crate::command::until_nul;
 
 /// Above this value, doubles can't represent every integer.
 const EXACT_MAX: u64 = 1 << 53;
 
 /// A number at the start of a text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Read {
+struct Parsed {
     value: f64,
     /// Bytes consumed; 0 if the text does not start with a number.
     length: usize,
@@ -35,14 +35,14 @@ pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
 /// Parses a range limit. Redis is less strict here: leading spaces are allowed, an empty text is 0,
 /// and an out-of-range number becomes infinite or 0.
 pub(super) fn parse_limit(text: &[u8]) -> Option<f64> {
-    let text = shown(text);
+    let text = until_nul(text);
     let read = read(text);
     (read.length == text.len() && !read.value.is_nan()).then_some(read.value)
 }
 
 /// Parses a sort weight: like a range limit, but out-of-range numbers are rejected.
 pub(super) fn parse_weight(text: &[u8]) -> Option<f64> {
-    let text = shown(text);
+    let text = until_nul(text);
     let read = read(text);
     let is_number = read.length == text.len() && !read.value.is_nan();
     (is_number && !read.is_out_of_range).then_some(read.value)
@@ -53,7 +53,7 @@ fn is_space(byte: u8) -> bool {
 }
 
 /// The longest number that the text begins with, spaces before it included.
-fn read(text: &[u8]) -> Read {
+fn read(text: &[u8]) -> Parsed {
     let spaces = text.iter().take_while(|&&byte| is_space(byte)).count();
     let rest = &text[spaces..];
     let signs = usize::from(matches!(rest.first(), Some(b'+' | b'-')));
@@ -61,11 +61,11 @@ fn read(text: &[u8]) -> Read {
     let begins =
         |word: &[u8]| digits.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
     let size = if begins(b"infinity") {
-        Read { value: f64::INFINITY, length: 8, is_out_of_range: false }
+        Parsed { value: f64::INFINITY, length: 8, is_out_of_range: false }
     } else if begins(b"inf") {
-        Read { value: f64::INFINITY, length: 3, is_out_of_range: false }
+        Parsed { value: f64::INFINITY, length: 3, is_out_of_range: false }
     } else if begins(b"nan") {
-        Read { value: f64::NAN, length: 3, is_out_of_range: false }
+        Parsed { value: f64::NAN, length: 3, is_out_of_range: false }
     } else if begins(b"0x") {
         read_hexadecimal(digits)
     } else {
@@ -73,7 +73,7 @@ fn read(text: &[u8]) -> Read {
     };
     let length = if size.length == 0 { 0 } else { spaces + signs + size.length };
     let value = if rest.first() == Some(&b'-') { -size.value } else { size.value };
-    Read { value, length, ..size }
+    Parsed { value, length, ..size }
 }
 
 /// The number of digits before the point, the number after it, and the total length with the point.
@@ -103,39 +103,39 @@ fn exponent(text: &[u8], letter: u8) -> (usize, i64) {
     (1 + signs + length, if rest[0] == b'-' { -value } else { value })
 }
 
-fn read_decimal(text: &[u8]) -> Read {
+fn read_decimal(text: &[u8]) -> Parsed {
     let (before, behind, length) = digits_len(text, u8::is_ascii_digit);
     if before + behind == 0 {
-        return Read { value: 0.0, length: 0, is_out_of_range: false };
+        return Parsed { value: 0.0, length: 0, is_out_of_range: false };
     }
     let has_value = text[..length].iter().any(|byte| matches!(byte, b'1'..=b'9'));
     let length = length + exponent(&text[length..], b'e').0;
     let number = std::str::from_utf8(&text[..length]).ok().and_then(|text| text.parse().ok());
     let value: f64 = number.expect("digits with a point and an exponent are a number");
-    Read { value, length, is_out_of_range: value.is_infinite() || (value == 0.0 && has_value) }
+    Parsed { value, length, is_out_of_range: value.is_infinite() || (value == 0.0 && has_value) }
 }
 
 /// Reads the digits after `0x`, with a power of two as the exponent.
-fn read_hexadecimal(text: &[u8]) -> Read {
+fn read_hexadecimal(text: &[u8]) -> Parsed {
     let (before, behind, length) = digits_len(&text[2..], u8::is_ascii_hexdigit);
     if before + behind == 0 {
         // Only the leading `0` is a number.
-        return Read { value: 0.0, length: 1, is_out_of_range: false };
+        return Parsed { value: 0.0, length: 1, is_out_of_range: false };
     }
-    let (mut bits, mut power, mut is_more) = (0_u64, -4 * behind as i64, false);
+    let (mut bits, mut power, mut is_inexact) = (0_u64, -4 * behind as i64, false);
     for digit in text[2..2 + length].iter().filter_map(|&byte| char::from(byte).to_digit(16)) {
         if bits >> 60 == 0 {
             bits = bits << 4 | u64::from(digit);
         } else {
             // Digits that don't fit only decide how a tie is rounded.
-            is_more |= digit != 0;
+            is_inexact |= digit != 0;
             power += 4;
         }
     }
     let (exponent_len, exponent) = exponent(&text[2 + length..], b'p');
-    let value = scaled(bits | u64::from(is_more), power.saturating_add(exponent));
+    let value = scaled(bits | u64::from(is_inexact), power.saturating_add(exponent));
     let is_out_of_range = value.is_infinite() || (value == 0.0 && bits != 0);
-    Read { value, length: 2 + length + exponent_len, is_out_of_range }
+    Parsed { value, length: 2 + length + exponent_len, is_out_of_range }
 }
 
 /// `bits` times a power of two, rounded once to the nearest double, ties to even.

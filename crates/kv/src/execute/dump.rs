@@ -18,7 +18,7 @@ mod stream;
 use super::failure::Failure;
 use super::number::integer;
 use super::options::{Keyword, Unit};
-use super::{Lookup, MAX_REPLY_BYTES, Reading, WORK_MAX, Writing};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall};
 use crate::values::stream::stream_of;
 use crate::values::{
     Element, Hash, ListEdit, Set, SetEdit, SortedSet, SortedSetEdit, StreamEdit, Value, list,
@@ -33,7 +33,7 @@ const VERSION_OF_FIELD_EXPIRY: u16 = 12;
 const VERSION_OF_FUNCTIONS: u16 = 10;
 
 const BUSY: Failure = Failure::Text(b"BUSYKEY Target key name already exists.");
-const WRONG_SUM: Failure = Failure::Text(b"ERR DUMP payload version or checksum are wrong");
+const BAD_CHECKSUM: Failure = Failure::Text(b"ERR DUMP payload version or checksum are wrong");
 const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 const NEGATIVE_TTL: Failure = Failure::Text(b"ERR Invalid TTL value, must be >= 0");
 const NEGATIVE_IDLETIME: Failure = Failure::Text(b"ERR Invalid IDLETIME value, must be >= 0");
@@ -45,20 +45,20 @@ fn checksum(bytes: &[u8]) -> u64 {
 }
 
 /// `DUMP key`
-pub(crate) fn dump(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let Some(entry) = call.entry(call.arg(1)) else {
         encode::null(out);
         return Ok(());
     };
     let mut bytes = Vec::new();
     let version = write_value(call, entry.value, &mut bytes)?;
-    seal(&mut bytes, version);
+    append_footer(&mut bytes, version);
     encode::bulk(out, bytes);
     Ok(())
 }
 
 /// Appends the version and the checksum.
-fn seal(bytes: &mut Vec<u8>, version: u16) {
+fn append_footer(bytes: &mut Vec<u8>, version: u16) {
     bytes.extend_from_slice(&version.to_le_bytes());
     let sum = checksum(bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
@@ -71,18 +71,18 @@ pub(crate) fn write_functions<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<
         bytes.push(payload::FUNCTIONS);
         payload::write_text(code, &mut bytes);
     }
-    seal(&mut bytes, VERSION_OF_FUNCTIONS);
+    append_footer(&mut bytes, VERSION_OF_FUNCTIONS);
     bytes
 }
 
 /// Parses the payload of `FUNCTION DUMP`, or returns the error text.
 pub(crate) fn read_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
-    let bytes = sealed(payload);
+    let bytes = strip_footer(payload);
     payload::read_functions(bytes.ok_or("ERR DUMP payload version or checksum are wrong")?)
 }
 
 /// Writes type and value; returns the format version that the type requires.
-fn write_value(call: &Reading<'_>, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Failure> {
+fn write_value(call: &ReadCall<'_>, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Failure> {
     let hasher = call.keyspace.hasher();
     if let Value::String(text) = value {
         out.push(Type::String as u8);
@@ -107,7 +107,7 @@ fn write_value(call: &Reading<'_>, value: Value<'_>, out: &mut Vec<u8>) -> Resul
     Ok(VERSION)
 }
 
-fn write_hash(call: &Reading<'_>, hash: Hash<'_>, out: &mut Vec<u8>) -> Result<u16, Failure> {
+fn write_hash(call: &ReadCall<'_>, hash: Hash<'_>, out: &mut Vec<u8>) -> Result<u16, Failure> {
     let expiry = |field: Element<'_>| hash.expires_at_ms(field.text(&mut [0; 20]));
     let first_ms = hash.entries().filter_map(|[field, _]| expiry(field)).min();
     let Some(first_ms) = first_ms else {
@@ -160,7 +160,7 @@ fn each<E, R>(
 }
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (mut may_replace, mut is_absolute) = (false, false);
     let (mut has_idle_time, mut has_frequency) = (false, false);
     let mut words = call.args.iter().skip(4);
@@ -212,12 +212,12 @@ pub(crate) fn restore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 
 /// Checks version and checksum, and reads the value.
 fn read(bytes: &[u8]) -> Result<Content, Failure> {
-    let content = payload::read(sealed(bytes).ok_or(WRONG_SUM)?)?.ok_or(BAD_FORMAT)?;
+    let content = payload::read(strip_footer(bytes).ok_or(BAD_CHECKSUM)?)?.ok_or(BAD_FORMAT)?;
     if content.is_empty() { Err(BAD_FORMAT) } else { Ok(content) }
 }
 
 /// The bytes before version and checksum, if both are valid.
-fn sealed(bytes: &[u8]) -> Option<&[u8]> {
+fn strip_footer(bytes: &[u8]) -> Option<&[u8]> {
     let (summed, sum) = bytes.split_last_chunk::<8>()?;
     let (value, version) = summed.split_last_chunk::<2>()?;
     let is_known = u16::from_le_bytes(*version) <= VERSION_OF_FIELD_EXPIRY;
@@ -225,10 +225,10 @@ fn sealed(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Stores a value at a key that does not exist.
-fn put(call: &mut Writing<'_>, key: &[u8], content: &Content) -> Result<(), Failure> {
+fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Failure> {
     match content {
         Content::String(text) => {
-            call.keyspace.padded += text.len();
+            call.keyspace.generated_bytes += text.len();
             call.set_string(key, text, None);
         }
         Content::List(elements) => {

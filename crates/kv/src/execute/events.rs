@@ -2,7 +2,7 @@
 
 use flotilla_shard::slot_of;
 
-use super::write_quietly;
+use super::write_without_events;
 use crate::args::Args;
 use crate::command::{Spec, entry_of};
 use crate::keyspace::{Entry, Keyspace, TableId};
@@ -10,7 +10,7 @@ use crate::scope::Scope;
 use crate::values::stream::stream_of;
 
 /// Events that may empty a collection; these events are emitted even if the key is then removed.
-const TAKING: [&str; 12] = [
+const MAY_EMPTY_KEY: [&str; 12] = [
     "hdel",
     "lpop",
     "lrem",
@@ -26,15 +26,15 @@ const TAKING: [&str; 12] = [
 ];
 
 /// Events that already imply that the key is removed.
-const REMOVING: [&str; 3] = ["del", "move_from", "rename_from"];
+const REMOVES_KEY: [&str; 3] = ["del", "move_from", "rename_from"];
 
 /// A key of a command, and the key's state before the command.
-struct Named<'a> {
+struct KeyState<'a> {
     /// The key's argument index.
-    place: usize,
+    arg_index: usize,
     at: TableId,
     key: &'a [u8],
-    was_there: bool,
+    existed: bool,
     stream: StreamCounts,
 }
 
@@ -57,25 +57,27 @@ impl StreamCounts {
 
 /// Executes a command, and emits its keyspace events.
 #[cold]
-pub(super) fn write_and_tell(
+pub(super) fn write_and_notify(
     keyspace: &mut Keyspace,
     scope: &Scope<'_>,
     args: Args<'_>,
     out: &mut Vec<u8>,
 ) {
-    let Some(spec) = entry_of(args) else { return write_quietly(keyspace, scope, args, out) };
-    let mut named: Vec<Named<'_>> = Vec::new();
-    for (place, key) in spec.keys(args).into_iter().flatten() {
+    let Some(spec) = entry_of(args) else {
+        return write_without_events(keyspace, scope, args, out);
+    };
+    let mut named: Vec<KeyState<'_>> = Vec::new();
+    for (arg_index, key) in spec.keys(args).into_iter().flatten() {
         let at = keyspace.table(slot_of(key), args.database());
         let found = keyspace.find(at, key, scope.now_ms);
-        let (was_there, stream) = (found.is_some(), StreamCounts::of(found));
-        if !was_there && keyspace.find(at, key, 0).is_some() {
-            keyspace.tell_event(at, key, "expired");
+        let (existed, stream) = (found.is_some(), StreamCounts::of(found));
+        if !existed && keyspace.find(at, key, 0).is_some() {
+            keyspace.emit_event(at, key, "expired");
         }
-        named.push(Named { place, at, key, was_there, stream });
+        named.push(KeyState { arg_index, at, key, existed, stream });
     }
     keyspace.note_touched();
-    write_quietly(keyspace, scope, args, out);
+    write_without_events(keyspace, scope, args, out);
     let touched = keyspace.take_touched();
     named.retain(|it| touched.contains(&(it.at, keyspace.hasher().hash(it.key))));
     if is_move(spec) {
@@ -84,53 +86,58 @@ pub(super) fn write_and_tell(
     }
     for it in named {
         if spec.group == "stream" {
-            tell_of_stream(keyspace, scope.now_ms, spec, &it);
+            notify_stream(keyspace, scope.now_ms, spec, &it);
             continue;
         }
-        tell(keyspace, scope.now_ms, (spec, args), &it);
+        notify(keyspace, scope.now_ms, (spec, args), &it);
     }
 }
 
-fn tell_of_stream(keyspace: &mut Keyspace, now_ms: u64, spec: &Spec, it: &Named<'_>) {
+fn notify_stream(keyspace: &mut Keyspace, now_ms: u64, spec: &Spec, it: &KeyState<'_>) {
     let now = StreamCounts::of(keyspace.find(it.at, it.key, now_ms));
-    let mut tell = |event| keyspace.tell_event(it.at, it.key, event);
+    let mut notify = |event| keyspace.emit_event(it.at, it.key, event);
     match spec.name {
         "xadd" => {
-            tell("xadd");
+            notify("xadd");
             if now.entries <= it.stream.entries {
-                tell("xtrim");
+                notify("xtrim");
             }
         }
         "xreadgroup" | "xclaim" | "xautoclaim" if now.consumers > it.stream.consumers => {
-            tell("xgroup-createconsumer");
+            notify("xgroup-createconsumer");
         }
         "xreadgroup" | "xclaim" | "xautoclaim" | "xack" => {}
-        "xgroup|create" => tell("xgroup-create"),
-        "xgroup|createconsumer" => tell("xgroup-createconsumer"),
-        "xgroup|delconsumer" => tell("xgroup-delconsumer"),
-        "xgroup|destroy" => tell("xgroup-destroy"),
-        "xgroup|setid" => tell("xgroup-setid"),
-        name => tell(name),
+        "xgroup|create" => notify("xgroup-create"),
+        "xgroup|createconsumer" => notify("xgroup-createconsumer"),
+        "xgroup|delconsumer" => notify("xgroup-delconsumer"),
+        "xgroup|destroy" => notify("xgroup-destroy"),
+        "xgroup|setid" => notify("xgroup-setid"),
+        name => notify(name),
     }
 }
 
-fn tell(keyspace: &mut Keyspace, now_ms: u64, (spec, args): (&Spec, Args<'_>), it: &Named<'_>) {
-    let Named { place, at, key, was_there, .. } = *it;
-    let is_there = keyspace.find(at, key, now_ms).is_some();
-    let event = event_of(spec, args, place);
-    if is_there || (was_there && (TAKING.contains(&event) || REMOVING.contains(&event))) {
-        keyspace.tell_event(at, key, event);
+fn notify(
+    keyspace: &mut Keyspace,
+    now_ms: u64,
+    (spec, args): (&Spec, Args<'_>),
+    it: &KeyState<'_>,
+) {
+    let KeyState { arg_index, at, key, existed, .. } = *it;
+    let exists = keyspace.find(at, key, now_ms).is_some();
+    let event = event_of(spec, args, arg_index);
+    if exists || (existed && (MAY_EMPTY_KEY.contains(&event) || REMOVES_KEY.contains(&event))) {
+        keyspace.emit_event(at, key, event);
     }
-    if was_there && !is_there && !REMOVING.contains(&event) {
-        keyspace.tell_event(at, key, "del");
+    if existed && !exists && !REMOVES_KEY.contains(&event) {
+        keyspace.emit_event(at, key, "del");
     }
-    if event == "set" && is_there && sets_expiry(spec, args) {
-        keyspace.tell_event(at, key, "expire");
+    if event == "set" && exists && sets_expiry(spec, args) {
+        keyspace.emit_event(at, key, "expire");
     }
     if event == "move_from" {
         let database = args.get(2).and_then(|word| str::from_utf8(word).ok()?.parse().ok());
         let to = keyspace.table(slot_of(key), database.unwrap_or_default());
-        keyspace.tell_event(to, key, "move_to");
+        keyspace.emit_event(to, key, "move_to");
     }
 }
 
@@ -147,10 +154,10 @@ fn sets_expiry(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 /// The event for the key at this argument index.
-fn event_of(spec: &Spec, args: Args<'_>, place: usize) -> &'static str {
+fn event_of(spec: &Spec, args: Args<'_>, arg_index: usize) -> &'static str {
     let has = |word: &[u8]| args.iter().skip(2).any(|it| it.eq_ignore_ascii_case(word));
     let is = |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
-    match (spec.name, place) {
+    match (spec.name, arg_index) {
         ("setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "msetex" | "bitop", _) => {
             "set"
         }
@@ -250,14 +257,14 @@ mod tests {
                 assert_ne!(reply.first(), Some(&b'-'), "{command}: {}", reply.escape_ascii());
             }
             keyspace.purge(now_ms + 500, 9);
-            let told = keyspace.take_events().into_iter().map(|it| {
+            let emitted = keyspace.take_events().into_iter().map(|it| {
                 let database =
                     if it.database > 0 { format!("{}:", it.database) } else { String::new() };
                 format!("{} {database}{}", it.event, it.key.escape_ascii())
             });
-            let told = told.collect::<Vec<_>>().join(", ");
-            if told != expected.trim() {
-                wrong.push(format!("{command}: {told}, not {expected}"));
+            let emitted = emitted.collect::<Vec<_>>().join(", ");
+            if emitted != expected.trim() {
+                wrong.push(format!("{command}: {emitted}, not {expected}"));
             }
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -3,9 +3,9 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::{Keyword, Unit};
-use super::{Lookup, Reading, Writing};
+use super::{Lookup, ReadCall, WriteCall};
 use crate::args::Args;
-use crate::command::shown;
+use crate::command::until_nul;
 use flotilla_resp::encode;
 
 /// The reply for a key that does not exist.
@@ -14,27 +14,27 @@ const NO_KEY: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(crate) fn expire(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn expire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     expire_by(call, Unit::Seconds, out)
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpire(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pexpire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     expire_by(call, Unit::Milliseconds, out)
 }
 
 /// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
-pub(crate) fn expireat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn expireat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     expire_by(call, Unit::SecondsAt, out)
 }
 
 /// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpireat(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pexpireat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     expire_by(call, Unit::MillisecondsAt, out)
 }
 
 /// Sets an expiry; an expiry in the past deletes the key, which also counts as success.
-fn expire_by(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn expire_by(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
     let conditions = Conditions::parse(call.args)?;
     let key = call.arg(1);
     let number = integer(call.arg(2))?;
@@ -51,10 +51,10 @@ fn expire_by(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<()
 
 /// The error for an unknown condition, which echoes the whole argument. The same error from the log
 /// truncates the argument: replicas cache that reply, and its text must not change.
-pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn argument_error(args: Args<'_>) -> Option<Vec<u8>> {
     match Conditions::parse(args) {
         Err(Failure::UnsupportedOption(word)) => {
-            let word = shown(&word);
+            let word = until_nul(&word);
             let is_line_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
             let end = word.iter().rposition(|byte| !is_line_end(byte)).map_or(0, |last| last + 1);
             Some([b"ERR Unsupported option ", &word[..end]].concat())
@@ -109,7 +109,7 @@ impl Conditions {
 }
 
 /// `PERSIST key`
-pub(crate) fn persist(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn persist(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let had_expiry = call.entry(key).is_some_and(|found| found.expires_at_ms.is_some());
     if had_expiry {
@@ -120,43 +120,43 @@ pub(crate) fn persist(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `TTL key`
-pub(crate) fn ttl(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn ttl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let clock_ms = call.scope.ttl_clock_ms;
     reply_time(call, |at_ms| rounded_seconds(at_ms.saturating_sub(clock_ms)), out);
     Ok(())
 }
 
 /// `PTTL key`
-pub(crate) fn pttl(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pttl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let clock_ms = call.scope.ttl_clock_ms;
     reply_time(call, |at_ms| at_ms.saturating_sub(clock_ms), out);
     Ok(())
 }
 
 /// `EXPIRETIME key`
-pub(crate) fn expiretime(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn expiretime(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     reply_time(call, |at_ms| rounded_seconds(call.wall_ms(at_ms)), out);
     Ok(())
 }
 
 /// `PEXPIRETIME key`
-pub(crate) fn pexpiretime(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pexpiretime(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     reply_time(call, |at_ms| call.wall_ms(at_ms), out);
     Ok(())
 }
 
-impl Reading<'_> {
+impl ReadCall<'_> {
     /// Converts a time of the shard's clock, which may be ahead (P9), to wall-clock time.
     pub(super) fn wall_ms(&self, at_ms: u64) -> u64 {
         at_ms.saturating_sub(self.keyspace.ahead_ms)
     }
 }
 
-fn reply_time(call: &Reading<'_>, shown: impl Fn(u64) -> u64, out: &mut Vec<u8>) {
+fn reply_time(call: &ReadCall<'_>, convert: impl Fn(u64) -> u64, out: &mut Vec<u8>) {
     let reply = match call.entry(call.arg(1)).map(|found| found.expires_at_ms) {
         None => NO_KEY,
         Some(None) => NO_EXPIRY,
-        Some(Some(at_ms)) => i64::try_from(shown(at_ms)).unwrap_or(i64::MAX),
+        Some(Some(at_ms)) => i64::try_from(convert(at_ms)).unwrap_or(i64::MAX),
     };
     encode::integer(out, reply);
 }

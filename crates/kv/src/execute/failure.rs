@@ -11,7 +11,7 @@ pub(crate) enum Failure {
     /// An error specific to one command, with its text.
     Text(&'static [u8]),
     /// The command is node-local, or is a write that was sent as a read.
-    NotOfShards,
+    NotExecutableHere,
     /// The keys are not all in the slot the command was sent for.
     CrossSlot,
     /// The key holds a value of another type.
@@ -89,7 +89,7 @@ impl Failure {
             Self::ReplyTooLong => return out.extend_from_slice(super::REPLY_TOO_LONG),
             Self::Rejected(text) => text,
             Self::Text(text) => text,
-            Self::NotOfShards => b"ERR the command can't be executed by a shard in this way",
+            Self::NotExecutableHere => b"ERR the command can't be executed by a shard in this way",
             Self::CrossSlot => b"CROSSSLOT Keys in request don't hash to the same slot",
             Self::WrongType => b"WRONGTYPE Operation against a key holding the wrong kind of value",
             Self::Syntax => b"ERR syntax error",

@@ -5,14 +5,14 @@
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Scanned<'a> {
     pub(super) is_negative: bool,
-    pub(super) size: Size<'a>,
+    pub(super) size: Magnitude<'a>,
     /// Bytes consumed.
     pub(super) len: usize,
 }
 
 /// A number without its sign.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Size<'a> {
+pub(super) enum Magnitude<'a> {
     /// Digits with a point and an exponent, in a syntax that Rust parses too.
     Decimal(&'a str),
     /// A binary fraction.
@@ -27,7 +27,7 @@ pub(super) struct Binary {
     pub(super) mantissa: u128,
     pub(super) exponent: i32,
     /// The sticky bit: a nonzero remainder below one unit of the mantissa was dropped.
-    pub(super) is_more: bool,
+    pub(super) is_inexact: bool,
 }
 
 /// Exponents beyond this are treated as infinite.
@@ -43,20 +43,20 @@ pub(super) fn scan(text: &[u8]) -> Option<Scanned<'_>> {
     let unsigned = &signed[sign..];
     let (size, len) = scan_word(unsigned).or_else(|| scan_hexadecimal(unsigned)).or_else(|| {
         let len = digits_len(unsigned, u8::is_ascii_digit, b'e')?;
-        Some((Size::Decimal(std::str::from_utf8(&unsigned[..len]).ok()?), len))
+        Some((Magnitude::Decimal(std::str::from_utf8(&unsigned[..len]).ok()?), len))
     })?;
     Some(Scanned { is_negative, size, len: blanks + sign + len })
 }
 
 /// `inf`, `infinity`, `nan` and `nan(…)` in any case.
-fn scan_word(text: &[u8]) -> Option<(Size<'static>, usize)> {
+fn scan_word(text: &[u8]) -> Option<(Magnitude<'static>, usize)> {
     let begins =
         |word: &[u8]| text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
     if begins(b"infinity") {
-        return Some((Size::Infinite, 8));
+        return Some((Magnitude::Infinite, 8));
     }
     if begins(b"inf") {
-        return Some((Size::Infinite, 3));
+        return Some((Magnitude::Infinite, 3));
     }
     if !begins(b"nan") {
         return None;
@@ -65,7 +65,7 @@ fn scan_word(text: &[u8]) -> Option<(Size<'static>, usize)> {
         let word = rest.iter().take_while(|it| it.is_ascii_alphanumeric() || **it == b'_').count();
         if rest.get(word) == Some(&b')') { word + 2 } else { 0 }
     });
-    Some((Size::NotANumber, 3 + note))
+    Some((Magnitude::NotANumber, 3 + note))
 }
 
 /// Length of a run of digits with at most one point and an optional exponent.
@@ -94,10 +94,10 @@ fn digits_len(text: &[u8], is_digit: fn(&u8) -> bool, mark: u8) -> Option<usize>
 }
 
 /// `0x` with hexadecimal digits and an exponent of two.
-fn scan_hexadecimal(text: &[u8]) -> Option<(Size<'static>, usize)> {
+fn scan_hexadecimal(text: &[u8]) -> Option<(Magnitude<'static>, usize)> {
     let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X"))?;
     let len = digits_len(digits, u8::is_ascii_hexdigit, b'p')?;
-    let mut number = Binary { mantissa: 0, exponent: 0, is_more: false };
+    let mut number = Binary { mantissa: 0, exponent: 0, is_inexact: false };
     let mut is_fraction = false;
     let mut rest = &digits[..len];
     while let Some((&byte, behind)) = rest.split_first() {
@@ -109,17 +109,17 @@ fn scan_hexadecimal(text: &[u8]) -> Option<(Size<'static>, usize)> {
             is_fraction = true;
             continue;
         };
-        let has_room = number.mantissa >> (u128::BITS - 4) == 0;
-        if has_room {
+        let fits = number.mantissa >> (u128::BITS - 4) == 0;
+        if fits {
             number.mantissa = number.mantissa << 4 | u128::from(digit);
         } else {
-            number.is_more |= digit != 0;
+            number.is_inexact |= digit != 0;
         }
-        let step = i32::from(!has_room) - i32::from(is_fraction);
+        let step = i32::from(!fits) - i32::from(is_fraction);
         number.exponent = number.exponent.saturating_add(4 * step);
     }
     number.exponent = number.exponent.saturating_add(exponent_of(rest));
-    Some((Size::Binary(number), 2 + len))
+    Some((Magnitude::Binary(number), 2 + len))
 }
 
 /// Parses an exponent, clamped to `EXPONENT_MAX`.
@@ -147,7 +147,7 @@ mod tests {
         for text in ["", "x", ".", "--1", "+"] {
             assert_eq!(scan(text.as_bytes()), None, "{text:?}");
         }
-        let sixteen = Binary { mantissa: 0x1F8, exponent: -5, is_more: false };
-        assert_eq!(scan(b"0x1F.8p-1").map(|it| it.size), Some(Size::Binary(sixteen)));
+        let sixteen = Binary { mantissa: 0x1F8, exponent: -5, is_inexact: false };
+        assert_eq!(scan(b"0x1F.8p-1").map(|it| it.size), Some(Magnitude::Binary(sixteen)));
     }
 }

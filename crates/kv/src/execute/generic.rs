@@ -2,32 +2,32 @@
 
 use super::failure::Failure;
 use super::number::integer;
-use super::{Lookup, Reading, Writing};
+use super::{Lookup, ReadCall, WriteCall};
 use flotilla_resp::encode;
 
 /// `EXISTS key [key ...]`, and `TOUCH`, which counts the same.
-pub(crate) fn exists(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn exists(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = call.args.iter().skip(1).filter(|key| call.entry(key).is_some()).count();
     encode::integer(out, count as i64);
     Ok(())
 }
 
 /// `DEL key [key ...]`, and `UNLINK`, which does the same.
-pub(crate) fn del(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = call.args.iter().skip(1).filter(|key| call.remove(key)).count();
     encode::integer(out, count as i64);
     Ok(())
 }
 
 /// `TYPE key`
-pub(crate) fn kind(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn kind(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let kind = call.entry(call.arg(1)).map_or("none", |entry| entry.value.type_name());
     encode::simple(out, kind);
     Ok(())
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`: the size of a collection is known without sampling.
-pub(crate) fn memory_usage(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn memory_usage(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter().skip(3);
     while let Some(word) = words.next() {
         let count = words.next().filter(|_| word.eq_ignore_ascii_case(b"samples"));
@@ -44,7 +44,7 @@ pub(crate) fn memory_usage(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), 
 
 /// `FLOTILLA DIGEST key`: a 16-digit hash of a value's type and contents, equal in all clusters.
 /// `flotilla restore` uses it to compare values.
-pub(crate) fn digest(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn digest(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
         Some(entry) => encode::bulk(out, format!("{:016x}", entry.value.contents_digest())),
         None => encode::null(out),

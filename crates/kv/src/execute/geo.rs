@@ -8,22 +8,22 @@ mod grid;
 use super::double::double;
 use super::failure::Failure;
 use super::options::Keyword;
-use super::sorted_set::{adding, adding_option, put};
-use super::{Lookup, Reading, Writing, null_array};
+use super::sorted_set::{parse_zadd_flag, put, zadd_flags};
+use super::{Lookup, ReadCall, WriteCall, null_array};
 use flotilla_resp::encode;
 use grid::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
-pub(crate) fn geoadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geoadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
     let (mut options, mut places) = (0, words.clone());
-    let known = adding::NX | adding::XX | adding::CH;
-    while let Some(option) = words.next().and_then(adding_option).filter(|it| it & known != 0) {
+    let known = zadd_flags::NX | zadd_flags::XX | zadd_flags::CH;
+    while let Some(option) = words.next().and_then(parse_zadd_flag).filter(|it| it & known != 0) {
         options |= option;
         places = words.clone();
     }
-    let has_both = options & adding::NX != 0 && options & adding::XX != 0;
+    let has_both = options & zadd_flags::NX != 0 && options & zadd_flags::XX != 0;
     if places.len() == 0 || !places.len().is_multiple_of(3) || has_both {
         return Err(Failure::Syntax);
     }
@@ -76,7 +76,7 @@ fn write_point(point: Point, out: &mut Vec<u8>) {
 }
 
 /// `GEODIST key member1 member2 [M | KM | FT | MI]`
-pub(crate) fn geodist(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geodist(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let metres = match call.args.get(4) {
         None => 1.0,
         Some(unit) if call.args.len() == 5 => metres(unit)?,
@@ -92,7 +92,7 @@ pub(crate) fn geodist(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 }
 
 /// `GEOHASH key [member [member ...]]`
-pub(crate) fn geohash(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geohash(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     each_place(call, out, |place, out| match place {
         Some(place) => encode::bulk(out, place.geohash()),
         None => encode::null(out),
@@ -100,7 +100,7 @@ pub(crate) fn geohash(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 }
 
 /// `GEOPOS key [member [member ...]]`
-pub(crate) fn geopos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geopos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     each_place(call, out, |place, out| match place {
         Some(place) => write_point(place, out),
         None => null_array(call.args, out),
@@ -109,7 +109,7 @@ pub(crate) fn geopos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 
 /// Appends an array with one element per named member.
 fn each_place(
-    call: &Reading<'_>,
+    call: &ReadCall<'_>,
     out: &mut Vec<u8>,
     write: impl Fn(Option<Point>, &mut Vec<u8>),
 ) -> Result<(), Failure> {

@@ -24,13 +24,13 @@ const WORDS_MAX: usize = PATTERN_MAX / 64;
 #[derive(Debug)]
 pub struct Glob {
     /// For each byte value, a row of `words` words: the elements that match the byte.
-    fits: Vec<u64>,
+    masks: Vec<u64>,
     words: usize,
     elements: usize,
     /// The elements before the first star, between stars, and after the last one.
     parts: Vec<Range<usize>>,
     /// As in Redis `*` matches an empty key, and `**` does not.
-    fits_nothing: bool,
+    matches_empty: bool,
 }
 
 impl Glob {
@@ -41,9 +41,9 @@ impl Glob {
             return None;
         }
         let words = pattern.len().min(longest).div_ceil(64);
-        let fits_nothing = matches!(pattern, b"" | b"*");
-        let (fits, parts) = (vec![0; 256 * words], Vec::new());
-        let mut glob = Self { fits, words, elements: 0, parts, fits_nothing };
+        let matches_empty = matches!(pattern, b"" | b"*");
+        let (masks, parts) = (vec![0; 256 * words], Vec::new());
+        let mut glob = Self { masks, words, elements: 0, parts, matches_empty };
         let (mut at, mut start) = (0, 0);
         while let Some(&byte) = pattern.get(at) {
             at += 1;
@@ -77,50 +77,50 @@ impl Glob {
     /// Whether the whole of `text` matches, bytewise and case-sensitively.
     pub fn matches(&self, text: &[u8]) -> bool {
         if text.is_empty() {
-            return self.fits_nothing;
+            return self.matches_empty;
         }
         let [first, between @ .., last] = &self.parts[..] else {
-            return text.len() == self.elements && self.stands(0, text);
+            return text.len() == self.elements && self.matches_at(0, text);
         };
         if text.len() < self.elements {
             return false;
         }
         let (head, rest) = text.split_at(first.len());
         let (rest, tail) = rest.split_at(rest.len() - last.len());
-        self.stands(first.start, head)
-            && self.stands(last.start, tail)
-            && between.iter().try_fold(rest, |rest, part| self.behind(part, rest)).is_some()
+        self.matches_at(first.start, head)
+            && self.matches_at(last.start, tail)
+            && between.iter().try_fold(rest, |rest, part| self.rest_after(part, rest)).is_some()
     }
 
     /// Adds an element that matches these bytes.
     fn add(&mut self, bytes: impl IntoIterator<Item = u8>) {
         let (word, bit) = (self.elements / 64, 1_u64 << (self.elements % 64));
         for byte in bytes {
-            self.fits[usize::from(byte) * self.words + word] |= bit;
+            self.masks[usize::from(byte) * self.words + word] |= bit;
         }
         self.elements += 1;
     }
 
     /// Whether the bytes match the elements from `first` on.
-    fn stands(&self, first: usize, text: &[u8]) -> bool {
+    fn matches_at(&self, first: usize, text: &[u8]) -> bool {
         (first..).zip(text).all(|(at, &byte)| {
-            (self.fits[usize::from(byte) * self.words + at / 64] >> (at % 64)) & 1 == 1
+            (self.masks[usize::from(byte) * self.words + at / 64] >> (at % 64)) & 1 == 1
         })
     }
 
     /// The rest of the text after the first match of `part`.
-    fn behind<'a>(&self, part: &Range<usize>, text: &'a [u8]) -> Option<&'a [u8]> {
+    fn rest_after<'a>(&self, part: &Range<usize>, text: &'a [u8]) -> Option<&'a [u8]> {
         let (low, high) = (part.start / 64, (part.end - 1) / 64);
         let (first, last) = (1_u64 << (part.start % 64), 1_u64 << ((part.end - 1) % 64));
         // Shift-And state: the elements at which a prefix of the part ends in the last byte.
-        let mut fitted = [0_u64; WORDS_MAX];
+        let mut state = [0_u64; WORDS_MAX];
         for (at, &byte) in text.iter().enumerate() {
             let row = usize::from(byte) * self.words;
             let mut carry = first;
-            for (word, fits) in fitted.iter_mut().zip(&self.fits[row + low..=row + high]) {
-                (*word, carry) = (((*word << 1) | carry) & fits, *word >> 63);
+            for (word, masks) in state.iter_mut().zip(&self.masks[row + low..=row + high]) {
+                (*word, carry) = (((*word << 1) | carry) & masks, *word >> 63);
             }
-            if fitted[high - low] & last != 0 {
+            if state[high - low] & last != 0 {
                 return Some(&text[at + 1..]);
             }
         }

@@ -4,27 +4,27 @@ use super::failure::Failure;
 use super::number::{integer, parse_i64};
 use super::options::{Keyword, Unit};
 use super::pages::MemberPage;
-use super::{Lookup, MAX_REPLY_BYTES, Reading, Writing};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall};
 use crate::args::Args;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
 
 /// `HSET key field value [field value ...]`
-pub(crate) fn hset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let added = set_all(call)?;
     encode::integer(out, added);
     Ok(())
 }
 
 /// `HMSET key field value [field value ...]`
-pub(crate) fn hmset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hmset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     set_all(call)?;
     encode::ok(out);
     Ok(())
 }
 
 /// Sets all fields and returns the number of new fields.
-fn set_all(call: &mut Writing<'_>) -> Result<i64, Failure> {
+fn set_all(call: &mut WriteCall<'_>) -> Result<i64, Failure> {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));
     }
@@ -39,7 +39,7 @@ fn set_all(call: &mut Writing<'_>) -> Result<i64, Failure> {
 }
 
 /// `HSETNX key field value`
-pub(crate) fn hsetnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hsetnx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (field, value) = (call.arg(2), call.arg(3));
     let is_new = call
         .edit_hash(call.arg(1), |hash| !hash.view(0).contains(field) && hash.put([field, value]))?;
@@ -48,7 +48,7 @@ pub(crate) fn hsetnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `HDEL key field [field ...]`
-pub(crate) fn hdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let fields = call.args.iter().skip(2);
     let removed =
         call.edit_hash(call.arg(1), |hash| fields.filter(|field| hash.remove(field)).count())?;
@@ -57,7 +57,7 @@ pub(crate) fn hdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `HINCRBY key field increment`
-pub(crate) fn hincrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (field, increment) = (call.arg(2), integer(call.arg(3))?);
     let number = call.edit_hash(call.arg(1), |hash| {
         let before = match hash.view(0).get(field) {
@@ -76,14 +76,14 @@ pub(crate) fn hincrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `HGET key field`
-pub(crate) fn hget(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
     value_or_null(hash, call.arg(2), out);
     Ok(())
 }
 
 /// `HMGET key field [field ...]`
-pub(crate) fn hmget(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hmget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (hash, start) = (call.hash(call.arg(1))?, out.len());
     encode::array_header(out, call.args.len() - 2);
     for field in call.args.iter().skip(2) {
@@ -103,41 +103,41 @@ fn value_or_null(hash: Option<Hash<'_>>, field: &[u8], out: &mut Vec<u8>) {
 }
 
 /// `HEXISTS key field`
-pub(crate) fn hexists(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hexists(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
     encode::integer(out, i64::from(hash.is_some_and(|hash| hash.contains(call.arg(2)))));
     Ok(())
 }
 
 /// `HSTRLEN key field`
-pub(crate) fn hstrlen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hstrlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let value = call.hash(call.arg(1))?.and_then(|hash| hash.get(call.arg(2)));
     encode::integer(out, value.map_or(0, |[_, value]| value.text_len()) as i64);
     Ok(())
 }
 
 /// `HLEN key`
-pub(crate) fn hlen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::integer(out, call.hash(call.arg(1))?.map_or(0, Hash::len) as i64);
     Ok(())
 }
 
 /// `HGETALL key`
-pub(crate) fn hgetall(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hgetall(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
     encode::map_header(out, hash.map_or(0, Hash::len));
     every_entry(hash, |[field, value], out| [field, value].map(|it| it.write_to(out)), out)
 }
 
 /// `HKEYS key`
-pub(crate) fn hkeys(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
     encode::array_header(out, hash.map_or(0, Hash::len));
     every_entry(hash, |[field, _], out| field.write_to(out), out)
 }
 
 /// `HVALS key`
-pub(crate) fn hvals(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hvals(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
     encode::array_header(out, hash.map_or(0, Hash::len));
     every_entry(hash, |[_, value], out| value.write_to(out), out)
@@ -160,7 +160,7 @@ fn every_entry<R>(
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(crate) fn hrandfield(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hrandfield(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let with_values = match call.args.get(3) {
         None => false,
         Some(word) if word.eq_ignore_ascii_case(b"withvalues") && call.args.len() == 4 => true,
@@ -193,7 +193,7 @@ pub(crate) fn hrandfield(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-pub(crate) fn hscan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
     let page = MemberPage::parse(words, true)?;
@@ -212,7 +212,7 @@ pub(crate) fn hscan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 }
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`, and its variants.
-pub(crate) fn hexpire(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hexpire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let unit = match call.spec.name {
         "hexpire" => Unit::Seconds,
         "hpexpire" => Unit::Milliseconds,
@@ -255,21 +255,21 @@ pub(crate) fn hexpire(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `HPERSIST key FIELDS count field [field ...]`
-pub(crate) fn hpersist(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn hpersist(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let fields = Fields::parse(call.args, 2)?;
     edit_fields(call, &fields, out, |hash, field| if hash.persist(field) { 1 } else { NO_EXPIRY })
 }
 
 /// Edits the existing fields, and replies with the result of `edit` for each.
 fn edit_fields(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     fields: &Fields<'_>,
     out: &mut Vec<u8>,
     mut edit: impl FnMut(&mut HashEdit, &[u8]) -> i64,
 ) -> Result<(), Failure> {
     let now_ms = call.scope.now_ms;
-    let is_there = call.hash(call.arg(1))?.is_some();
-    let outcomes: Vec<i64> = if is_there {
+    let exists = call.hash(call.arg(1))?.is_some();
+    let outcomes: Vec<i64> = if exists {
         call.edit_hash(call.arg(1), |hash| {
             let mut outcome = |field: &[u8]| {
                 if hash.view(now_ms).contains(field) { edit(hash, field) } else { NO_FIELD }
@@ -284,7 +284,7 @@ fn edit_fields(
 }
 
 /// `HTTL key FIELDS count field [field ...]`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`
-pub(crate) fn httl(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn httl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let fields = Fields::parse(call.args, 2)?;
     let hash = call.hash(call.arg(1))?;
     let name = call.args.name().unwrap_or_default().to_ascii_lowercase();

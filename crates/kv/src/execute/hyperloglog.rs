@@ -6,7 +6,7 @@ mod sketch;
 use super::bitmap::SOURCES_MAX;
 use super::failure::Failure;
 use super::range::write_part;
-use super::{Lookup, Reading, Writing};
+use super::{Lookup, ReadCall, WriteCall};
 use flotilla_resp::encode;
 use sketch::{Corrupted, REGISTERS, Registers, Sketch};
 
@@ -24,7 +24,7 @@ const SINGLE_CHANGES_MAX: usize = 64;
 const KEYS_MAX: usize = SOURCES_MAX / REGISTERS;
 
 /// `PFADD key [element [element ...]]`
-pub(crate) fn pfadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pfadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let found = call.string(key)?;
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);
@@ -42,7 +42,7 @@ pub(crate) fn pfadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         }
     }
     if is_changed {
-        changes.push(sketch.forget_count());
+        changes.push(sketch.invalidate_count());
         let bytes = sketch.into_bytes();
         if was_dense && changes.len() <= SINGLE_CHANGES_MAX {
             for change in changes {
@@ -57,7 +57,7 @@ pub(crate) fn pfadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `PFCOUNT key [key ...]`
-pub(crate) fn pfcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = if call.args.len() == 2 {
         match call.string(call.arg(1))? {
             Some(found) => {
@@ -74,7 +74,7 @@ pub(crate) fn pfcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 }
 
 /// `PFMERGE destkey [sourcekey [sourcekey ...]]`
-pub(crate) fn pfmerge(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn pfmerge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let (union, is_dense) = union_of(call, call.args.iter().skip(1))?;
     let found = call.string(key)?;
@@ -89,7 +89,7 @@ pub(crate) fn pfmerge(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
     for (index, value) in union.set() {
         sketch.raise(index, value).map_err(corrupted)?;
     }
-    sketch.forget_count();
+    sketch.invalidate_count();
     let bytes = sketch.into_bytes();
     call.set_string(key, &bytes, expires_at_ms);
     encode::ok(out);

@@ -7,7 +7,7 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Lookup, MAX_REPLY_BYTES, Reading, note_work};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, record_work};
 use flotilla_resp::encode;
 
 /// Maximum number of table cells, as in Redis, which uses 4 bytes per cell and allows 512 MiB.
@@ -23,7 +23,7 @@ const TOO_LONG: Failure =
     Failure::Text(b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
-pub(crate) fn lcs(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let string = |at| call.string(call.arg(at)).map_err(|_| NOT_STRINGS);
     let (one, other) = (string(1)?, string(2)?);
     let (mut has_length, mut has_indexes, mut has_match_lengths) = (false, false, false);
@@ -48,7 +48,7 @@ pub(crate) fn lcs(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> 
     if (one.len() + 1).saturating_mul(other.len() + 1) > CELLS_MAX {
         return Err(TOO_LONG);
     }
-    note_work(one.len() * other.len() / CELLS_PER_ELEMENT);
+    record_work(one.len() * other.len() / CELLS_PER_ELEMENT);
     let table = Table::new(one, other, !has_length);
     if has_length {
         encode::integer(out, table.length as i64);

@@ -7,7 +7,9 @@ use std::ops::Range;
 use super::failure::Failure;
 use super::number::{at_least, integer, not_lowest};
 use super::options::Keyword;
-use super::{Lookup, Reading, WORK_MAX, Writing, check_work, note_work, null_array, write_all};
+use super::{
+    Lookup, ReadCall, WORK_MAX, WriteCall, check_work, null_array, record_work, write_all,
+};
 use crate::args::Args;
 use crate::values::{Element, ListEdit, Rows, removal_work};
 use flotilla_resp::encode;
@@ -37,35 +39,35 @@ impl Side {
         }
     }
 
-    /// Passes the element at this end, if any, to `see`, and removes the element.
-    fn pop<R>(self, list: &mut ListEdit, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    /// Passes the element at this end, if any, to `visitor`, and removes the element.
+    fn pop<R>(self, list: &mut ListEdit, visitor: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let last = list.len().checked_sub(1)?;
-        Some(list.remove(if self == Self::Left { 0 } else { last }, see))
+        Some(list.remove(if self == Self::Left { 0 } else { last }, visitor))
     }
 }
 
 /// `LPUSH key element [element ...]`
-pub(crate) fn lpush(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lpush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     push(call, Side::Left, true, out)
 }
 
 /// `RPUSH key element [element ...]`
-pub(crate) fn rpush(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn rpush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     push(call, Side::Right, true, out)
 }
 
 /// `LPUSHX key element [element ...]`
-pub(crate) fn lpushx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lpushx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     push(call, Side::Left, false, out)
 }
 
 /// `RPUSHX key element [element ...]`
-pub(crate) fn rpushx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn rpushx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     push(call, Side::Right, false, out)
 }
 
 fn push(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     side: Side,
     may_create: bool,
     out: &mut Vec<u8>,
@@ -82,16 +84,16 @@ fn push(
 }
 
 /// `LPOP key [count]`
-pub(crate) fn lpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, Side::Left, out)
 }
 
 /// `RPOP key [count]`
-pub(crate) fn rpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn rpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, Side::Right, out)
 }
 
-fn pop(call: &mut Writing<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let count = match call.args.len() {
         2 => {
@@ -112,7 +114,7 @@ fn pop(call: &mut Writing<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-pub(crate) fn lmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let arguments = lmpop_arguments(call.args, 1)?;
     pop_first(call, 2, arguments, out)
 }
@@ -120,7 +122,7 @@ pub(crate) fn lmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// Pops elements from the first existing key and replies with them. The keys begin at argument
 /// `first`.
 fn pop_first(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     first: usize,
     (keys, side, count): (usize, Side, usize),
     out: &mut Vec<u8>,
@@ -137,7 +139,7 @@ fn pop_first(
 }
 
 /// The error for LMPOP arguments that are invalid whatever the data.
-pub(crate) fn lmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn lmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
     lmpop_arguments(args, 1).err().map(Failure::into_text)
 }
 
@@ -163,7 +165,7 @@ fn lmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, Side, usize), Fa
 
 /// Answers with up to `count` elements from an end of a list, and removes them.
 fn pop_many(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     key: &[u8],
     side: Side,
     count: usize,
@@ -186,13 +188,13 @@ fn pop_many(
 }
 
 /// `LLEN key`
-pub(crate) fn llen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn llen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::integer(out, call.list(call.arg(1))?.map_or(0, Rows::len) as i64);
     Ok(())
 }
 
 /// `LRANGE key start stop`
-pub(crate) fn lrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (start, stop) = (integer(call.arg(2))?, integer(call.arg(3))?);
     let Some(list) = call.list(call.arg(1))? else {
         encode::array_header(out, 0);
@@ -204,7 +206,7 @@ pub(crate) fn lrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 }
 
 /// `LTRIM key start stop`
-pub(crate) fn ltrim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn ltrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, start, stop) = (call.arg(1), integer(call.arg(2))?, integer(call.arg(3))?);
     if let Some(list) = call.list(key)? {
         let len = list.len();
@@ -227,7 +229,7 @@ fn range(len: usize, start: i64, stop: i64) -> Range<usize> {
 }
 
 /// `LINDEX key index`
-pub(crate) fn lindex(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lindex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let list = call.list(call.arg(1))?;
     match list {
         Some(list) => match position(list.len(), call.arg(2))? {
@@ -240,7 +242,7 @@ pub(crate) fn lindex(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 }
 
 /// `LSET key index element`
-pub(crate) fn lset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, element) = (call.arg(1), call.arg(3));
     let list = call.list(key)?.ok_or(Failure::Text(b"ERR no such key"))?;
     let at = position(list.len(), call.arg(2))?.ok_or(Failure::Text(b"ERR index out of range"))?;
@@ -257,7 +259,7 @@ fn position(len: usize, index: &[u8]) -> Result<Option<usize>, Failure> {
 }
 
 /// `LINSERT key BEFORE|AFTER pivot element`
-pub(crate) fn linsert(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn linsert(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let behind = match Keyword::of(call.arg(2)).as_slice() {
         b"before" => 0,
         b"after" => 1,
@@ -285,7 +287,7 @@ pub(crate) fn linsert(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `LREM key count element`: a negative count removes from the tail on, 0 removes all.
-pub(crate) fn lrem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lrem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, count, element) = (call.arg(1), not_lowest(call.arg(2))?, call.arg(3));
     let Some(list) = call.list(key)? else {
         encode::integer(out, 0);
@@ -310,7 +312,7 @@ pub(crate) fn lrem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `LPOS key element [RANK rank] [COUNT count] [MAXLEN len]`
-pub(crate) fn lpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (mut rank, mut count, mut within) = (1, None, 0);
     let mut words = call.args.iter().skip(3);
     while let Some(word) = words.next() {
@@ -357,44 +359,44 @@ pub(crate) fn lpos(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-/// Passes each position of an element to `see`, until `see` returns `false`. The search
+/// Passes each position of an element to `visitor`, until `visitor` returns `false`. The search
 /// starts at one end of the list and examines up to `at_most` elements.
 fn search(
     list: Rows<'_, 1>,
     text: &[u8],
     side: Side,
     at_most: usize,
-    mut see: impl FnMut(usize) -> bool,
+    mut visitor: impl FnMut(usize) -> bool,
 ) -> Result<(), Failure> {
     let (len, wanted) = (list.len(), Element::new(text));
     let first = at_most.min(WORK_MAX);
-    note_work(first.min(len));
-    let goes_on = match side {
+    record_work(first.min(len));
+    let wants_more = match side {
         Side::Left => {
             let mut elements = list.elements(0).take(first).zip(0..);
-            elements.all(|(element, position)| element != wanted || see(position))
+            elements.all(|(element, position)| element != wanted || visitor(position))
         }
         Side::Right => {
             let mut elements = list.entries_back(len).take(first).zip(1..);
-            elements.all(|((_, [element]), number)| element != wanted || see(len - number))
+            elements.all(|((_, [element]), number)| element != wanted || visitor(len - number))
         }
     };
-    if goes_on && len.min(at_most) > first { Err(Failure::TooMuchWork) } else { Ok(()) }
+    if wants_more && len.min(at_most) > first { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
-pub(crate) fn lmove(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lmove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (from, to) = (Side::parse(call.arg(3))?, Side::parse(call.arg(4))?);
     move_one(call, from, to, out)
 }
 
 /// `RPOPLPUSH source destination`
-pub(crate) fn rpoplpush(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn rpoplpush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     move_one(call, Side::Right, Side::Left, out)
 }
 
 fn move_one(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     from: Side,
     to: Side,
     out: &mut Vec<u8>,

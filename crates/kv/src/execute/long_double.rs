@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use super::float::{Binary, Size, exponent_of, scan};
+use super::float::{Binary, Magnitude, exponent_of, scan};
 
 /// The longest text that is read as a number, in bytes.
 const TEXT_MAX: usize = 5 * 1024 - 1;
@@ -43,10 +43,10 @@ impl LongDouble {
         }
         let scanned = scan(text).filter(|scanned| scanned.len == text.len())?;
         let (binary, is_zero) = match scanned.size {
-            Size::Infinite => return Some(Err(Infinite)),
-            Size::NotANumber => return None,
-            Size::Binary(binary) => (binary, binary.mantissa == 0),
-            Size::Decimal(digits) => {
+            Magnitude::Infinite => return Some(Err(Infinite)),
+            Magnitude::NotANumber => return None,
+            Magnitude::Binary(binary) => (binary, binary.mantissa == 0),
+            Magnitude::Decimal(digits) => {
                 let is_zero = !digits
                     .bytes()
                     .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'))
@@ -67,27 +67,27 @@ impl LongDouble {
         let (large, small) =
             if size(&self) >= size(&other) { (self, other) } else { (other, self) };
         // Two bits above the mantissa are for a carry; the bits below are guard bits.
-        const ROOM: u32 = 62;
+        const GUARD_BITS: u32 = 62;
         let shift = (large.exponent - small.exponent).unsigned_abs();
-        let one = u128::from(large.mantissa) << ROOM;
-        let whole = u128::from(small.mantissa) << ROOM;
+        let one = u128::from(large.mantissa) << GUARD_BITS;
+        let whole = u128::from(small.mantissa) << GUARD_BITS;
         let other = whole.checked_shr(shift).unwrap_or(0);
-        let is_more = other.checked_shl(shift).unwrap_or(0) != whole;
+        let is_inexact = other.checked_shl(shift).unwrap_or(0) != whole;
         let mantissa = if large.is_negative == small.is_negative {
             one + other
         } else {
-            one - other - u128::from(is_more)
+            one - other - u128::from(is_inexact)
         };
-        let exponent = large.exponent - ROOM as i32;
-        let size = Self::round(Binary { mantissa, exponent, is_more })?;
+        let exponent = large.exponent - GUARD_BITS as i32;
+        let size = Self::round(Binary { mantissa, exponent, is_inexact })?;
         Ok(Self { is_negative: large.is_negative && size.mantissa != 0, ..size })
     }
 
     /// The number times 1,000, rounded up to an integer; saturates at `i64::MIN`.
-    pub(super) fn thousandfold(self) -> Result<i64, Infinite> {
+    pub(super) fn ceil_times_1000(self) -> Result<i64, Infinite> {
         let mantissa = u128::from(self.mantissa) * 1_000;
-        let size = Self::round(Binary { mantissa, exponent: self.exponent, is_more: false })?;
-        let (whole, is_more) = match u32::try_from(size.exponent) {
+        let size = Self::round(Binary { mantissa, exponent: self.exponent, is_inexact: false })?;
+        let (whole, is_inexact) = match u32::try_from(size.exponent) {
             Ok(0) | Err(_) => {
                 let dropped = size.exponent.unsigned_abs();
                 let whole = size.mantissa.checked_shr(dropped).unwrap_or(0);
@@ -98,12 +98,12 @@ impl LongDouble {
         if self.is_negative {
             return Ok(i64::try_from(whole).map_or(i64::MIN, |whole| -whole));
         }
-        i64::try_from(whole.saturating_add(u64::from(is_more))).map_err(|_| Infinite)
+        i64::try_from(whole.saturating_add(u64::from(is_inexact))).map_err(|_| Infinite)
     }
 
     /// Rounds to the nearest number, ties to even.
     fn round(binary: Binary) -> Result<Self, Infinite> {
-        let Binary { mantissa, exponent, is_more } = binary;
+        let Binary { mantissa, exponent, is_inexact } = binary;
         if mantissa == 0 {
             return Ok(Self::ZERO);
         }
@@ -117,7 +117,7 @@ impl LongDouble {
                 let rest = mantissa - kept.checked_shl(dropped).unwrap_or(0);
                 let half = 1_u128.checked_shl(dropped - 1);
                 let is_up = half.is_some_and(|half| {
-                    rest > half || (rest == half && (is_more || kept & 1 == 1))
+                    rest > half || (rest == half && (is_inexact || kept & 1 == 1))
                 });
                 kept + u128::from(is_up)
             }
@@ -160,7 +160,7 @@ impl LongDouble {
     }
 }
 
-const ZERO: Binary = Binary { mantissa: 0, exponent: 0, is_more: false };
+const ZERO: Binary = Binary { mantissa: 0, exponent: 0, is_inexact: false };
 
 /// Converts a nonzero decimal fraction to binary; `None` if the number is far out of range.
 fn binary_of(text: &str) -> Option<Binary> {
@@ -177,17 +177,17 @@ fn binary_of(text: &str) -> Option<Binary> {
         // At least 66 bits of the quotient are left.
         let (zeros, divisor) = (number.leading_zeros(), 5_u128.pow(exponent.unsigned_abs()));
         let number = number << zeros;
-        let is_more = !number.is_multiple_of(divisor);
+        let is_inexact = !number.is_multiple_of(divisor);
         let exponent = exponent - zeros as i32;
-        return Some(Binary { mantissa: number / divisor, exponent, is_more });
+        return Some(Binary { mantissa: number / divisor, exponent, is_inexact });
     }
     let mut number = Vec::new();
     digits.for_each(|digit| multiply(&mut number, 10, u32::from(digit - b'0')));
     let mut divisor = vec![1];
     let fives = if exponent < 0 { &mut divisor } else { &mut number };
     (0..exponent.unsigned_abs()).for_each(|_| multiply(fives, 5, 0));
-    let Binary { mantissa, exponent: quotient_exponent, is_more } = divide(number, divisor);
-    Some(Binary { mantissa, exponent: quotient_exponent + exponent, is_more })
+    let Binary { mantissa, exponent: quotient_exponent, is_inexact } = divide(number, divisor);
+    Some(Binary { mantissa, exponent: quotient_exponent + exponent, is_inexact })
 }
 
 // Big integers: 32-bit digits, lowest first, without high zero digits.
@@ -235,7 +235,7 @@ fn divide(number: Vec<u32>, divisor: Vec<u32>) -> Binary {
         mantissa = mantissa << 1 | u128::from(is_one);
         multiply(&mut rest, 2, 0);
     }
-    Binary { mantissa, exponent: ahead - 126, is_more: !rest.is_empty() }
+    Binary { mantissa, exponent: ahead - 126, is_inexact: !rest.is_empty() }
 }
 
 fn compare(one: &[u32], other: &[u32]) -> Ordering {

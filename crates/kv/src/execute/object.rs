@@ -6,7 +6,7 @@
 
 use super::failure::Failure;
 use super::number::parse_i64;
-use super::{Lookup, Reading};
+use super::{Lookup, ReadCall};
 use crate::values::{Element, Hash, Kind, Rows, Set, SortedSet, Value, list};
 use flotilla_resp::encode;
 
@@ -40,7 +40,7 @@ const NO_IDLE_TIME: Failure =
     Failure::Text(b"ERR the time of last access is not kept, so no idle time is known");
 
 /// `OBJECT ENCODING key`
-pub(crate) fn encoding(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn encoding(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
         Some(entry) => encode::bulk(out, encoding_of(call, entry.value)),
         None => encode::null(out),
@@ -49,7 +49,7 @@ pub(crate) fn encoding(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `OBJECT REFCOUNT key`: no two keys share a value that a client could change.
-pub(crate) fn refcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn refcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
         Some(_) => encode::integer(out, 1),
         None => encode::null(out),
@@ -58,7 +58,7 @@ pub(crate) fn refcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `OBJECT IDLETIME key`
-pub(crate) fn idletime(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn idletime(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     if call.entry(call.arg(2)).is_some() {
         return Err(NO_IDLE_TIME);
     }
@@ -67,7 +67,7 @@ pub(crate) fn idletime(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `OBJECT FREQ key`
-pub(crate) fn freq(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn freq(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     if call.entry(call.arg(2)).is_some() {
         return Err(NO_FREQUENCY);
     }
@@ -75,7 +75,7 @@ pub(crate) fn freq(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     Ok(())
 }
 
-fn encoding_of(call: &Reading<'_>, value: Value<'_>) -> &'static str {
+fn encoding_of(call: &ReadCall<'_>, value: Value<'_>) -> &'static str {
     let hasher = call.keyspace.hasher();
     match value.kind() {
         None => match value {
@@ -115,7 +115,7 @@ fn encoding_of(call: &Reading<'_>, value: Value<'_>) -> &'static str {
         },
         Some(Kind::Stream) => "stream",
         Some(Kind::List) => match list::rows_of(value) {
-            Some(list) if has_one_piece(list) => "listpack",
+            Some(list) if fits_one_listpack(list) => "listpack",
             _ => "quicklist",
         },
     }
@@ -131,7 +131,7 @@ fn is_short(element: &Element<'_>) -> bool {
 }
 
 /// Whether a list fits into one listpack. Examines at most a few thousand elements.
-fn has_one_piece(list: Rows<'_, 1>) -> bool {
+fn fits_one_listpack(list: Rows<'_, 1>) -> bool {
     let mut bytes = LISTPACK_FRAME;
     list.entries(0).all(|(_, [element])| {
         bytes += listpack_bytes(element);

@@ -1,7 +1,7 @@
 //! Command options: keywords, the options of SET and GETEX, and the conversion of expiries to the
 //! shard's clock.
 
-use super::Writing;
+use super::WriteCall;
 use super::failure::Failure;
 use super::number::integer;
 use crate::args::ArgsIter;
@@ -98,7 +98,7 @@ pub(super) fn digest(value: &[u8]) -> String {
 pub(super) enum Expiry<'a> {
     /// No expiry option was given.
     #[default]
-    Unsaid,
+    Unspecified,
     /// `KEEPTTL`: keep the expiry.
     Keep,
     /// `PERSIST`: remove the expiry.
@@ -143,7 +143,7 @@ pub(super) struct Options<'a> {
 
 /// The command that the options belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum OptionsOf {
     /// `SET`: everything but PERSIST.
     Set,
     /// `GETEX`: only the expiry options, without KEEPTTL.
@@ -154,27 +154,27 @@ pub(super) enum Of {
 
 impl<'a> Options<'a> {
     /// Parses all remaining arguments. As in Redis, an option may be repeated but not contradicted.
-    pub(super) fn parse(mut words: ArgsIter<'a>, of: Of) -> Result<Self, Failure> {
+    pub(super) fn parse(mut words: ArgsIter<'a>, of: OptionsOf) -> Result<Self, Failure> {
         let mut options = Self::default();
         while let Some(word) = words.next() {
             let fits = match Keyword::of(word).as_slice() {
-                b"nx" => of != Of::Getex && options.demand(Condition::Absent),
-                b"xx" => of != Of::Getex && options.demand(Condition::Present),
+                b"nx" => of != OptionsOf::Getex && options.add_condition(Condition::Absent),
+                b"xx" => of != OptionsOf::Getex && options.add_condition(Condition::Present),
                 b"get" => {
                     options.get = true;
-                    of == Of::Set
+                    of == OptionsOf::Set
                 }
-                b"keepttl" => of != Of::Getex && options.expire(Expiry::Keep),
-                b"persist" => of == Of::Getex && options.expire(Expiry::Persist),
+                b"keepttl" => of != OptionsOf::Getex && options.expire(Expiry::Keep),
+                b"persist" => of == OptionsOf::Getex && options.expire(Expiry::Persist),
                 b"ex" => options.expire_at(Unit::Seconds, words.next()),
                 b"px" => options.expire_at(Unit::Milliseconds, words.next()),
                 b"exat" => options.expire_at(Unit::SecondsAt, words.next()),
                 b"pxat" => options.expire_at(Unit::MillisecondsAt, words.next()),
                 _ => match (Comparison::of(word), of) {
-                    (Some(comparison), Of::Set) => {
+                    (Some(comparison), OptionsOf::Set) => {
                         let other = words.next().ok_or(Failure::Syntax)?;
                         let is_first = options.condition == Condition::None;
-                        is_first && options.demand(Condition::Holds(comparison, other))
+                        is_first && options.add_condition(Condition::Holds(comparison, other))
                     }
                     _ => false,
                 },
@@ -187,7 +187,7 @@ impl<'a> Options<'a> {
     }
 
     /// Adds a condition; returns whether the condition is compatible with the earlier options.
-    fn demand(&mut self, condition: Condition<'a>) -> bool {
+    fn add_condition(&mut self, condition: Condition<'a>) -> bool {
         let fits = self.condition == Condition::None || self.condition == condition;
         self.condition = condition;
         fits
@@ -195,7 +195,7 @@ impl<'a> Options<'a> {
 
     /// Adds an expiry option; returns whether the option is compatible with the earlier options.
     fn expire(&mut self, expiry: Expiry<'a>) -> bool {
-        let fits = self.expiry == Expiry::Unsaid || self.expiry == expiry;
+        let fits = self.expiry == Expiry::Unspecified || self.expiry == expiry;
         self.expiry = expiry;
         fits
     }
@@ -204,7 +204,7 @@ impl<'a> Options<'a> {
     fn expire_at(&mut self, unit: Unit, number: Option<&'a [u8]>) -> bool {
         let Some(number) = number else { return false };
         let fits = match self.expiry {
-            Expiry::Unsaid => true,
+            Expiry::Unspecified => true,
             Expiry::New(before, _) => before == unit,
             Expiry::Keep | Expiry::Persist => false,
         };
@@ -213,7 +213,7 @@ impl<'a> Options<'a> {
     }
 }
 
-impl Writing<'_> {
+impl WriteCall<'_> {
     /// Converts a new expiry to milliseconds on the shard's clock. The expiry must be after 1970
     /// and, if it is relative, after now.
     pub(super) fn expires_at_ms(&self, unit: Unit, number: &[u8]) -> Result<u64, Failure> {

@@ -11,7 +11,7 @@ use super::options::Keyword;
 use super::whole::cursor;
 use super::{Glob, MAX_REPLY_BYTES};
 use crate::args::ArgsIter;
-use crate::command::shown;
+use crate::command::until_nul;
 use flotilla_resp::encode;
 
 /// The number of hash bits that a cursor does not hold.
@@ -29,7 +29,7 @@ pub(super) struct MemberPage {
     /// Whether the reply includes the fields' values; `NOVALUES` turns this off.
     pub(super) has_values: bool,
     /// An error in the options; reported only if the key exists.
-    flaw: Option<Failure>,
+    option_error: Option<Failure>,
 }
 
 impl MemberPage {
@@ -37,8 +37,8 @@ impl MemberPage {
     pub(super) fn parse(mut words: ArgsIter<'_>, may_omit_values: bool) -> Result<Self, Failure> {
         let cursor = words.next().and_then(member_cursor).ok_or(Failure::InvalidCursor)?;
         let (pattern, count) = (None, COUNT_DEFAULT);
-        let mut page = Self { cursor, pattern, count, has_values: true, flaw: None };
-        page.flaw = page.parse_options(words, may_omit_values).err();
+        let mut page = Self { cursor, pattern, count, has_values: true, option_error: None };
+        page.option_error = page.parse_options(words, may_omit_values).err();
         Ok(page)
     }
 
@@ -88,12 +88,12 @@ impl MemberPage {
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         let mut all = all.peekable();
-        let is_there = hashed.is_some() || all.peek().is_some();
-        if let Some(flaw) = self.flaw.as_ref().filter(|_| is_there) {
-            return Err(flaw.clone());
+        let exists = hashed.is_some() || all.peek().is_some();
+        if let Some(option_error) = self.option_error.as_ref().filter(|_| exists) {
+            return Err(option_error.clone());
         }
         let (mut elements, mut encoded, mut next) = (0, Vec::new(), 0);
-        let mut see = |entry: E| {
+        let mut visitor = |entry: E| {
             if self.pattern.as_ref().is_none_or(|pattern| key_matches(entry, pattern)) {
                 elements += write(entry, &mut encoded);
             }
@@ -109,10 +109,10 @@ impl MemberPage {
                     break;
                 }
                 last = Some(prefix);
-                fits = fits && see(entry);
+                fits = fits && visitor(entry);
             }
         } else {
-            fits = all.all(see);
+            fits = all.all(visitor);
         }
         if !fits {
             return Err(Failure::ReplyTooLong);
@@ -128,7 +128,7 @@ impl MemberPage {
 /// Parses a cursor as Redis 7.4 does: leading spaces are allowed, and a plain negative number is
 /// invalid.
 fn member_cursor(text: &[u8]) -> Option<u64> {
-    let text = shown(text);
+    let text = until_nul(text);
     let digits = text.trim_ascii_start();
     let is_negative = parse_i64(text).is_some_and(|number| number < 0);
     if digits.is_empty() || is_negative { None } else { cursor(digits) }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::WORK_MAX;
 use super::failure::Failure;
-use crate::words::of_words;
+use crate::hashing::hash_words;
 
 /// A deterministic generator of random numbers.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ impl Random {
         let last = u64::MAX - u64::MAX % end;
         loop {
             self.drawn += 1;
-            let word = of_words(self.seed, self.drawn, 0);
+            let word = hash_words(self.seed, self.drawn, 0);
             if word < last {
                 return (word % end) as usize;
             }

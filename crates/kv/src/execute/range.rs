@@ -4,19 +4,19 @@ use super::bitmap::written_end;
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Lookup, MAX_VALUE_BYTES, Reading, Writing};
+use super::{Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall};
 use crate::args::Args;
 use flotilla_resp::encode;
 
 /// `STRLEN key`
-pub(crate) fn strlen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn strlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let bytes = call.string(call.arg(1))?.map_or(0, |found| found.value.len());
     encode::integer(out, bytes as i64);
     Ok(())
 }
 
 /// `GETRANGE key start end`: both ends are inclusive; negative indexes count from the end.
-pub(crate) fn getrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn getrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (start, end) = (integer(call.arg(2))?, integer(call.arg(3))?);
     let found = call.string(call.arg(1))?;
     let value = found.as_ref().map_or(&[][..], |found| found.value);
@@ -36,7 +36,7 @@ fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
 }
 
 /// `APPEND key value`
-pub(crate) fn append(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn append(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, tail) = (call.arg(1), call.arg(2));
     let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
     check_length(before_bytes, tail.len())?;
@@ -48,7 +48,7 @@ pub(crate) fn append(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `SETRANGE key offset value`: pads with zero bytes up to the offset; an empty value changes and
 /// creates nothing. The cost depends on the changed bytes, not on the whole value, since one entry
 /// may hold thousands of these commands.
-pub(crate) fn setrange(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn setrange(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, patch) = (call.arg(1), call.arg(3));
     let offset = integer(call.arg(2))?;
     let offset = usize::try_from(offset).map_err(|_| Failure::OffsetOutOfRange)?;
@@ -64,7 +64,7 @@ pub(crate) fn setrange(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), 
 
 /// Writes `patch` into a string at `offset`, extending the string if necessary; returns its length.
 pub(super) fn write_part(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     key: &[u8],
     offset: usize,
     patch: &[u8],
@@ -85,7 +85,7 @@ pub(super) fn write_part(
         let gap = offset.saturating_sub(before_bytes);
         let mut tail = vec![0; gap];
         tail.extend_from_slice(beyond);
-        call.keyspace.padded += gap;
+        call.keyspace.generated_bytes += gap;
         bytes = call.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
     }
     Ok(bytes)

@@ -3,14 +3,14 @@
 use super::failure::Failure;
 use super::number::{at_least, not_lowest};
 use super::pages::MemberPage;
-use super::{Lookup, Reading, WORK_MAX, Writing, check_work, note_work, write_all};
+use super::{Lookup, ReadCall, WORK_MAX, WriteCall, check_work, record_work, write_all};
 use crate::args::Args;
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
 use flotilla_resp::encode;
 
 /// `SADD key member [member ...]`
-pub(crate) fn sadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let members = call.args.iter().skip(2);
     let added = call.edit(call.arg(1), |set: &mut SetEdit| {
         members.map(|member| i64::from(set.put([member]))).sum()
@@ -20,7 +20,7 @@ pub(crate) fn sadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `SREM key member [member ...]`
-pub(crate) fn srem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn srem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let members = call.args.iter().skip(2);
     let removed = call.edit(call.arg(1), |set: &mut SetEdit| {
         members.map(|member| i64::from(set.remove(member))).sum()
@@ -30,14 +30,14 @@ pub(crate) fn srem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `SISMEMBER key member`
-pub(crate) fn sismember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sismember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.set(call.arg(1))?;
     encode::integer(out, i64::from(set.is_some_and(|set| set.contains(call.arg(2)))));
     Ok(())
 }
 
 /// `SMISMEMBER key member [member ...]`
-pub(crate) fn smismember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn smismember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.set(call.arg(1))?;
     encode::array_header(out, call.args.len() - 2);
     for member in call.args.iter().skip(2) {
@@ -47,20 +47,20 @@ pub(crate) fn smismember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `SCARD key`
-pub(crate) fn scard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn scard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::integer(out, call.set(call.arg(1))?.map_or(0, Set::len) as i64);
     Ok(())
 }
 
 /// `SMEMBERS key`
-pub(crate) fn smembers(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn smembers(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.set(call.arg(1))?;
     encode::set_header(out, set.map_or(0, Set::len));
     write_all(set.into_iter().flat_map(|set| set.rows().elements(0)), out)
 }
 
 /// `SPOP key [count]`
-pub(crate) fn spop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn spop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let count = match call.args.len() {
         2 => return pop_one(call, key, out),
@@ -84,23 +84,23 @@ pub(crate) fn spop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     call.edit(key, |set: &mut SetEdit| set.remove_each(&positions))
 }
 
-fn pop_one(call: &mut Writing<'_>, key: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
+fn pop_one(call: &mut WriteCall<'_>, key: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut random = call.random();
-    let is_there = call.edit(key, |set: &mut SetEdit| {
+    let exists = call.edit(key, |set: &mut SetEdit| {
         let len = set.view().len();
         if len > 0 {
             set.remove_at(random.below(len), |[member]| member.write_to(out));
         }
         len > 0
     })?;
-    if !is_there {
+    if !exists {
         encode::null(out);
     }
     Ok(())
 }
 
 /// `SRANDMEMBER key [count]`: a negative count may return a member several times.
-pub(crate) fn srandmember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn srandmember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = match call.args.len() {
         2 => None,
         3 => Some(not_lowest(call.arg(2))?),
@@ -125,20 +125,20 @@ pub(crate) fn srandmember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `SMOVE source destination member`
-pub(crate) fn smove(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn smove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (source, destination, member) = (call.arg(1), call.arg(2), call.arg(3));
-    let is_there = match call.set(source)? {
+    let exists = match call.set(source)? {
         None => false,
         Some(set) => {
             call.set(destination)?;
             set.contains(member)
         }
     };
-    if is_there && source != destination {
+    if exists && source != destination {
         call.edit(source, |set: &mut SetEdit| set.remove(member))?;
         call.edit(destination, |set: &mut SetEdit| set.put([member]))?;
     }
-    encode::integer(out, i64::from(is_there));
+    encode::integer(out, i64::from(exists));
     Ok(())
 }
 
@@ -151,43 +151,43 @@ enum Operation {
 }
 
 /// `SINTER key [key ...]`
-pub(crate) fn sinter(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     answer(call, Operation::Intersection, out)
 }
 
 /// `SUNION key [key ...]`
-pub(crate) fn sunion(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sunion(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     answer(call, Operation::Union, out)
 }
 
 /// `SDIFF key [key ...]`
-pub(crate) fn sdiff(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sdiff(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     answer(call, Operation::Difference, out)
 }
 
 /// `SINTERSTORE destination key [key ...]`
-pub(crate) fn sinterstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sinterstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Operation::Intersection, out)
 }
 
 /// `SUNIONSTORE destination key [key ...]`
-pub(crate) fn sunionstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sunionstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Operation::Union, out)
 }
 
 /// `SDIFFSTORE destination key [key ...]`
-pub(crate) fn sdiffstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Operation::Difference, out)
 }
 
-fn answer(call: &Reading<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn answer(call: &ReadCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let sets = Sets::of(call, operation, call.args.iter().skip(1))?;
     let members = sets.members()?;
     encode::set_header(out, members.len());
     write_all(members.iter().map(|&(_, member)| member), out)
 }
 
-fn store(call: &mut Writing<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let sets = Sets::of(call, operation, call.args.iter().skip(2))?;
     let result = match sets.changed() {
         Some(changed) => changed,
@@ -199,7 +199,7 @@ fn store(call: &mut Writing<'_>, operation: Operation, out: &mut Vec<u8>) -> Res
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(crate) fn sintercard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sintercard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (keys, limit) = sintercard_arguments(call.args)?;
     let sets = Sets::of(call, Operation::Intersection, call.args.iter().skip(2).take(keys))?;
     let mut count = 0;
@@ -212,7 +212,7 @@ pub(crate) fn sintercard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// The error for SINTERCARD arguments that are invalid whatever the data.
-pub(crate) fn sintercard_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn sintercard_error(args: Args<'_>) -> Option<Vec<u8>> {
     sintercard_arguments(args).err().map(Failure::into_text)
 }
 
@@ -265,20 +265,20 @@ impl<'a> Sets<'a> {
         Ok(Self { operation, sets })
     }
 
-    /// Passes the members of an intersection or a difference to `see`, until `see` returns
+    /// Passes the members of an intersection or a difference to `visitor`, until `visitor` returns
     /// `false`.
-    fn sift(&self, see: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
+    fn sift(&self, visitor: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
         let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
         let is_in_others = self.operation == Operation::Intersection;
-        note_work(base.len() * others.len().max(1));
-        set_algebra::sift(base, others.iter().copied(), is_in_others, WORK_MAX, see)
+        record_work(base.len() * others.len().max(1));
+        set_algebra::sift(base, others.iter().copied(), is_in_others, WORK_MAX, visitor)
             .map_err(|_| Failure::TooMuchWork)
     }
 
     /// All members of the result.
     fn members(&self) -> Result<Vec<Member<'a>>, Failure> {
         if self.operation == Operation::Union {
-            note_work(self.sets.iter().map(|set| set.len()).sum());
+            record_work(self.sets.iter().map(|set| set.len()).sum());
             return set_algebra::union(&self.sets, WORK_MAX).map_err(|_| Failure::TooMuchWork);
         }
         let mut members = Vec::new();
@@ -293,9 +293,9 @@ impl<'a> Sets<'a> {
     fn changed(&self) -> Option<SetEdit> {
         let (&first, others) = self.sets.split_first()?;
         let is_union = self.operation == Operation::Union;
-        let may_be = is_union || self.operation == Operation::Difference || others.is_empty();
-        if may_be {
-            note_work(others.iter().map(|set| set.len()).sum());
+        let is_derivable = is_union || self.operation == Operation::Difference || others.is_empty();
+        if is_derivable {
+            record_work(others.iter().map(|set| set.len()).sum());
             set_algebra::changed(first, others.iter().copied(), is_union, WORK_MAX)
         } else {
             None
@@ -304,7 +304,7 @@ impl<'a> Sets<'a> {
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(crate) fn sscan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
     let page = MemberPage::parse(words, false)?;

@@ -10,9 +10,9 @@ use super::double::parse_weight;
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Lookup, MAX_REPLY_BYTES, Reading, WORK_MAX, Writing, check_work};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, check_work};
 use crate::args::Args;
-use crate::command::shown;
+use crate::command::until_nul;
 use crate::keyspace::{Entry, Keyspace};
 use crate::scope::{Scope, SlotSet};
 use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, Value, list};
@@ -27,7 +27,7 @@ const FOREIGN_KEY: Failure = Failure::Text(
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
 /// [STORE destination]`
-pub(crate) fn sort(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sort(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let order = Order::parse(call.args, true)?;
     let source = Source::of(call, call.scope, call.args);
     let sorted = source.sorted(call.entry(call.arg(1)), &order)?;
@@ -44,7 +44,7 @@ pub(crate) fn sort(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `SORT_RO`: `SORT` without `STORE`.
-pub(crate) fn sort_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn sort_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let order = Order::parse(call.args, false)?;
     let source = Source::of(call, call.scope, call.args);
     source.reply(&source.sorted(call.entry(call.arg(1)), &order)?, &order, out)
@@ -87,8 +87,8 @@ impl<'a> Order<'a> {
     }
 
     /// Whether `BY` names the same key for all elements, which turns sorting off.
-    fn is_as_found(&self) -> bool {
-        self.by.is_some_and(|by| !shown(by).contains(&b'*'))
+    fn is_unsorted(&self) -> bool {
+        self.by.is_some_and(|by| !until_nul(by).contains(&b'*'))
     }
 
     /// The part of `len` elements that `LIMIT` leaves.
@@ -110,7 +110,7 @@ struct Source<'a> {
 }
 
 /// An element with its sort key.
-struct Weighed {
+struct SortItem {
     number: f64,
     text: Option<Vec<u8>>,
     element: Vec<u8>,
@@ -127,8 +127,8 @@ impl<'a> Source<'a> {
         let mut elements = self.elements(value)?;
         let is_set = value.kind() == Some(Kind::Set);
         // The stored result must not depend on a set's internal order.
-        let is_forced = order.is_as_found() && is_set && order.store.is_some();
-        if order.is_as_found() && !is_forced {
+        let is_forced = order.is_unsorted() && is_set && order.store.is_some();
+        if order.is_unsorted() && !is_forced {
             if order.is_descending && !is_set {
                 elements.reverse();
             }
@@ -136,20 +136,20 @@ impl<'a> Source<'a> {
         }
         let by = order.by.filter(|_| !is_forced);
         let is_alpha = order.is_alpha || is_forced;
-        let weighed = elements.into_iter().map(|element| self.weigh(element, by, is_alpha));
-        let mut weighed = weighed.collect::<Result<Vec<_>, _>>()?;
-        let compare = |one: &Weighed, other: &Weighed| {
+        let items = elements.into_iter().map(|element| self.sort_item(element, by, is_alpha));
+        let mut items = items.collect::<Result<Vec<_>, _>>()?;
+        let compare = |one: &SortItem, other: &SortItem| {
             let ordering = one.compare(other);
             if order.is_descending { ordering.reverse() } else { ordering }
         };
         // The elements after the `LIMIT` range need not be sorted.
-        let part = order.part_of(weighed.len());
-        if part.end < weighed.len() {
-            weighed.select_nth_unstable_by(part.end, compare);
-            weighed.truncate(part.end);
+        let part = order.part_of(items.len());
+        if part.end < items.len() {
+            items.select_nth_unstable_by(part.end, compare);
+            items.truncate(part.end);
         }
-        weighed.sort_unstable_by(compare);
-        Ok(weighed.drain(part).map(|weighed| weighed.element).collect())
+        items.sort_unstable_by(compare);
+        Ok(items.drain(part).map(|items| items.element).collect())
     }
 
     /// All elements of a list, a set or a sorted set, in its order.
@@ -169,22 +169,22 @@ impl<'a> Source<'a> {
     }
 
     /// Looks up an element's sort key. A missing sort key counts as 0, or sorts before all texts.
-    fn weigh(
+    fn sort_item(
         self,
         element: Vec<u8>,
         by: Option<&[u8]>,
         is_alpha: bool,
-    ) -> Result<Weighed, Failure> {
+    ) -> Result<SortItem, Failure> {
         let Some(pattern) = by else {
             let number = if is_alpha { Some(0.0) } else { parse_weight(&element) };
-            return Ok(Weighed { number: number.ok_or(NOT_NUMBERS)?, text: None, element });
+            return Ok(SortItem { number: number.ok_or(NOT_NUMBERS)?, text: None, element });
         };
         let weight = self.named(pattern, &element)?;
         if is_alpha {
-            return Ok(Weighed { number: 0.0, text: weight, element });
+            return Ok(SortItem { number: 0.0, text: weight, element });
         }
         let number = weight.map_or(Some(0.0), |weight| parse_weight(&weight));
-        Ok(Weighed { number: number.ok_or(NOT_NUMBERS)?, text: None, element })
+        Ok(SortItem { number: number.ok_or(NOT_NUMBERS)?, text: None, element })
     }
 
     /// The string or the hash's field that a pattern names for an element.
@@ -209,22 +209,22 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Passes each text of the result to `see`.
+    /// Passes each text of the result to `visitor`.
     fn each(
         self,
         sorted: &[Vec<u8>],
         order: &Order<'_>,
-        mut see: impl FnMut(Option<&[u8]>) -> Result<(), Failure>,
+        mut visitor: impl FnMut(Option<&[u8]>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if sorted.len().saturating_mul(order.get.len()) > WORK_MAX {
             return Err(Failure::TooMuchWork);
         }
         for element in sorted {
             if order.get.is_empty() {
-                see(Some(element))?;
+                visitor(Some(element))?;
             }
             for pattern in &order.get {
-                see(self.named(pattern, element)?.as_deref())?;
+                visitor(self.named(pattern, element)?.as_deref())?;
             }
         }
         Ok(())
@@ -250,7 +250,7 @@ impl<'a> Source<'a> {
 
 /// The key that a pattern names for an element, and the position of the pattern's `->`, if any.
 fn key_of(pattern: &[u8], element: &[u8]) -> Option<(Vec<u8>, Option<usize>)> {
-    let text = shown(pattern);
+    let text = until_nul(pattern);
     let star = text.iter().position(|&byte| byte == b'*')?;
     let arrow = text[star + 1..].windows(2).position(|pair| pair == b"->");
     let arrow = arrow.map(|at| star + 1 + at).filter(|at| at + 2 < text.len());
@@ -275,7 +275,7 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Ve
     named.map(|(key, _)| key).collect()
 }
 
-impl Weighed {
+impl SortItem {
     /// Elements with equal sort keys are ordered by their bytes.
     fn compare(&self, other: &Self) -> Ordering {
         let by_number = self.number.partial_cmp(&other.number).unwrap_or(Ordering::Equal);

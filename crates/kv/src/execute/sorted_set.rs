@@ -9,13 +9,13 @@ use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
 use super::pages::MemberPage;
-use super::{Lookup, MAX_REPLY_BYTES, Reading, Writing, null_array};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array};
 use crate::args::{Args, ArgsIter};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
 /// The options of ZADD, which may come in any number and order: a bit each.
-pub(super) mod adding {
+pub(super) mod zadd_flags {
     /// Only new members.
     pub(in super::super) const NX: u8 = 1;
     /// Only existing members.
@@ -31,21 +31,21 @@ pub(super) mod adding {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`
-pub(crate) fn zadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     add(call, 0, out)
 }
 
 /// `ZINCRBY key increment member`
-pub(crate) fn zincrby(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    add(call, adding::INCR, out)
+pub(crate) fn zincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    add(call, zadd_flags::INCR, out)
 }
 
 /// Adds members, with `options` in addition to the options in the arguments.
-fn add(call: &mut Writing<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (options, pairs) = adding_options(call.args, options)?;
+fn add(call: &mut WriteCall<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (options, pairs) = parse_zadd_flags(call.args, options)?;
     let scores: Vec<f64> = pairs.clone().step_by(2).map(double).collect::<Result<_, _>>()?;
     let members = pairs.skip(1).step_by(2);
-    if options & adding::INCR != 0 {
+    if options & zadd_flags::INCR != 0 {
         let member = members.last().expect("there is one pair");
         return increment(call, options, (scores[0], member), out);
     }
@@ -54,7 +54,7 @@ fn add(call: &mut Writing<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), Fai
 
 /// Sets the members' scores, and replies with the number of new members (with `CH`: or changed).
 pub(super) fn put<'a>(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     options: u8,
     entries: impl Iterator<Item = (f64, &'a [u8])>,
     out: &mut Vec<u8>,
@@ -72,13 +72,13 @@ pub(super) fn put<'a>(
         }
         (added, changed)
     })?;
-    encode::integer(out, if options & adding::CH != 0 { added + changed } else { added });
+    encode::integer(out, if options & zadd_flags::CH != 0 { added + changed } else { added });
     Ok(())
 }
 
 /// Adds to the score of a member, and replies with the new score.
 fn increment(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     options: u8,
     (number, member): (f64, &[u8]),
     out: &mut Vec<u8>,
@@ -103,32 +103,32 @@ fn increment(
 
 /// Whether the options let a member with the score `old` (`None`: absent) get this score.
 fn allows(options: u8, old: Option<f64>, score: f64) -> bool {
-    let Some(old) = old else { return options & adding::XX == 0 };
-    let is_refused = options & adding::NX != 0
-        || (options & adding::GT != 0 && score <= old)
-        || (options & adding::LT != 0 && score >= old);
+    let Some(old) = old else { return options & zadd_flags::XX == 0 };
+    let is_refused = options & zadd_flags::NX != 0
+        || (options & zadd_flags::GT != 0 && score <= old)
+        || (options & zadd_flags::LT != 0 && score >= old);
     !is_refused
 }
 
 /// Parses an option keyword.
-pub(super) fn adding_option(word: &[u8]) -> Option<u8> {
+pub(super) fn parse_zadd_flag(word: &[u8]) -> Option<u8> {
     match Keyword::of(word).as_slice() {
-        b"nx" => Some(adding::NX),
-        b"xx" => Some(adding::XX),
-        b"gt" => Some(adding::GT),
-        b"lt" => Some(adding::LT),
-        b"ch" => Some(adding::CH),
-        b"incr" => Some(adding::INCR),
+        b"nx" => Some(zadd_flags::NX),
+        b"xx" => Some(zadd_flags::XX),
+        b"gt" => Some(zadd_flags::GT),
+        b"lt" => Some(zadd_flags::LT),
+        b"ch" => Some(zadd_flags::CH),
+        b"incr" => Some(zadd_flags::INCR),
         _ => None,
     }
 }
 
 /// Parses the options of a ZADD and adds `given`; also returns the score-member pairs after them.
-fn adding_options(args: Args<'_>, given: u8) -> Result<(u8, ArgsIter<'_>), Failure> {
+fn parse_zadd_flags(args: Args<'_>, given: u8) -> Result<(u8, ArgsIter<'_>), Failure> {
     let (mut options, mut words) = (given, args.iter());
     words.nth(1);
     let mut pairs = words.clone();
-    while let Some(option) = words.next().and_then(adding_option) {
+    while let Some(option) = words.next().and_then(parse_zadd_flag) {
         options |= option;
         pairs = words.clone();
     }
@@ -136,22 +136,24 @@ fn adding_options(args: Args<'_>, given: u8) -> Result<(u8, ArgsIter<'_>), Failu
         return Err(Failure::Syntax);
     }
     let has_both = |one: u8, other: u8| options & one != 0 && options & other != 0;
-    if has_both(adding::NX, adding::XX) {
+    if has_both(zadd_flags::NX, zadd_flags::XX) {
         return Err(Failure::Text(b"ERR XX and NX options at the same time are not compatible"));
     }
-    if has_both(adding::NX, adding::GT | adding::LT) || has_both(adding::GT, adding::LT) {
+    if has_both(zadd_flags::NX, zadd_flags::GT | zadd_flags::LT)
+        || has_both(zadd_flags::GT, zadd_flags::LT)
+    {
         return Err(Failure::Text(
             b"ERR GT, LT, and/or NX options at the same time are not compatible",
         ));
     }
-    if options & adding::INCR != 0 && pairs.len() > 2 {
+    if options & zadd_flags::INCR != 0 && pairs.len() > 2 {
         return Err(Failure::Text(b"ERR INCR option supports a single increment-element pair"));
     }
     Ok((options, pairs))
 }
 
 /// `ZREM key member [member ...]`
-pub(crate) fn zrem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let members = call.args.iter().skip(2);
     let removed = call.edit(call.arg(1), |set: &mut SortedSetEdit| {
         members.filter(|member| set.remove(member).is_some()).count()
@@ -161,21 +163,21 @@ pub(crate) fn zrem(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `ZCARD key`
-pub(crate) fn zcard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zcard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.sorted_set(call.arg(1))?;
     encode::integer(out, set.map_or(0, SortedSet::len) as i64);
     Ok(())
 }
 
 /// `ZSCORE key member`
-pub(crate) fn zscore(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.sorted_set(call.arg(1))?;
     score_or_null(set, call.arg(2), out);
     Ok(())
 }
 
 /// `ZMSCORE key member [member ...]`
-pub(crate) fn zmscore(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zmscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.sorted_set(call.arg(1))?;
     encode::array_header(out, call.args.len() - 2);
     call.args.iter().skip(2).for_each(|member| score_or_null(set, member, out));
@@ -190,17 +192,17 @@ fn score_or_null(set: Option<SortedSet<'_>>, member: &[u8], out: &mut Vec<u8>) {
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(crate) fn zrank(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrank(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     rank(call, |_, before| before, out)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(crate) fn zrevrank(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrevrank(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     rank(call, |len, before| len - 1 - before, out)
 }
 
 fn rank(
-    call: &Reading<'_>,
+    call: &ReadCall<'_>,
     rank_of: fn(usize, usize) -> usize,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
@@ -283,16 +285,16 @@ enum End {
 }
 
 /// `ZPOPMIN key [count]`
-pub(crate) fn zpopmin(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zpopmin(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, End::Lowest, out)
 }
 
 /// `ZPOPMAX key [count]`
-pub(crate) fn zpopmax(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zpopmax(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, End::Highest, out)
 }
 
-fn pop(call: &mut Writing<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn pop(call: &mut WriteCall<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failure> {
     if call.args.len() > 3 {
         return Err(Failure::Syntax);
     }
@@ -310,7 +312,7 @@ fn pop(call: &mut Writing<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failur
 
 /// Pops up to `count` members from one end of a sorted set and appends them to the reply.
 fn pop_from(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     key: &[u8],
     (end, count, shape): (End, usize, Shape),
     out: &mut Vec<u8>,
@@ -342,7 +344,7 @@ fn pop_from(
 }
 
 /// `ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]`
-pub(crate) fn zmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let arguments = zmpop_arguments(call.args, 1)?;
     pop_first(call, 2, arguments, out)
 }
@@ -350,7 +352,7 @@ pub(crate) fn zmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// Pops members from the first existing key and appends them to the reply. The keys begin at
 /// argument `first`.
 fn pop_first(
-    call: &mut Writing<'_>,
+    call: &mut WriteCall<'_>,
     first: usize,
     (keys, end, count): (usize, End, usize),
     out: &mut Vec<u8>,
@@ -395,12 +397,12 @@ fn zmpop_keys(args: Args<'_>, at: usize) -> Result<usize, Failure> {
 }
 
 /// The error for an invalid number of keys of a ZMPOP.
-pub(crate) fn zmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn zmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
     zmpop_keys(args, 1).err().map(Failure::into_text)
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(crate) fn zrandmember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrandmember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = call.args.get(2).map(integer).transpose()?;
     if count == Some(i64::MIN) {
         return Err(Failure::Text(
@@ -431,7 +433,7 @@ pub(crate) fn zrandmember(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(crate) fn zscan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
     let page = MemberPage::parse(words, false)?;

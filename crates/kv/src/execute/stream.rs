@@ -3,9 +3,9 @@
 //!
 //! Generated ids use the log entry's timestamp, and never decrease.
 
-pub(crate) mod about;
 pub(crate) mod claiming;
 pub(crate) mod group;
+pub(crate) mod info;
 pub(crate) mod reading;
 
 mod ids;
@@ -13,8 +13,8 @@ mod trimming;
 
 use super::failure::Failure;
 use super::number::integer;
-use super::{Lookup, Reading, Writing};
-use crate::command::shown;
+use super::{Lookup, ReadCall, WriteCall};
+use crate::command::until_nul;
 use crate::values::StreamEdit;
 use crate::values::stream::{Head, StreamId};
 use flotilla_resp::encode;
@@ -30,7 +30,7 @@ const NO_MORE_IDS: Failure =
 
 /// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
 /// [field value ...]`
-pub(crate) fn xadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (trimming, rest) = Trimming::of_xadd(call.args)?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
@@ -49,7 +49,7 @@ pub(crate) fn xadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     if last_id == StreamId::MAX {
         return Err(NO_MORE_IDS);
     }
-    let id = new_id.behind(last_id, call.scope.now_ms).ok_or(LOW_ID)?;
+    let id = new_id.after(last_id, call.scope.now_ms).ok_or(LOW_ID)?;
     if let Some(stream) = stream {
         trimming.check_work(stream.entries())?;
     }
@@ -63,7 +63,7 @@ pub(crate) fn xadd(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
-pub(crate) fn xtrim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (trimming, key) = (Trimming::of_xtrim(call.args)?, call.arg(1));
     let mut count = 0;
     if let Some(stream) = call.stream(key)? {
@@ -78,14 +78,14 @@ pub(crate) fn xtrim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `XLEN key`
-pub(crate) fn xlen(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let len = call.stream(call.arg(1))?.map_or(0, |stream| stream.entries().len());
     encode::integer(out, len as i64);
     Ok(())
 }
 
 /// `XDEL key id [id ...]`
-pub(crate) fn xdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     if call.stream(key)?.is_none() {
         encode::integer(out, 0);
@@ -108,7 +108,7 @@ pub(crate) fn xdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
-pub(crate) fn xsetid(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xsetid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let last_id = strict_id(call.arg(2))?;
     let (mut entries_added, mut max_deleted_id) = (None, StreamId::ZERO);
     let mut words = call.args.iter().skip(3);
@@ -160,7 +160,7 @@ pub(crate) fn xsetid(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `FLOTILLA LASTID key`: the id of the last entry that was added, 0-0 if there is no stream.
-pub(crate) fn lastid(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn lastid(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let stream = call.stream(call.arg(2))?;
     let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries().head().last_id);
     encode::bulk(out, last_id.to_string());
@@ -170,9 +170,10 @@ pub(crate) fn lastid(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 const NO_SUCH_KEY: Failure = Failure::Text(b"ERR no such key");
 
 /// The error for a missing key or group.
-fn no_group(key: &[u8], group: &[u8], behind: &str) -> Failure {
-    let parts = [&b"NOGROUP No such key '"[..], shown(key), b"' or consumer group '", shown(group)];
-    Failure::Rejected([&parts.concat()[..], b"'", behind.as_bytes()].concat())
+fn no_group(key: &[u8], group: &[u8], after: &str) -> Failure {
+    let parts =
+        [&b"NOGROUP No such key '"[..], until_nul(key), b"' or consumer group '", until_nul(group)];
+    Failure::Rejected([&parts.concat()[..], b"'", after.as_bytes()].concat())
 }
 
 /// Parses the number after `COUNT`; a negative number counts as 0.

@@ -2,8 +2,8 @@
 
 use super::failure::Failure;
 use super::number::parse_i64;
-use super::options::{Comparison, Condition, Expiry, Of, Options, Unit, digest};
-use super::{Lookup, MAX_REPLY_BYTES, Reading, Writing};
+use super::options::{Comparison, Condition, Expiry, Options, OptionsOf, Unit, digest};
+use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall};
 use crate::args::Args;
 use crate::keyspace::Found;
 use flotilla_resp::encode;
@@ -13,13 +13,13 @@ use flotilla_resp::encode;
 const UNCHECKED_REPLY_BYTES: usize = 1 << 20;
 
 /// `GET key`
-pub(crate) fn get(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn get(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     value_or_null(call.string(call.arg(1))?, out);
     Ok(())
 }
 
 /// `MGET key [key ...]`
-pub(crate) fn mget(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let start = out.len();
     let keys = || call.args.iter().skip(1);
     let length = |found: &Option<Found<'_>>| found.as_ref().map_or(0, |found| found.value.len());
@@ -46,11 +46,11 @@ pub(crate) fn level_of_set(args: Args<'_>) -> u8 {
 }
 
 /// `SET key value [NX | XX] [GET] [EX … | PX … | EXAT … | PXAT … | KEEPTTL]`
-pub(crate) fn set(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn set(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, value) = (call.arg(1), call.arg(2));
     let mut words = call.args.iter();
     words.nth(2);
-    let options = Options::parse(words, Of::Set)?;
+    let options = Options::parse(words, OptionsOf::Set)?;
     let given_ms = new_expiry(call, options.expiry)?;
 
     // A plain SET does not need to look up the old value.
@@ -84,7 +84,7 @@ pub(crate) fn set(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 }
 
 /// `SETNX key value`
-pub(crate) fn setnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn setnx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, value) = (call.arg(1), call.arg(2));
     let absent = call.entry(key).is_none();
     if absent {
@@ -95,16 +95,16 @@ pub(crate) fn setnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `SETEX key seconds value`
-pub(crate) fn setex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn setex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     set_with_expiry(call, Unit::Seconds, out)
 }
 
 /// `PSETEX key milliseconds value`
-pub(crate) fn psetex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn psetex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     set_with_expiry(call, Unit::Milliseconds, out)
 }
 
-fn set_with_expiry(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn set_with_expiry(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
     let at_ms = new_expiry(call, Expiry::New(unit, call.arg(2)))?;
     call.set_string(call.arg(1), call.arg(3), at_ms);
     encode::ok(out);
@@ -112,14 +112,14 @@ fn set_with_expiry(call: &mut Writing<'_>, unit: Unit, out: &mut Vec<u8>) -> Res
 }
 
 /// `GETSET key value`
-pub(crate) fn getset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn getset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     value_or_null(call.string(call.arg(1))?, out);
     call.set_string(call.arg(1), call.arg(2), None);
     Ok(())
 }
 
 /// `GETDEL key`
-pub(crate) fn getdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn getdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     value_or_null(call.string(call.arg(1))?, out);
     call.remove(call.arg(1));
     Ok(())
@@ -128,16 +128,16 @@ pub(crate) fn getdel(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `GETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST]`
 ///
 /// As in Redis, an invalid expiry is an error only if the key exists.
-pub(crate) fn getex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn getex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let mut words = call.args.iter();
     words.nth(1);
-    let options = Options::parse(words, Of::Getex)?;
+    let options = Options::parse(words, OptionsOf::Getex)?;
     let before = call.string(key)?;
     if before.is_some() {
         let at_ms = new_expiry(call, options.expiry)?;
         value_or_null(before, out);
-        if options.expiry != Expiry::Unsaid {
+        if options.expiry != Expiry::Unspecified {
             call.set_expiry(key, at_ms);
         }
     } else {
@@ -147,7 +147,7 @@ pub(crate) fn getex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `MSET key value [key value ...]`
-pub(crate) fn mset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.next();
     while let (Some(key), Some(value)) = (words.next(), words.next()) {
@@ -158,7 +158,7 @@ pub(crate) fn mset(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `MSETNX key value [key value ...]`: all or none.
-pub(crate) fn msetnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn msetnx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let is_free = call.args.iter().skip(1).step_by(2).all(|key| call.entry(key).is_none());
     let mut words = call.args.iter().skip(1).filter(|_| is_free);
     while let (Some(key), Some(value)) = (words.next(), words.next()) {
@@ -170,12 +170,12 @@ pub(crate) fn msetnx(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// `MSETEX numkeys key value [key value ...] [NX | XX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL]`:
 /// all or none.
-pub(crate) fn msetex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn msetex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = pairs_of(call.args)?;
     let pairs = || call.args.iter().skip(2).take(2 * count);
     let mut words = call.args.iter();
     words.nth(1 + 2 * count);
-    let options = Options::parse(words, Of::Msetex)?;
+    let options = Options::parse(words, OptionsOf::Msetex)?;
     let at_ms = new_expiry(call, options.expiry)?;
     let mut keys = pairs().step_by(2);
     let is_admitted = match options.condition {
@@ -207,12 +207,12 @@ fn pairs_of(args: Args<'_>) -> Result<usize, Failure> {
 }
 
 /// The error for an invalid number of keys.
-pub(crate) fn pairs_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn msetex_error(args: Args<'_>) -> Option<Vec<u8>> {
     pairs_of(args).err().map(Failure::into_text)
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
-pub(crate) fn delex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn delex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const NO_STRING: Failure =
         Failure::Text(b"ERR Key should be of string type if conditions are specified");
     const NO_CONDITION: Failure =
@@ -233,7 +233,7 @@ pub(crate) fn delex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `DIGEST key`
-pub(crate) fn digest_of(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn digest_of(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.string(call.arg(1))? {
         Some(found) => encode::bulk(out, digest(found.value)),
         None => encode::null(out),
@@ -242,7 +242,7 @@ pub(crate) fn digest_of(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// The time of the new expiry, if the options have one.
-fn new_expiry(call: &Writing<'_>, expiry: Expiry<'_>) -> Result<Option<u64>, Failure> {
+fn new_expiry(call: &WriteCall<'_>, expiry: Expiry<'_>) -> Result<Option<u64>, Failure> {
     let Expiry::New(unit, number) = expiry else { return Ok(None) };
     call.expires_at_ms(unit, number).map(Some)
 }

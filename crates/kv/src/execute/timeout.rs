@@ -20,7 +20,7 @@ pub(crate) fn seconds(text: &[u8]) -> Result<u64, Failure> {
         return Ok(u64::from(seconds) * 1_000);
     }
     let seconds = LongDouble::parse(text).ok_or(NO_FLOAT)?;
-    in_range(seconds.and_then(LongDouble::thousandfold).map_err(|Infinite| OUT_OF_RANGE)?)
+    in_range(seconds.and_then(LongDouble::ceil_times_1000).map_err(|Infinite| OUT_OF_RANGE)?)
 }
 
 /// Parses a timeout in milliseconds.
@@ -44,7 +44,7 @@ pub(super) fn check_last(args: Args<'_>) -> Result<(), Failure> {
 }
 
 /// The error for an invalid timeout in the last argument, a number of seconds.
-pub(crate) fn last_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn last_timeout_error(args: Args<'_>) -> Option<Vec<u8>> {
     check_last(args).err().map(Failure::into_text)
 }
 

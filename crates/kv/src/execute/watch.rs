@@ -2,12 +2,12 @@
 //! the client by its node, the incarnation of that node, and the client's number on that node.
 
 use super::failure::Failure;
-use super::{Lookup, Writing};
+use super::{Lookup, WriteCall};
 use crate::keyspace::Watcher;
 use flotilla_resp::encode;
 
 /// `FLOTILLA WATCH node incarnation client key [key ...]`
-pub(crate) fn watch(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
@@ -18,7 +18,7 @@ pub(crate) fn watch(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// `FLOTILLA UNWATCH node incarnation client`
-pub(crate) fn unwatch(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn unwatch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
     call.keyspace.unwatch(watcher, call.scope.now_ms);
     encode::ok(out);
@@ -27,17 +27,17 @@ pub(crate) fn unwatch(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 
 /// `FLOTILLA UNTOUCHED node incarnation client`: ends a watch, and answers null if one of its keys
 /// was touched. The joined commands are then skipped.
-pub(crate) fn untouched(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn untouched(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
     if call.keyspace.unwatch(watcher, call.scope.now_ms) {
         encode::ok(out);
     } else {
-        call.keyspace.is_in_vain = true;
+        call.keyspace.is_aborted = true;
         encode::null(out);
     }
     Ok(())
 }
 
-fn watcher(call: &Writing<'_>) -> Result<Watcher, Failure> {
+fn watcher(call: &WriteCall<'_>) -> Result<Watcher, Failure> {
     Watcher::of(call.args).ok_or(Failure::NotInteger)
 }

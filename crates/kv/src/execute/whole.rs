@@ -3,8 +3,8 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Glob, MAX_REPLY_BYTES, Reading, Writing};
-use crate::command::shown;
+use super::{Glob, MAX_REPLY_BYTES, ReadCall, WriteCall};
+use crate::command::until_nul;
 use flotilla_resp::encode;
 
 /// The default number of keys that a SCAN page examines; the keyspace caps a larger count.
@@ -15,13 +15,13 @@ const SCAN_COUNT_DEFAULT: usize = 10;
 pub(super) const KEYS_MAX: u64 = 1_000_000;
 
 /// `DBSIZE`
-pub(crate) fn dbsize(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::integer(out, call.keyspace.database_len(call.args.database()).0 as i64);
     Ok(())
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`
-pub(crate) fn flushall(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
     call.keyspace.clear_all();
     encode::ok(out);
@@ -29,14 +29,14 @@ pub(crate) fn flushall(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), 
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`
-pub(crate) fn flushdb(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
     call.keyspace.clear_database(call.args.database());
     encode::ok(out);
     Ok(())
 }
 
-fn check_flush(call: &Writing<'_>) -> Result<(), Failure> {
+fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
     let known =
         |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
     if call.args.len() > 2 || !call.args.iter().skip(1).all(known) {
@@ -46,12 +46,12 @@ fn check_flush(call: &Writing<'_>) -> Result<(), Failure> {
 }
 
 /// `KEYS pattern`
-pub(crate) fn keys(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
     if call.keyspace.len() > KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
-    let mut listed = Listed::default();
+    let mut listed = KeyList::default();
     call.keyspace.keys_of_database(call.args.database(), call.scope.now_ms, &mut |key| {
         if !listed.is_too_long() && pattern.matches(key) {
             listed.push(key);
@@ -65,9 +65,9 @@ pub(crate) fn keys(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(crate) fn scan(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let page = Page::parse(call)?;
-    let mut listed = Listed::default();
+    let mut listed = KeyList::default();
     let owned = |slot| call.scope.owned.contains(slot);
     let (database, from) = (call.args.database(), (page.cursor, page.count));
     let next =
@@ -93,7 +93,7 @@ const DRAWS_MAX: usize = 100;
 
 /// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
 /// [`Combine::Choose`](crate::command::Combine::Choose) uses these to choose among shards.
-pub(crate) fn randomkey(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn randomkey(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (database, now_ms) = (call.args.database(), call.scope.now_ms);
     let (keys, _) = call.keyspace.database_len(database);
     let mut random = call.random();
@@ -121,7 +121,7 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    fn parse(call: &Reading<'a>) -> Result<Self, Failure> {
+    fn parse(call: &ReadCall<'a>) -> Result<Self, Failure> {
         let cursor = cursor(call.arg(1)).ok_or(Failure::InvalidCursor)?;
         let mut page = Self { cursor, pattern: None, count: SCAN_COUNT_DEFAULT, kind: None };
         let mut pattern = None;
@@ -151,7 +151,7 @@ impl<'a> Page<'a> {
 /// Parses a SCAN cursor as Redis does: a sign is allowed, a negative number wraps around from 2⁶⁴,
 /// and an empty text is 0.
 pub fn cursor(text: &[u8]) -> Option<u64> {
-    let text = shown(text);
+    let text = until_nul(text);
     let (negative, digits) = match text {
         [] => return Some(0),
         [b'-', digits @ ..] => (true, digits),
@@ -164,12 +164,12 @@ pub fn cursor(text: &[u8]) -> Option<u64> {
 
 /// Encoded keys of a reply, collected before their number is known.
 #[derive(Default)]
-struct Listed {
+struct KeyList {
     count: usize,
     encoded: Vec<u8>,
 }
 
-impl Listed {
+impl KeyList {
     fn push(&mut self, key: &[u8]) {
         encode::bulk(&mut self.encoded, key);
         self.count += 1;

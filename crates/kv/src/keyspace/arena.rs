@@ -23,7 +23,7 @@
 use smallvec::SmallVec;
 
 use super::item::{ItemView, as_field, from_field};
-use crate::words::are_equal;
+use crate::hashing::are_equal;
 
 /// Maximum key length of a small item.
 const KEY_MAX: usize = 0x7F;
@@ -74,7 +74,7 @@ impl Arena {
     }
 
     /// Creates an arena for about `bytes` bytes of items.
-    pub(super) fn with_room(bytes: usize) -> Self {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
         let chunks = Chunks::with_capacity(bytes.div_ceil(CHUNK_BYTES));
         Self { chunks, expected: as_u32(bytes), ..Self::default() }
     }
@@ -161,7 +161,7 @@ impl Arena {
     /// Compacts the arena and updates `offsets`, which must cover all items. Bits above
     /// [`OFFSET_MASK`] are preserved.
     pub(super) fn pack<'a>(&mut self, offsets: impl Iterator<Item = &'a mut u32>) {
-        let mut packed = Self::with_room(self.used());
+        let mut packed = Self::with_capacity(self.used());
         for offset in offsets {
             let rest = self.rest(*offset & OFFSET_MASK);
             let record = &rest[..record_len(header_of(rest))];

@@ -1,22 +1,22 @@
 //! A change to one table: notifies observers, and saves old values for the snapshot view and the
 //! undo log.
 
-use super::cut::Cut;
-use super::graveyard::Graveyard;
+use super::free_queue::FreeQueue;
 use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
-use super::slot_table::{SlotTable, Sought};
+use super::slot_table::{Lookup, SlotTable};
 use super::slots::TableId;
-use super::sub_table::{Bucket, Leaving};
+use super::snapshot_view::SnapshotView;
+use super::sub_table::{Bucket, Removed};
 use crate::values::{Collection, Form, Hash};
 
 /// The state that a change to one slot needs.
 pub(super) struct Change<'a> {
     pub(super) hasher: &'a KeyHasher,
     pub(super) table: &'a mut SlotTable,
-    pub(super) cut: Option<&'a mut Cut>,
-    pub(super) graveyard: &'a mut Graveyard,
+    pub(super) snapshot_view: Option<&'a mut SnapshotView>,
+    pub(super) free_queue: &'a mut FreeQueue,
     pub(super) observers: Option<&'a mut Observers>,
     pub(super) at: TableId,
 }
@@ -31,24 +31,24 @@ impl Change<'_> {
     }
 
     #[inline]
-    pub(super) fn set(mut self, mut key: Sought<'_>, value: Flat<'_>, expires_at_ms: Option<u64>) {
+    pub(super) fn set(mut self, mut key: Lookup<'_>, value: Flat<'_>, expires_at_ms: Option<u64>) {
         self.touch(key.0);
-        if self.cut.is_some() || self.undo().is_some() {
+        if self.snapshot_view.is_some() || self.undo().is_some() {
             let (hash, key, found) = &mut key;
-            self.keep_old(*hash, key);
+            self.preserve_old(*hash, key);
             *found = self.table.bucket(*hash, key);
         }
         if let Some(item) = self.table.set(self.hasher, key, value, expires_at_ms) {
-            self.graveyard.bury_item(item);
+            self.free_queue.push_item(item);
         }
     }
 
     pub(super) fn set_item(mut self, hash: u64, key: &[u8], item: Item) {
         self.touch(hash);
-        if self.cut.is_some() || self.undo().is_some() {
-            self.keep_old(hash, key);
+        if self.snapshot_view.is_some() || self.undo().is_some() {
+            self.preserve_old(hash, key);
         }
-        self.take_out(hash, key);
+        self.remove_item(hash, key);
         self.table.insert_item(self.hasher, hash, item);
     }
 
@@ -61,18 +61,18 @@ impl Change<'_> {
         bucket: Bucket,
         edit: impl FnOnce(&mut T) -> R,
     ) -> R {
-        if let Some(cut) = &mut self.cut
-            && cut.needs_item(self.at, hash, key)
+        if let Some(snapshot_view) = &mut self.snapshot_view
+            && snapshot_view.needs_item(self.at, hash, key)
             && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
         {
-            cut.take_old(self.at, hash, item);
+            snapshot_view.preserve_item(self.at, hash, item);
         }
         let at = (self.at, hash);
         if self.undo().is_some_and(|undo| undo.needs_item(at, key))
             && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
             && let Some(undo) = self.undo()
         {
-            undo.take_old(at, item);
+            undo.preserve_item(at, item);
         }
         let hasher = self.hasher;
         let (garbage, is_empty, is_changed, result) =
@@ -90,37 +90,40 @@ impl Change<'_> {
             self.touch(hash);
         }
         for large in garbage {
-            self.graveyard.bury_item(Item::tree(b"", large, None));
+            self.free_queue.push_item(Item::tree(b"", large, None));
         }
         if is_empty {
-            self.take_out(hash, key);
+            self.remove_item(hash, key);
         }
         result
     }
 
     /// Saves the old state of a key for the snapshot view and the undo log, before the key is set.
     #[inline(never)]
-    pub(super) fn keep_old(&mut self, hash: u64, key: &[u8]) {
+    pub(super) fn preserve_old(&mut self, hash: u64, key: &[u8]) {
         let at = (self.at, hash);
         if self.table.find(hash, key).is_none() {
-            if let Some(cut) = &mut self.cut {
-                cut.note_absent(self.at, hash, key);
+            if let Some(snapshot_view) = &mut self.snapshot_view {
+                snapshot_view.note_absent(self.at, hash, key);
             }
             if let Some(undo) = self.undo() {
                 undo.note_absent(at, key);
             }
-        } else if self.cut.as_ref().is_some_and(|cut| cut.needs_item(self.at, hash, key))
+        } else if self
+            .snapshot_view
+            .as_ref()
+            .is_some_and(|snapshot_view| snapshot_view.needs_item(self.at, hash, key))
             || self.undo().is_some_and(|undo| undo.needs_item(at, key))
         {
-            self.take_out(hash, key);
+            self.remove_item(hash, key);
         }
     }
 
     /// Saves the old length and expiry before an item gets a longer value or another expiry.
     pub(super) fn note_edit(&mut self, hash: u64, key: &[u8]) {
         let Some(item) = self.table.find(hash, key) else { return };
-        if let Some(cut) = &mut self.cut {
-            cut.note_edit(self.at, hash, item);
+        if let Some(snapshot_view) = &mut self.snapshot_view {
+            snapshot_view.note_edit(self.at, hash, item);
         }
         if let Some(undo) = self.observers.as_mut().and_then(|it| it.undo.as_mut()) {
             undo.note_edit((self.at, hash), item);
@@ -134,7 +137,10 @@ impl Change<'_> {
     }
 
     pub(super) fn overwrite(mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
-        let is_needed = self.cut.as_ref().is_some_and(|cut| cut.needs_item(self.at, hash, key));
+        let is_needed = self
+            .snapshot_view
+            .as_ref()
+            .is_some_and(|snapshot_view| snapshot_view.needs_item(self.at, hash, key));
         if !is_needed {
             self.note_overwrite(hash, key, offset..offset + part.len());
         }
@@ -154,7 +160,7 @@ impl Change<'_> {
     /// Removes the key that expires first; ties go to the lowest hash, then the lowest key. A hash
     /// stays if only some of its fields are expired at `now_ms`. Returns the key, and whether it
     /// was removed.
-    pub(super) fn take_out_earliest(&mut self, now_ms: u64) -> (Vec<u8>, bool) {
+    pub(super) fn remove_earliest(&mut self, now_ms: u64) -> (Vec<u8>, bool) {
         let (at, hash) = self.table.earliest_expiry().expect("the slot has an expiring key");
         let of_hash = self.table.with_hash(self.hasher, hash);
         let due = of_hash.filter(|item| item.due_ms() == Some(at));
@@ -165,28 +171,33 @@ impl Change<'_> {
         if !item.is_expired(now_ms) && rest.is_some() {
             return (key, false);
         }
-        self.take_out(hash, &key);
+        self.remove_item(hash, &key);
         (key, true)
     }
 
     /// Removes an item from the table; the snapshot view and the undo log keep it if they need it.
-    pub(super) fn take_out(&mut self, hash: u64, key: &[u8]) {
+    pub(super) fn remove_item(&mut self, hash: u64, key: &[u8]) {
         self.touch(hash);
         let at = (self.at, hash);
-        let cut = self.cut.as_deref_mut().filter(|cut| cut.needs_item(self.at, hash, key));
+        let snapshot_view = self
+            .snapshot_view
+            .as_deref_mut()
+            .filter(|snapshot_view| snapshot_view.needs_item(self.at, hash, key));
         let undo = self.observers.as_mut().and_then(|observers| observers.undo.as_mut());
         let undo = undo.and_then(|undo| undo.needs_item(at, key).then_some(undo));
-        let graveyard = &mut *self.graveyard;
-        self.table.remove(self.hasher, hash, key, |item| match (cut, undo, item) {
-            (Some(cut), Some(undo), item) => {
+        let free_queue = &mut *self.free_queue;
+        self.table.remove(self.hasher, hash, key, |item| match (snapshot_view, undo, item) {
+            (Some(snapshot_view), Some(undo), item) => {
                 let item = item.into_item();
-                undo.take_old(at, item.copy());
-                cut.take_old(self.at, hash, item);
+                undo.preserve_item(at, item.copy());
+                snapshot_view.preserve_item(self.at, hash, item);
             }
-            (Some(cut), None, item) => cut.take_old(self.at, hash, item.into_item()),
-            (None, Some(undo), item) => undo.take_old(at, item.into_item()),
-            (None, None, Leaving::Large(item)) => graveyard.bury_item(item),
-            (None, None, Leaving::Small(_)) => {}
+            (Some(snapshot_view), None, item) => {
+                snapshot_view.preserve_item(self.at, hash, item.into_item())
+            }
+            (None, Some(undo), item) => undo.preserve_item(at, item.into_item()),
+            (None, None, Removed::Large(item)) => free_queue.push_item(item),
+            (None, None, Removed::Small(_)) => {}
         });
     }
 }

@@ -8,8 +8,8 @@
 use super::hasher::KeyHasher;
 use super::item::Flat;
 use super::totals::factor;
+use crate::hashing::{MIX_CONSTANTS, chain, hash_words};
 use crate::values::Value;
-use crate::words::{ROOTS, chain, of_words};
 
 /// Bytes of a value that add one hash to the digest.
 pub(super) const BLOCK: usize = 16 << 10;
@@ -53,7 +53,7 @@ impl ItemDigest {
 /// The digest of a value. A packed collection and a string with the same bytes differ.
 #[inline]
 pub(super) fn of_flat(key_hash: u64, value: Flat<'_>) -> u64 {
-    let start = if value.is_packed { key_hash ^ ROOTS[2] } else { key_hash };
+    let start = if value.is_packed { key_hash ^ MIX_CONSTANTS[2] } else { key_hash };
     of_value(start, value.bytes, 0)
 }
 
@@ -64,7 +64,7 @@ pub(super) fn of_item(key_hash: u64, value: &[u8], expires_at_ms: Option<u64>) -
 
 /// The digest of key and expiry.
 pub(crate) fn of_head(key_hash: u64, expires_at_ms: Option<u64>) -> u64 {
-    of_words(key_hash, expires_at_ms.unwrap_or(0), 0)
+    hash_words(key_hash, expires_at_ms.unwrap_or(0), 0)
 }
 
 /// The digest of the blocks of `value` from block `first` on.
@@ -81,7 +81,7 @@ pub(crate) fn of_value(key_hash: u64, value: &[u8], first: usize) -> u64 {
 fn of_blocks(key_hash: u64, value: &[u8], first: usize) -> u64 {
     let blocks = value.chunks(BLOCK).enumerate().skip(first);
     blocks.fold(0, |sum, (number, block)| {
-        let start = key_hash.wrapping_add((number as u64).wrapping_mul(ROOTS[1]));
+        let start = key_hash.wrapping_add((number as u64).wrapping_mul(MIX_CONSTANTS[1]));
         sum.wrapping_add(chain(start, block))
     })
 }
@@ -92,8 +92,8 @@ mod tests {
 
     /// Swapping values between two keys, or blocks within a value, changes the digest.
     #[test]
-    fn a_word_belongs_to_its_key_and_its_place() {
-        let keys = [1, 2].map(|key| of_words(key, 0, 0));
+    fn a_digest_depends_on_key_and_block_position() {
+        let keys = [1, 2].map(|key| hash_words(key, 0, 0));
         let of_key = |key: usize, value: &[u8]| of_item(keys[key], value, None);
         let sum = |a: &[u8], b: &[u8]| of_key(0, a).wrapping_add(of_key(1, b));
         for (a, b) in [(&b"0"[..], &b"@"[..]), (b"", b"x"), (b"12345678", b"1234567 ")] {

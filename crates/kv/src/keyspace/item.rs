@@ -25,7 +25,7 @@ const HEADER: usize = 16;
 const PACKED: u32 = 1 << 31;
 
 /// Maximum spare capacity that an append reserves, in bytes.
-const ROOM_MAX: usize = 1 << 20;
+const SPARE_BYTES_MAX: usize = 1 << 20;
 
 /// A value as one byte string: a string, or a packed collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,9 +238,9 @@ impl Item {
     }
 
     /// Frees a part of a tree; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         match self.large_mut() {
-            Some(Some(large)) => large.dismantle(),
+            Some(Some(large)) => large.free_step(),
             _ => true,
         }
     }
@@ -276,10 +276,10 @@ impl Item {
         let end = self.end();
         let needed = end + tail.len();
         if needed > self.bytes().len() {
-            let room = (self.value_len() + tail.len()).min(ROOM_MAX);
+            let spare_bytes = (self.value_len() + tail.len()).min(SPARE_BYTES_MAX);
             let mut grown = std::mem::take(self.bytes_mut()).into_vec();
-            grown.reserve_exact(needed + room - grown.len());
-            grown.resize(needed + room, 0);
+            grown.reserve_exact(needed + spare_bytes - grown.len());
+            grown.resize(needed + spare_bytes, 0);
             *self.bytes_mut() = grown.into_boxed_slice();
         }
         self.bytes_mut()[end..needed].copy_from_slice(tail);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn appended_bytes_follow_and_room_is_no_part_of_it() {
+    fn appends_extend_the_value_without_its_spare_capacity() {
         let mut item = Item::new(b"k", Flat::string(b""), None);
         let mut twin = Vec::new();
         for n in 0..200u8 {

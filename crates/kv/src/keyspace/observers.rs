@@ -14,7 +14,7 @@ use super::watches::{Watched, Watches};
 pub(super) struct Observers {
     pub(super) watches: Watches,
     awaited: BTreeSet<Watched>,
-    news: AwaitedNews,
+    changes: AwaitedChanges,
     /// The undo log, while commands may still be rolled back; other observers are notified later.
     pub(super) undo: Option<Undo>,
     /// Pending keyspace events, if any client has subscribed to them.
@@ -36,11 +36,11 @@ pub struct KeyEvent {
 
 /// Changes to awaited keys since the last poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AwaitedNews {
+pub struct AwaitedChanges {
     /// The keys that have changed.
     pub changed: BTreeSet<AwaitedKey>,
     /// Databases were swapped, so all [`AwaitedKey`] identifiers are stale.
-    pub are_exchanged: bool,
+    pub databases_swapped: bool,
 }
 
 /// A replica's identifier of a key for which a blocked client waits.
@@ -51,7 +51,7 @@ impl Observers {
     pub(super) fn is_empty(&self) -> bool {
         self.watches.is_empty()
             && self.awaited.is_empty()
-            && self.news == AwaitedNews::default()
+            && self.changes == AwaitedChanges::default()
             && self.undo.is_none()
             && self.events.is_none()
     }
@@ -66,7 +66,7 @@ impl Observers {
         }
         self.watches.touch(key);
         if self.awaited.contains(&key) {
-            self.news.changed.insert(AwaitedKey(key.0, key.1));
+            self.changes.changed.insert(AwaitedKey(key.0, key.1));
         }
     }
 
@@ -78,8 +78,8 @@ impl Observers {
     }
 
     /// Records that two databases were swapped.
-    pub(super) fn exchange(&mut self) {
-        self.news.are_exchanged |= !self.awaited.is_empty();
+    pub(super) fn note_swap(&mut self) {
+        self.changes.databases_swapped |= !self.awaited.is_empty();
     }
 }
 
@@ -101,17 +101,17 @@ impl super::Keyspace {
     }
 
     /// Takes the changes to awaited keys since the last call.
-    pub(crate) fn take_awaited_news(&mut self) -> Option<AwaitedNews> {
-        let news = std::mem::take(&mut self.observers.as_mut()?.news);
+    pub(crate) fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
+        let changes = std::mem::take(&mut self.observers.as_mut()?.changes);
         self.drop_idle_observers();
-        (news != AwaitedNews::default()).then_some(news)
+        (changes != AwaitedChanges::default()).then_some(changes)
     }
 
     /// Whether changes to awaited keys or keyspace events are pending.
-    pub(crate) fn has_awaited_news(&self) -> bool {
+    pub(crate) fn has_pending_events(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| {
             let has_events = observers.events.as_ref().is_some_and(|events| !events.is_empty());
-            has_events || observers.news != AwaitedNews::default()
+            has_events || observers.changes != AwaitedChanges::default()
         })
     }
 
@@ -136,7 +136,7 @@ impl super::Keyspace {
     }
 
     /// Records a keyspace event.
-    pub(crate) fn tell_event(&mut self, at: TableId, key: &[u8], event: &'static str) {
+    pub(crate) fn emit_event(&mut self, at: TableId, key: &[u8], event: &'static str) {
         let database = self.database_of(at.database());
         if let Some(events) = self.observers.as_mut().and_then(|it| it.events.as_mut()) {
             events.push(KeyEvent { database, key: key.to_vec(), event });

@@ -14,7 +14,7 @@ use std::mem::offset_of;
 use super::digest;
 use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
-use super::sub_table::{Bucket, Leaving, SubTable};
+use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
 use crate::values::Large;
 
@@ -39,7 +39,7 @@ pub(super) const ITEM_BYTES: u64 = 20;
 pub(super) const EXPIRY_COST_BYTES: u64 = 32;
 
 /// A key's hash, the key, and its bucket if the key exists.
-pub(super) type Sought<'a> = (u64, &'a [u8], Option<Bucket>);
+pub(super) type Lookup<'a> = (u64, &'a [u8], Option<Bucket>);
 
 /// All keys of one slot. The hot fields come first, so that most accesses load only two cache
 /// lines.
@@ -65,7 +65,7 @@ impl SlotTable {
     pub(super) fn set(
         &mut self,
         hasher: &KeyHasher,
-        (hash, key, found): Sought<'_>,
+        (hash, key, found): Lookup<'_>,
         value: Flat<'_>,
         expires_at_ms: Option<u64>,
     ) -> Option<Item> {
@@ -150,18 +150,18 @@ impl SlotTable {
         }
         let sums = (value.bytes.len() as u64, digest::of_flat(hash, value));
         let times = Times { expires_at_ms, due_ms: value.due_ms(expires_at_ms) };
-        self.account_in(hash, Weight::new(hash, key, sums, times));
+        self.account_in(hash, ItemTotals::new(hash, key, sums, times));
     }
 
     /// Inserts an item with a new key.
     pub(super) fn insert_item(&mut self, hasher: &KeyHasher, hash: u64, item: Item) {
-        let weight = Weight::of(hash, item.view());
+        let item_totals = ItemTotals::of(hash, item.view());
         let table = self.table_mut(hash);
-        table.put(hasher, hash, Leaving::Large(item));
+        table.put(hasher, hash, Removed::Large(item));
         if table.len() > KEYS_PER_TABLE {
             self.split(hasher, hash);
         }
-        self.account_in(hash, weight);
+        self.account_in(hash, item_totals);
     }
 
     /// The bucket of a key; valid until the table changes.
@@ -266,13 +266,13 @@ impl SlotTable {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        out: impl FnOnce(Leaving<'_>) -> R,
+        out: impl FnOnce(Removed<'_>) -> R,
     ) -> Option<R> {
         let table = self.table_mut(hash);
-        let (weight, result) =
-            table.remove(hasher, hash, key, |item| (Weight::of(hash, item.view()), out(item)))?;
+        let (item_totals, result) = table
+            .remove(hasher, hash, key, |item| (ItemTotals::of(hash, item.view()), out(item)))?;
         let len = table.len();
-        self.account_out(hasher, hash, weight);
+        self.account_out(hasher, hash, item_totals);
         if len <= JOINED_BELOW && !self.rest.is_empty() {
             self.join(hasher, hash);
         }
@@ -367,7 +367,7 @@ impl SlotTable {
     }
 
     /// Removes one part of the table for freeing, without updating the totals.
-    pub(super) fn dismantle(&mut self) -> Part {
+    pub(super) fn free_step(&mut self) -> Part {
         if !self.first.is_unused() {
             return Part::Table(std::mem::take(&mut self.first));
         }
@@ -413,19 +413,20 @@ impl SlotTable {
     /// both are small.
     fn join(&mut self, hasher: &KeyHasher, hash: u64) {
         let (low, high) = self.interval(hash);
-        let seams = [high.checked_add(1), Some(low).filter(|&low| low > 0)];
-        for seam in seams.into_iter().flatten() {
-            let together = self.table(seam).len() + self.table(seam - 1).len();
+        let boundaries = [high.checked_add(1), Some(low).filter(|&low| low > 0)];
+        for boundary in boundaries.into_iter().flatten() {
+            let together = self.table(boundary).len() + self.table(boundary - 1).len();
             if together <= JOINED_BELOW {
-                let upper = self.rest.remove(&seam).expect("a sub-table begins at each boundary");
-                self.table_mut(seam - 1).absorb(hasher, upper);
+                let upper =
+                    self.rest.remove(&boundary).expect("a sub-table begins at each boundary");
+                self.table_mut(boundary - 1).absorb(hasher, upper);
                 return;
             }
         }
     }
 
     /// Adds an inserted item to the totals and the expiry index.
-    fn account_in(&mut self, hash: u64, item: Weight) {
+    fn account_in(&mut self, hash: u64, item: ItemTotals) {
         self.totals.keys += 1;
         self.totals.bytes += item.bytes;
         self.totals.digest = self.totals.digest.wrapping_add(item.digest);
@@ -433,7 +434,7 @@ impl SlotTable {
     }
 
     /// Removes a deleted item from the totals and the expiry index.
-    fn account_out(&mut self, hasher: &KeyHasher, hash: u64, item: Weight) {
+    fn account_out(&mut self, hasher: &KeyHasher, hash: u64, item: ItemTotals) {
         self.totals.keys -= 1;
         self.totals.bytes -= item.bytes;
         self.totals.digest = self.totals.digest.wrapping_sub(item.digest);
@@ -495,13 +496,13 @@ impl Times {
 
 /// An item's contribution to the totals of its slot.
 #[derive(Debug)]
-struct Weight {
+struct ItemTotals {
     bytes: u64,
     digest: u64,
     due_ms: Option<u64>,
 }
 
-impl Weight {
+impl ItemTotals {
     /// Computes the totals of an item whose value has these bytes and this digest.
     fn new(hash: u64, key: &[u8], (bytes, digest): (u64, u64), times: Times) -> Self {
         let digest = digest::of_head(hash, times.expires_at_ms).wrapping_add(digest);

@@ -5,7 +5,7 @@
 //! the hash from the key. A lookup compares its key with the keys whose 7-bit tags in the table
 //! match, which happens by chance for one in 128.
 //!
-//! Invariants: `places` has exactly one reference for each small item of `arena` and each item of
+//! Invariants: `refs` has exactly one reference for each small item of `arena` and each item of
 //! `large`; the location of an item is not observable.
 
 use hashbrown::HashTable;
@@ -24,26 +24,26 @@ const CAPACITY_MIN: usize = 16;
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct SubTable {
-    places: HashTable<Place>,
+    refs: HashTable<ItemRef>,
     arena: Arena,
     large: Vec<Item>,
 }
 
-/// A reference to an item: its offset in the arena, with [`Place::PACKED`] if its value is a packed
-/// collection; or [`Place::LARGE`] and its index in `large`.
+/// A reference to an item: its offset in the arena, with [`ItemRef::PACKED`] if its value is a packed
+/// collection; or [`ItemRef::LARGE`] and its index in `large`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place(u32);
+struct ItemRef(u32);
 
 /// An item that is being removed from its table.
 #[derive(Debug)]
-pub(crate) enum Leaving<'a> {
+pub(crate) enum Removed<'a> {
     /// Borrowed from the table's arena.
     Small(ItemView<'a>),
     /// A separate allocation.
     Large(Item),
 }
 
-impl Leaving<'_> {
+impl Removed<'_> {
     /// A view of the item.
     pub(crate) fn view(&self) -> ItemView<'_> {
         match self {
@@ -71,8 +71,8 @@ impl SubTable {
         value: Flat<'_>,
         expires_at_ms: Option<u64>,
     ) {
-        let place = self.store(key, value, expires_at_ms);
-        self.add_place(hasher, hash, place);
+        let item_ref = self.store(key, value, expires_at_ms);
+        self.add_ref(hasher, hash, item_ref);
     }
 
     /// Replaces a short string and its expiry, after passing the old item to `of_old`.
@@ -85,7 +85,7 @@ impl SubTable {
         expires_at_ms: Option<u64>,
         of_old: impl FnOnce(ItemView<'_>) -> R,
     ) -> R {
-        let offset = bucket.place.offset();
+        let offset = bucket.item_ref.offset();
         let (result, hole) = self.arena.overwrite(offset, value, expires_at_ms, of_old);
         match hole {
             Some(0) => {}
@@ -111,24 +111,24 @@ impl SubTable {
         expires_at_ms: Option<u64>,
         of_old: impl FnOnce(ItemView<'_>) -> R,
     ) -> (R, Option<Item>) {
-        let place = bucket.place;
-        if let Some(number) = place.large() {
+        let item_ref = bucket.item_ref;
+        if let Some(number) = item_ref.large() {
             let result = of_old(self.large[number].view());
             let left = self.replace_large(hasher, number, bucket, key, value, expires_at_ms);
             return (result, left);
         }
         let (result, hole) =
-            self.arena.overwrite(place.offset(), value.bytes, expires_at_ms, |old| {
-                of_old(ItemView { is_packed: place.is_packed(), ..old })
+            self.arena.overwrite(item_ref.offset(), value.bytes, expires_at_ms, |old| {
+                of_old(ItemView { is_packed: item_ref.is_packed(), ..old })
             });
-        if hole.is_some() && value.is_packed != place.is_packed() {
-            self.set_place(bucket, Place::of_small(place.offset(), value.is_packed));
+        if hole.is_some() && value.is_packed != item_ref.is_packed() {
+            self.set_ref(bucket, ItemRef::of_small(item_ref.offset(), value.is_packed));
         }
         match hole {
             Some(0) => {}
             Some(_) => self.pack_if_sparse(),
             None => {
-                self.arena.remove(place.offset());
+                self.arena.remove(item_ref.offset());
                 self.move_to(bucket, key, value, expires_at_ms);
                 self.pack_if_sparse();
             }
@@ -160,29 +160,29 @@ impl SubTable {
     /// Appends `tail` to a value, and returns the new value.
     pub(super) fn append(&mut self, bucket: Bucket, tail: &[u8]) -> &[u8] {
         self.grow(bucket, tail);
-        let place = self.places.get_bucket(bucket.number).expect("the bucket is still valid");
-        place.view(&self.arena, &self.large).value()
+        let item_ref = self.refs.get_bucket(bucket.number).expect("the bucket is still valid");
+        item_ref.view(&self.arena, &self.large).value()
     }
 
     fn grow(&mut self, bucket: Bucket, tail: &[u8]) {
-        let place = bucket.place;
-        if let Some(number) = place.large() {
+        let item_ref = bucket.item_ref;
+        if let Some(number) = item_ref.large() {
             self.large[number].append(tail);
             return;
         }
-        let view = self.arena.view(place.offset());
+        let view = self.arena.view(item_ref.offset());
         if Arena::is_small(view.key_len, view.value().len() + tail.len()) {
             let mut body = Body::from_slice(view.body);
             body.extend_from_slice(tail);
             let (key, value) = body.split_at(view.key_len);
             let expires_at_ms = view.expires_at_ms;
-            self.arena.remove(place.offset());
+            self.arena.remove(item_ref.offset());
             self.move_to(bucket, key, Flat::string(value), expires_at_ms);
         } else {
-            let mut item = Leaving::Small(view).into_item();
+            let mut item = Removed::Small(view).into_item();
             item.append(tail);
-            self.arena.remove(place.offset());
-            self.set_place(bucket, Place::of_large(self.large.len()));
+            self.arena.remove(item_ref.offset());
+            self.set_ref(bucket, ItemRef::of_large(self.large.len()));
             self.large.push(item);
         }
         self.pack_if_sparse();
@@ -190,31 +190,31 @@ impl SubTable {
 
     /// The item of a key whose value is a tree.
     pub(super) fn tree_item(&self, bucket: Bucket) -> Option<&Item> {
-        let item = bucket.place.large().map(|number| &self.large[number]);
+        let item = bucket.item_ref.large().map(|number| &self.large[number]);
         item.filter(|item| item.large().is_some())
     }
 
     /// The tree's field, from which an edit takes the tree.
     pub(super) fn tree_mut(&mut self, bucket: Bucket) -> Option<&mut Option<Large>> {
-        bucket.place.large().and_then(|number| self.large[number].large_mut())
+        bucket.item_ref.large().and_then(|number| self.large[number].large_mut())
     }
 
     /// A value with a separate allocation, for editing in place.
     pub(super) fn long_value_mut(&mut self, bucket: Bucket) -> Option<&mut [u8]> {
-        bucket.place.large().map(|number| self.large[number].value_mut())
+        bucket.item_ref.large().map(|number| self.large[number].value_mut())
     }
 
     /// Changes when a key expires.
     pub(super) fn set_expiry(&mut self, bucket: Bucket, expires_at_ms: Option<u64>) {
-        let place = bucket.place;
-        if let Some(number) = place.large() {
+        let item_ref = bucket.item_ref;
+        if let Some(number) = item_ref.large() {
             self.large[number].set_expiry(expires_at_ms);
-        } else if !self.arena.set_expiry(place.offset(), expires_at_ms) {
-            let view = self.arena.view(place.offset());
+        } else if !self.arena.set_expiry(item_ref.offset(), expires_at_ms) {
+            let view = self.arena.view(item_ref.offset());
             let (body, key_len) = (Body::from_slice(view.body), view.key_len);
             let (key, bytes) = body.split_at(key_len);
-            self.arena.remove(place.offset());
-            let value = Flat { bytes, is_packed: place.is_packed() };
+            self.arena.remove(item_ref.offset());
+            let value = Flat { bytes, is_packed: item_ref.is_packed() };
             self.move_to(bucket, key, value, expires_at_ms);
             self.pack_if_sparse();
         }
@@ -226,24 +226,24 @@ impl SubTable {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        out: impl FnOnce(Leaving<'_>) -> R,
+        out: impl FnOnce(Removed<'_>) -> R,
     ) -> Option<R> {
-        let Bucket { number, place } = self.find(hash, key)?;
-        let Self { places, arena, .. } = self;
-        places.get_bucket_entry(number).expect("the key was just found").remove();
-        let result = match place.large() {
+        let Bucket { number, item_ref } = self.find(hash, key)?;
+        let Self { refs, arena, .. } = self;
+        refs.get_bucket_entry(number).expect("the key was just found").remove();
+        let result = match item_ref.large() {
             None => {
-                let result = out(Leaving::Small(place.view(arena, &[])));
-                arena.remove(place.offset());
+                let result = out(Removed::Small(item_ref.view(arena, &[])));
+                arena.remove(item_ref.offset());
                 result
             }
-            Some(number) => out(Leaving::Large(self.take_large(hasher, number))),
+            Some(number) => out(Removed::Large(self.take_large(hasher, number))),
         };
         self.pack_if_sparse();
-        let Self { places, arena, large } = self;
-        let len = places.len();
-        if places.capacity() > CAPACITY_MIN && len < places.capacity() / 8 {
-            places.shrink_to(len * 2, |place| spread(place.hash(hasher, arena, large)));
+        let Self { refs, arena, large } = self;
+        let len = refs.len();
+        if refs.capacity() > CAPACITY_MIN && len < refs.capacity() / 8 {
+            refs.shrink_to(len * 2, |item_ref| spread(item_ref.hash(hasher, arena, large)));
             large.shrink_to(len * 2);
         }
         Some(result)
@@ -253,8 +253,8 @@ impl SubTable {
     pub(super) fn split_off(&mut self, hasher: &KeyHasher, middle: u64) -> Self {
         let whole = std::mem::take(self);
         let half = (whole.len() / 2, whole.arena.used() / 2);
-        *self = Self::with_room(half);
-        let mut upper = Self::with_room(half);
+        *self = Self::with_capacity(half);
+        let mut upper = Self::with_capacity(half);
         whole.drain(hasher, |hash, item| {
             let half = if hash < middle { &mut *self } else { &mut upper };
             half.put(hasher, hash, item);
@@ -275,11 +275,11 @@ impl SubTable {
     /// The bucket of a key.
     #[inline(always)]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
-        let Self { places, arena, large } = self;
-        for number in places.iter_hash_buckets(spread(hash)) {
-            let place = *places.get_bucket(number)?;
-            if place.has_key(arena, large, key) {
-                return Some(Bucket { number, place });
+        let Self { refs, arena, large } = self;
+        for number in refs.iter_hash_buckets(spread(hash)) {
+            let item_ref = *refs.get_bucket(number)?;
+            if item_ref.has_key(arena, large, key) {
+                return Some(Bucket { number, item_ref });
             }
         }
         None
@@ -292,17 +292,17 @@ impl SubTable {
 
     /// The item in a bucket.
     pub(super) fn view(&self, bucket: Bucket) -> ItemView<'_> {
-        bucket.place.view(&self.arena, &self.large)
+        bucket.item_ref.view(&self.arena, &self.large)
     }
 
     /// The memory that most likely begins with the item for this hash, for prefetching. Does not
     /// compare the key.
     #[inline]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
-        let Self { places, arena, large } = self;
-        let place = places.find(spread(hash), |_| true)?;
-        Some(match place.large() {
-            None => arena.rest(place.offset()),
+        let Self { refs, arena, large } = self;
+        let item_ref = refs.find(spread(hash), |_| true)?;
+        Some(match item_ref.large() {
+            None => arena.rest(item_ref.offset()),
             Some(number) => large[number].bytes(),
         })
     }
@@ -313,84 +313,84 @@ impl SubTable {
         hasher: &'a KeyHasher,
         hash: u64,
     ) -> impl Iterator<Item = ItemView<'a>> {
-        let likely = self.places.iter_hash(spread(hash));
-        let views = likely.map(|place| place.view(&self.arena, &self.large));
+        let likely = self.refs.iter_hash(spread(hash));
+        let views = likely.map(|item_ref| item_ref.view(&self.arena, &self.large));
         views.filter(move |view| hasher.hash(view.key()) == hash)
     }
 
     /// All items, in no order.
     pub(super) fn iter(&self) -> impl Iterator<Item = ItemView<'_>> {
-        self.places.iter().map(|place| place.view(&self.arena, &self.large))
+        self.refs.iter().map(|item_ref| item_ref.view(&self.arena, &self.large))
     }
 
     /// Number of items.
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.refs.len()
     }
 
     /// Bytes that [`SubTable::into_large`] frees at once.
     pub(super) fn allocated(&self) -> usize {
-        self.arena.allocated() + self.places.allocation_size()
+        self.arena.allocated() + self.refs.allocation_size()
     }
 
     /// Whether the table has no memory allocated.
     pub(super) fn is_unused(&self) -> bool {
-        self.places.capacity() == 0
+        self.refs.capacity() == 0
     }
 
     /// Creates an empty table with capacity for `items` items and `bytes` bytes of small items.
-    fn with_room((items, bytes): (usize, usize)) -> Self {
-        let places = HashTable::with_capacity(items);
-        Self { places, arena: Arena::with_room(bytes), large: Vec::new() }
+    fn with_capacity((items, bytes): (usize, usize)) -> Self {
+        let refs = HashTable::with_capacity(items);
+        Self { refs, arena: Arena::with_capacity(bytes), large: Vec::new() }
     }
 
     /// Stores an item and returns its reference, which is not in the hash table yet.
-    fn store(&mut self, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) -> Place {
+    fn store(&mut self, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) -> ItemRef {
         let small = self.arena.push(key, value.bytes, expires_at_ms);
         if let Some(offset) = small {
-            return Place::of_small(offset, value.is_packed);
+            return ItemRef::of_small(offset, value.is_packed);
         }
         self.large.push(Item::new(key, value, expires_at_ms));
-        Place::of_large(self.large.len() - 1)
+        ItemRef::of_large(self.large.len() - 1)
     }
 
     /// Stores a new item for a key whose old item was removed.
     #[inline(never)]
     fn move_to(&mut self, bucket: Bucket, key: &[u8], value: Flat<'_>, expires_at_ms: Option<u64>) {
-        let place = self.store(key, value, expires_at_ms);
-        self.set_place(bucket, place);
+        let item_ref = self.store(key, value, expires_at_ms);
+        self.set_ref(bucket, item_ref);
     }
 
     /// Inserts an item. The caller has checked that the key is new.
-    pub(super) fn put(&mut self, hasher: &KeyHasher, hash: u64, item: Leaving<'_>) {
-        let place = match item {
-            Leaving::Small(view) => self.store(view.key(), view.flat(), view.expires_at_ms),
-            Leaving::Large(item) => {
+    pub(super) fn put(&mut self, hasher: &KeyHasher, hash: u64, item: Removed<'_>) {
+        let item_ref = match item {
+            Removed::Small(view) => self.store(view.key(), view.flat(), view.expires_at_ms),
+            Removed::Large(item) => {
                 self.large.push(item);
-                Place::of_large(self.large.len() - 1)
+                ItemRef::of_large(self.large.len() - 1)
             }
         };
-        self.add_place(hasher, hash, place);
+        self.add_ref(hasher, hash, item_ref);
     }
 
-    fn add_place(&mut self, hasher: &KeyHasher, hash: u64, place: Place) {
-        let Self { places, arena, large } = self;
-        let hash_of = |place: &Place| spread(place.hash(hasher, arena, large));
-        places.insert_unique(spread(hash), place, hash_of);
+    fn add_ref(&mut self, hasher: &KeyHasher, hash: u64, item_ref: ItemRef) {
+        let Self { refs, arena, large } = self;
+        let hash_of = |item_ref: &ItemRef| spread(item_ref.hash(hasher, arena, large));
+        refs.insert_unique(spread(hash), item_ref, hash_of);
     }
 
-    /// Passes all items with their hashes to `give`.
-    fn drain(self, hasher: &KeyHasher, mut give: impl FnMut(u64, Leaving<'_>)) {
-        let Self { places, arena, large } = self;
+    /// Passes all items with their hashes to `emit`.
+    fn drain(self, hasher: &KeyHasher, mut emit: impl FnMut(u64, Removed<'_>)) {
+        let Self { refs, arena, large } = self;
         let mut large: Vec<Option<Item>> = large.into_iter().map(Some).collect();
-        for place in places {
-            let item = match place.large() {
-                None => Leaving::Small(place.view(&arena, &[])),
+        for item_ref in refs {
+            let item = match item_ref.large() {
+                None => Removed::Small(item_ref.view(&arena, &[])),
                 Some(number) => {
-                    Leaving::Large(large[number].take().expect("each item has one reference"))
+                    Removed::Large(large[number].take().expect("each item has one reference"))
                 }
             };
-            give(hasher.hash(item.view().key()), item);
+            emit(hasher.hash(item.view().key()), item);
         }
     }
 
@@ -399,10 +399,10 @@ impl SubTable {
     fn take_large(&mut self, hasher: &KeyHasher, number: usize) -> Item {
         let taken = self.large.swap_remove(number);
         if let Some(moved) = self.large.get(number) {
-            let last = Place::of_large(self.large.len());
+            let last = ItemRef::of_large(self.large.len());
             let hash = spread(hasher.hash(moved.key()));
-            let place = self.places.find_mut(hash, |&place| place == last);
-            *place.expect("each item has a reference") = Place::of_large(number);
+            let item_ref = self.refs.find_mut(hash, |&item_ref| item_ref == last);
+            *item_ref.expect("each item has a reference") = ItemRef::of_large(number);
         }
         taken
     }
@@ -410,13 +410,13 @@ impl SubTable {
     #[inline(never)]
     fn pack_if_sparse(&mut self) {
         if self.arena.is_sparse() {
-            let small = self.places.iter_mut().filter(|place| place.large().is_none());
-            self.arena.pack(small.map(|place| &mut place.0));
+            let small = self.refs.iter_mut().filter(|item_ref| item_ref.large().is_none());
+            self.arena.pack(small.map(|item_ref| &mut item_ref.0));
         }
     }
 
-    fn set_place(&mut self, bucket: Bucket, place: Place) {
-        *self.places.get_bucket_mut(bucket.number).expect("the key was just found") = place;
+    fn set_ref(&mut self, bucket: Bucket, item_ref: ItemRef) {
+        *self.refs.get_bucket_mut(bucket.number).expect("the key was just found") = item_ref;
     }
 }
 
@@ -425,21 +425,21 @@ impl SubTable {
 pub(super) struct Bucket {
     number: usize,
     /// The bucket's content.
-    place: Place,
+    item_ref: ItemRef,
 }
 
 impl Bucket {
     /// Whether the bucket's item is a small string.
     #[inline]
     pub(super) fn has_short_string(self) -> bool {
-        self.place.0 & (Place::LARGE | Place::PACKED) == 0
+        self.item_ref.0 & (ItemRef::LARGE | ItemRef::PACKED) == 0
     }
 }
 
 /// A temporary copy of the key and value of a small item.
 type Body = SmallVec<[u8; 512]>;
 
-impl Place {
+impl ItemRef {
     const LARGE: u32 = 1 << 31;
     const PACKED: u32 = 1 << 30;
 

@@ -80,7 +80,7 @@ impl Pair {
                 self.model.remove(&at);
             }
             90..95 => self.advance(numbers.next(20), numbers.next(10) as usize),
-            95..98 => assert!(self.keys.free(100) || !self.keys.graveyard.is_empty()),
+            95..98 => assert!(self.keys.free(100) || !self.keys.free_queue.is_empty()),
             98 => {
                 self.keys.clear_slot(Slot(slot));
                 self.model.retain(|(other, _), _| *other != slot);
@@ -145,9 +145,13 @@ fn contents(keys: &Keyspace) -> Model {
 }
 
 /// Serializes at most `budget` bytes of the snapshot view into `written`.
-fn walk(keys: &mut Keyspace, budget: usize, written: &mut Vec<(u16, Vec<u8>, usize, u64)>) -> bool {
+fn serialize(
+    keys: &mut Keyspace,
+    budget: usize,
+    written: &mut Vec<(u16, Vec<u8>, usize, u64)>,
+) -> bool {
     let mut left = budget;
-    keys.walk_cut(&mut |old, so_far| {
+    keys.serialize_view(&mut |old, so_far| {
         let start = so_far.map_or(0, |written| written.bytes);
         if so_far.is_none() {
             let expiry = old.expires_at_ms.unwrap_or(0);
@@ -211,7 +215,7 @@ fn keys_that_share_a_hash_agree_with_a_dumb_twin() {
 }
 
 #[test]
-fn a_cut_shows_the_keys_as_they_were_whatever_happens_during_the_walk() {
+fn a_snapshot_view_is_unaffected_by_later_changes() {
     for seed in 0..300 {
         let mut numbers = Numbers(seed);
         let mut pair = if seed % 3 == 0 { Pair::with_weak_hashes() } else { Pair::new() };
@@ -219,14 +223,14 @@ fn a_cut_shows_the_keys_as_they_were_whatever_happens_during_the_walk() {
             pair.change(&mut numbers, 25);
         }
         let expected = contents(&pair.keys);
-        pair.keys.begin_cut();
+        pair.keys.begin_view();
         let mut written = Vec::new();
-        while !walk(&mut pair.keys, numbers.next(120) as usize, &mut written) {
+        while !serialize(&mut pair.keys, numbers.next(120) as usize, &mut written) {
             for _ in 0..numbers.next(40) {
                 pair.change(&mut numbers, 25);
             }
         }
-        pair.keys.end_cut();
+        pair.keys.end_view();
         let model: Model = written
             .iter()
             .map(|(slot, body, key_len, expiry)| {
@@ -241,18 +245,18 @@ fn a_cut_shows_the_keys_as_they_were_whatever_happens_during_the_walk() {
 }
 
 #[test]
-fn a_cut_of_a_large_slot_survives_splits_joins_and_a_clear() {
+fn a_view_of_a_large_slot_survives_splits_joins_and_a_clear() {
     for (seed, cleared) in [(1, false), (2, true)] {
         let mut numbers = Numbers(seed);
         let mut keys = Keyspace::new(seed);
         for n in 0..5_000_u64 {
             keys.set(Slot(5), &n.to_le_bytes(), b"old", None);
         }
-        keys.begin_cut();
+        keys.begin_view();
         let mut written = Vec::new();
         let mut next = 5_000_u64;
         let mut calls = 0;
-        while !walk(&mut keys, 2_000, &mut written) {
+        while !serialize(&mut keys, 2_000, &mut written) {
             calls += 1;
             for _ in 0..50 {
                 keys.remove(Slot(5), &numbers.next(5_000).to_le_bytes(), 0);
@@ -280,29 +284,29 @@ fn a_cut_of_a_large_slot_survives_splits_joins_and_a_clear() {
 }
 
 #[test]
-fn a_cut_of_a_large_slot_survives_the_removal_of_nearly_all_its_keys() {
+fn a_view_of_a_large_slot_survives_the_removal_of_nearly_all_its_keys() {
     let mut keys = Keyspace::new(1);
     (0..5_000_u64).for_each(|n| keys.set(Slot(5), &n.to_le_bytes(), b"v", None));
-    keys.begin_cut();
+    keys.begin_view();
     let mut written = Vec::new();
-    walk(&mut keys, 100, &mut written);
+    serialize(&mut keys, 100, &mut written);
     (0..4_990_u64).for_each(|n| assert!(keys.remove(Slot(5), &n.to_le_bytes(), 0)));
-    while !walk(&mut keys, 2_000, &mut written) {}
+    while !serialize(&mut keys, 2_000, &mut written) {}
     let distinct: BTreeSet<&Vec<u8>> = written.iter().map(|(_, body, ..)| body).collect();
     assert_eq!((written.len(), distinct.len()), (5_000, 5_000));
 }
 
 #[test]
-fn one_call_of_a_walk_gives_a_bounded_number_of_keys() {
+fn one_call_serializes_a_bounded_number_of_keys() {
     let mut keys = Keyspace::new(1);
     for n in 0..20_000_u64 {
         keys.set(Slot((n % 7) as u16 * (n % 2) as u16), &n.to_le_bytes(), b"v", None);
     }
-    keys.begin_cut();
+    keys.begin_view();
     let (mut given, mut complete) = (Vec::new(), false);
     while !complete {
         let mut written = Vec::new();
-        complete = walk(&mut keys, usize::MAX, &mut written);
+        complete = serialize(&mut keys, usize::MAX, &mut written);
         given.push(written.len());
     }
     assert_eq!(given.iter().sum::<usize>(), 20_000);

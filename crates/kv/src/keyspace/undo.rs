@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::graveyard::Graveyard;
+use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::slots::TableId;
 use super::watches::Watched;
@@ -125,7 +125,7 @@ impl Undo {
     }
 
     /// Keeps an item that is removed from the table and for which [`Undo::needs_item`] holds.
-    pub(super) fn take_old(&mut self, at: Watched, item: Item) {
+    pub(super) fn preserve_item(&mut self, at: Watched, item: Item) {
         match self.find(at, item.key()) {
             None => self.kept.entry(at).or_default().push(Kept::Item(item)),
             Some(kept) => {
@@ -150,10 +150,10 @@ impl Undo {
         }
     }
 
-    fn bury(self, graveyard: &mut Graveyard) {
+    fn free_later(self, free_queue: &mut FreeQueue) {
         for kept in self.kept.into_values().flatten() {
             if let Kept::Item(item) = kept {
-                graveyard.bury_item(item);
+                free_queue.push_item(item);
             }
         }
     }
@@ -175,7 +175,7 @@ impl Keyspace {
         for key in std::mem::take(&mut undo.touched) {
             observers.touch(key);
         }
-        undo.bury(&mut self.graveyard);
+        undo.free_later(&mut self.free_queue);
         self.drop_idle_observers();
     }
 
@@ -218,7 +218,7 @@ impl Keyspace {
         let view = item.view();
         let value = Owned::of(view.content());
         self.set_value(at, view.key(), value.as_value(), view.expires_at_ms());
-        self.graveyard.bury_item(item);
+        self.free_queue.push_item(item);
     }
 }
 
@@ -297,7 +297,7 @@ mod tests {
         for round in 0..400 {
             let mut keyspace = keyspace();
             if round % 3 == 0 {
-                keyspace.begin_cut();
+                keyspace.begin_view();
             }
             let before = (keyspace.digest(), keyspace.len(), keyspace.bytes(), keyspace.expiring());
             keyspace.begin_attempt();
@@ -312,7 +312,7 @@ mod tests {
             assert!(keyspace.observers.is_none());
             let mut keys = 0;
             while round % 3 == 0
-                && !keyspace.walk_cut(&mut |old, _| {
+                && !keyspace.serialize_view(&mut |old, _| {
                     keys += 1;
                     Some(super::super::Written {
                         entries: old.large.map_or(0, |large| 1 + large.len()),

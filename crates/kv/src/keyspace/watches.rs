@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::slots::TableId;
 use crate::args::Args;
+use crate::hashing::hash_words;
 use crate::transactions::TransactionId;
-use crate::words::of_words;
 
 /// Maximum number of watched keys in a shard; beyond that, the oldest watch is broken.
 const KEYS_MAX: usize = 100_000;
 /// A watch is dropped after this time, since its client's node may never come back.
-const LASTS_MS: u64 = 3_600_000;
+const LIFETIME_MS: u64 = 3_600_000;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,13 +84,13 @@ impl Watches {
         self.keys.entry(key).or_default().insert(watcher);
         self.count += 1;
         while self.count > KEYS_MAX {
-            self.make_room();
+            self.evict_oldest();
         }
     }
 
     /// Breaks the oldest watch. A removed watch would start anew with its client's next key and
     /// miss the earlier keys; so a broken watch is removed only if no intact watch is left.
-    fn make_room(&mut self) {
+    fn evict_oldest(&mut self) {
         let age = |(id, watch): &(&Watcher, &Watch)| (watch.is_broken, watch.since_ms, **id);
         let Some((&watcher, watch)) = self.watchers.iter().min_by_key(age) else { return };
         if watch.is_broken {
@@ -164,10 +164,10 @@ impl Watches {
 
     /// Drops the watches that are too old.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        if now_ms < self.oldest_ms.saturating_add(LASTS_MS) {
+        if now_ms < self.oldest_ms.saturating_add(LIFETIME_MS) {
             return;
         }
-        let is_old = |watch: &Watch| now_ms >= watch.since_ms.saturating_add(LASTS_MS);
+        let is_old = |watch: &Watch| now_ms >= watch.since_ms.saturating_add(LIFETIME_MS);
         let old = self.watchers.iter().filter(|(_, watch)| is_old(watch));
         for watcher in old.map(|(watcher, _)| *watcher).collect::<Vec<_>>() {
             self.remove(watcher);
@@ -192,9 +192,9 @@ impl Watches {
     /// A hash of all watches.
     pub(crate) fn digest(&self) -> u64 {
         self.iter().fold(0, |sum, (watcher, key, since_ms)| {
-            let who = of_words(watcher.node.into(), watcher.incarnation, watcher.client);
-            let key = key.map_or(0, |(at, hash)| of_words(at.number().into(), hash, 1));
-            sum.wrapping_add(of_words(who, key, since_ms))
+            let who = hash_words(watcher.node.into(), watcher.incarnation, watcher.client);
+            let key = key.map_or(0, |(at, hash)| hash_words(at.number().into(), hash, 1));
+            sum.wrapping_add(hash_words(who, key, since_ms))
         })
     }
 }
@@ -243,7 +243,7 @@ mod tests {
             watches.add(watcher(client), Some((TableId::new(1, 0), client)), client);
         }
         assert!(watches.count == KEYS_MAX && watches.remove(watcher(0)).is_none());
-        watches.expire(LASTS_MS + 9);
+        watches.expire(LIFETIME_MS + 9);
         assert!(watches.remove(watcher(9)).is_none() && watches.remove(watcher(10)).is_some());
     }
 
@@ -263,7 +263,7 @@ mod tests {
         for (client, since_ms) in [(1, 9), (2, 5)] {
             watches.add(watcher(client), Some((TableId::new(1, 0), client)), since_ms);
         }
-        watches.expire(LASTS_MS + 5);
+        watches.expire(LIFETIME_MS + 5);
         assert!(watches.remove(watcher(2)).is_none() && watches.remove(watcher(1)).is_some());
     }
 }

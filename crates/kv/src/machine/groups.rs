@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use smallvec::{SmallVec, smallvec};
 
 use super::scripts::has_scripts;
-use super::{Answer, Answers, Execution, LOOKED_AT, MANY, Machine, Outcome, scope_of};
+use super::{Answer, Answers, Execution, LOOKED_AT, Machine, Outcome, PREFETCH_MIN, scope_of};
 use crate::args::Args;
 use crate::command::{Spec, entry_of};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
@@ -18,7 +18,7 @@ use crate::execute::transaction::{Finish, Hold};
 use crate::keyspace::Keyspace;
 use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
-use crate::transactions::{Held, Moment, Place, State, Wants};
+use crate::transactions::{LockSet, Place, Prepared, ReplayContext, State};
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
@@ -29,22 +29,22 @@ pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
 const SENDERS: u16 = WHOLE_SHARD;
 
 /// Collects the outcomes of a batch's commands, if this replica answers the batch's origin.
-pub(super) struct Told<'a> {
+pub(super) struct AnswerSink<'a> {
     pub(super) answers: &'a mut Answers,
     pub(super) head: &'a ChunkHead,
-    is_there: bool,
+    is_answered: bool,
     start: usize,
 }
 
-impl<'a> Told<'a> {
-    pub(super) fn new(answers: &'a mut Answers, head: &'a ChunkHead, is_there: bool) -> Self {
+impl<'a> AnswerSink<'a> {
+    pub(super) fn new(answers: &'a mut Answers, head: &'a ChunkHead, is_answered: bool) -> Self {
         let start = answers.bytes.len();
-        Self { answers, head, is_there, start }
+        Self { answers, head, is_answered, start }
     }
 
     #[inline]
-    pub(super) fn tell(&mut self, seq: u64, outcome: Outcome) {
-        if self.is_there {
+    pub(super) fn report(&mut self, seq: u64, outcome: Outcome) {
+        if self.is_answered {
             let ChunkHead { origin, epoch, .. } = *self.head;
             self.answers.answers.push(Answer { origin, epoch, seq, outcome });
         } else {
@@ -60,7 +60,7 @@ impl Execution<'_> {
         &mut self,
         (first, sender): (ChunkCommand<'a>, u8),
         others: &mut impl Iterator<Item = (ChunkCommand<'a>, u8)>,
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) {
         let mut group: Group<'a> = smallvec![first];
         while group.last().is_some_and(|last| last.joined)
@@ -68,91 +68,94 @@ impl Execution<'_> {
         {
             group.push(next);
         }
-        self.execute_group(&group, sender, told);
+        self.execute_group(&group, sender, sink);
     }
 
     /// Executes a group, or queues it if it has to wait for locks.
-    fn execute_group(&mut self, group: &Group<'_>, sender: u8, told: &mut Told<'_>) {
+    fn execute_group(&mut self, group: &Group<'_>, sender: u8, sink: &mut AnswerSink<'_>) {
         let last = group.last().map_or(0, |last| last.seq);
-        if !matches!(self.stream.position(last), Position::New(_)) {
-            return self.execute_all(group, told);
+        if !matches!(self.session.position(last), Position::New(_)) {
+            return self.execute_all(group, sink);
         }
-        let origin = told.head.origin;
-        if self.keyspace.line().is_none()
+        let origin = sink.head.origin;
+        if self.keyspace.lock_queue().is_none()
             && Hold::of(group[0].args).is_none()
             && !has_scripts(group)
         {
             // Nothing is locked here, and the group locks nothing.
-            return self.execute_all(group, told);
+            return self.execute_all(group, sink);
         }
-        if self.keyspace.line().is_some_and(|line| line.has_waiting(origin, last)) {
+        if self.keyspace.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last))
+        {
             return;
         }
         let from = (origin.node, sender);
-        let wants = wants_of(self.keyspace, from, group, self.clock_ms);
-        let is_in_the_way = |keyspace: &Keyspace| {
-            keyspace.line().is_some_and(|line| line.is_in_the_way(&wants, u64::MAX))
+        let locks = locks_of(self.keyspace, from, group, self.clock_ms);
+        let has_lock_conflict = |keyspace: &Keyspace| {
+            keyspace
+                .lock_queue()
+                .is_some_and(|lock_queue| lock_queue.has_lock_conflict(&locks, u64::MAX))
         };
         let id = execute::transaction::begun_by(group[0].args);
-        if let Some(place) = id.and_then(|id| self.keyspace.line()?.place_of(id)) {
+        if let Some(place) = id.and_then(|id| self.keyspace.lock_queue()?.place_of(id)) {
             // The transaction already holds its locks here and sends more commands for these keys.
-            let held = self.keyspace.line_mut().remove(place);
-            let wants = held.map_or(wants, |held| held.wants);
-            return self.go(group, (place, wants), None, told);
+            let held = self.keyspace.lock_queue_mut().remove(place);
+            let locks = held.map_or(locks, |held| held.locks);
+            return self.run_group(group, (place, locks), None, sink);
         }
         let place = self.keyspace.next_place();
-        if !is_in_the_way(self.keyspace) {
-            if self.is_put_off(group) {
-                let (state, group) = (State::Waits(id), bytes_of(told.head, sender, group));
-                return self.keyspace.line_mut().put_off(place, Place { wants, state, group });
+        if !has_lock_conflict(self.keyspace) {
+            if self.is_deferred(group) {
+                let (state, group) = (State::Waits(id), bytes_of(sink.head, sender, group));
+                return self.keyspace.lock_queue_mut().defer(place, Place { locks, state, group });
             }
-            self.go(group, (place, wants), Some(sender), told);
+            self.run_group(group, (place, locks), Some(sender), sink);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
-            self.refuse(group, |out| encode::error(out, BUSY), told);
+            self.refuse(group, |out| encode::error(out, BUSY), sink);
         } else {
             let state = State::Waits(id);
-            let group = bytes_of(told.head, sender, group);
-            self.keyspace.line_mut().add(place, Place { wants, state, group });
+            let group = bytes_of(sink.head, sender, group);
+            self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
         }
     }
 
     /// Executes a group that has no lock conflict. A group that takes locks holds them at `place`
     /// in the lock queue. `sender` is set only for a group that has not waited.
-    fn go(
+    fn run_group(
         &mut self,
         group: &Group<'_>,
-        (place, wants): (u64, Wants),
+        (place, locks): (u64, LockSet),
         sender: Option<u8>,
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) {
         if has_scripts(group) {
             if execute::transaction::begun_by(group[0].args).is_some() {
-                return self.refuse(group, |out| encode::error(out, NO_SCRIPTS), told);
+                return self.refuse(group, |out| encode::error(out, NO_SCRIPTS), sink);
             }
-            self.try_scripts(group, (place, wants), sender, told);
+            self.try_scripts(group, (place, locks), sender, sink);
         } else if let Some(hold) = Hold::of(group[0].args) {
-            self.hold(group, hold, (place, wants), told);
+            self.hold(group, hold, (place, locks), sink);
         } else if let Some(finish) = Finish::of(group[0].args) {
             self.finish(finish);
-            self.execute_all(group, told);
+            self.execute_all(group, sink);
         } else {
-            self.execute_all(group, told);
+            self.execute_all(group, sink);
         }
     }
 
     /// Executes a group; once a command aborts the transaction, the rest get null replies.
-    fn execute_all(&mut self, group: &Group<'_>, told: &mut Told<'_>) {
-        let mut is_in_vain = false;
+    fn execute_all(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
+        let mut is_aborted = false;
         for (at, command) in group.iter().enumerate() {
             prefetch(self.keyspace, group, at);
-            let out = &mut told.answers.bytes;
-            let outcome = if is_in_vain {
-                self.leave_out(command, encode::null, out)
+            let out = &mut sink.answers.bytes;
+            let outcome = if is_aborted {
+                self.reply_without_executing(command, encode::null, out)
             } else {
                 self.execute(command, None, out)
             };
-            is_in_vain |= std::mem::take(&mut self.keyspace.is_in_vain);
-            told.tell(command.seq, outcome);
+            is_aborted |= std::mem::take(&mut self.keyspace.is_aborted);
+            sink.report(command.seq, outcome);
         }
     }
 
@@ -161,13 +164,14 @@ impl Execution<'_> {
         &mut self,
         group: &Group<'_>,
         reply: impl Fn(&mut Vec<u8>),
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) {
-        let first = self.leave_out(&group[0], reply, &mut told.answers.bytes);
-        told.tell(group[0].seq, first);
+        let first = self.reply_without_executing(&group[0], reply, &mut sink.answers.bytes);
+        sink.report(group[0].seq, first);
         for command in &group[1..] {
-            let outcome = self.leave_out(command, encode::null, &mut told.answers.bytes);
-            told.tell(command.seq, outcome);
+            let outcome =
+                self.reply_without_executing(command, encode::null, &mut sink.answers.bytes);
+            sink.report(command.seq, outcome);
         }
     }
 
@@ -177,59 +181,59 @@ impl Execution<'_> {
         &mut self,
         group: &Group<'_>,
         hold: Hold,
-        (place, wants): (u64, Wants),
-        told: &mut Told<'_>,
+        (place, locks): (u64, LockSet),
+        sink: &mut AnswerSink<'_>,
     ) {
         let now_ms = self.clock_ms;
         let is_broken = |watcher| self.keyspace.untouched(watcher, now_ms).is_none();
         if hold.watcher.is_some_and(is_broken) {
-            return self.refuse(group, encode::null, told);
+            return self.refuse(group, encode::null, sink);
         }
         let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
         let deletes = all(is_delete);
         if deletes || all(is_blind_set) {
-            self.predict_replies(group, deletes, told);
-            let moment = self.keyspace.moment(now_ms);
-            return self.take_place(group, (hold, moment), (place, wants), told);
+            self.predict_replies(group, deletes, sink);
+            let context = self.keyspace.context(now_ms);
+            return self.hold_locks(group, (hold, context), (place, locks), sink);
         }
-        if self.keyspace.trial_bytes(&wants) > TRIED_BYTES_MAX {
-            return self.refuse(group, |out| encode::error(out, TOO_LONG), told);
+        if self.keyspace.dry_run_bytes(&locks) > DRY_RUN_BYTES_MAX {
+            return self.refuse(group, |out| encode::error(out, TOO_LONG), sink);
         }
         let specs = group[1..].iter().filter_map(|command| entry_of(command.args));
         let changes = specs.clone().any(Spec::is_write);
         let empties = specs.filter(|spec| !spec.has_keys()).any(Spec::is_write);
-        let moment = self.keyspace.moment(now_ms);
-        let before = changes.then(|| self.keyspace.begin_trial(&wants, empties));
+        let context = self.keyspace.context(now_ms);
+        let before = changes.then(|| self.keyspace.begin_dry_run(&locks, empties));
         let mut done = Group::new();
         for command in group {
-            if !self.lacks_room_to_reply(command) {
+            if !self.is_reply_cache_full(command) {
                 done.push(*command);
             }
-            let outcome = self.execute(command, None, &mut told.answers.bytes);
-            told.tell(command.seq, outcome);
+            let outcome = self.execute(command, None, &mut sink.answers.bytes);
+            sink.report(command.seq, outcome);
         }
         if let Some(before) = before {
-            self.keyspace.end_trial(&wants, before);
+            self.keyspace.end_dry_run(&locks, before);
         }
-        self.take_place(&done, (hold, moment), (place, wants), told);
+        self.hold_locks(&done, (hold, context), (place, locks), sink);
     }
 
     /// Locks the group's keys until its transaction ends.
-    fn take_place(
+    fn hold_locks(
         &mut self,
         group: &Group<'_>,
-        (hold, moment): (Hold, Moment),
-        (place, wants): (u64, Wants),
-        told: &Told<'_>,
+        (hold, context): (Hold, ReplayContext),
+        (place, locks): (u64, LockSet),
+        sink: &AnswerSink<'_>,
     ) {
-        let state = State::Holds(Held { id: hold.id, home: hold.home, moment });
-        let group = bytes_of(told.head, 0, group);
-        self.keyspace.line_mut().add(place, Place { wants, state, group });
+        let state = State::Holds(Prepared { id: hold.id, primary: hold.primary, context });
+        let group = bytes_of(sink.head, 0, group);
+        self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
     }
 
     /// Computes the replies of a group that only deletes keys, or only sets them, without a dry
     /// run. So value sizes don't matter.
-    fn predict_replies(&mut self, group: &Group<'_>, deletes: bool, told: &mut Told<'_>) {
+    fn predict_replies(&mut self, group: &Group<'_>, deletes: bool, sink: &mut AnswerSink<'_>) {
         let mut deleted = BTreeSet::new();
         for (number, command) in group.iter().enumerate() {
             if deletes {
@@ -238,82 +242,94 @@ impl Execution<'_> {
             let (counts, mut count) = (deletes && number > 0, 0);
             for key in command.args.iter().skip(1).take_while(|_| counts) {
                 let at = self.keyspace.table(Slot(command.slot), command.args.database());
-                let is_there = self.keyspace.find(at, key, self.clock_ms).is_some();
-                count += i64::from(is_there && deleted.insert((at, key)));
+                let exists = self.keyspace.find(at, key, self.clock_ms).is_some();
+                count += i64::from(exists && deleted.insert((at, key)));
             }
             let reply = |out: &mut Vec<u8>| {
                 if counts { encode::integer(out, count) } else { encode::ok(out) }
             };
-            let outcome = self.leave_out(command, reply, &mut told.answers.bytes);
-            told.tell(command.seq, outcome);
+            let outcome = self.reply_without_executing(command, reply, &mut sink.answers.bytes);
+            sink.report(command.seq, outcome);
         }
     }
 
     /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
     fn finish(&mut self, finish: Finish) {
-        let Some(number) = self.keyspace.line().and_then(|line| line.place_of(finish.id)) else {
+        let Some(number) =
+            self.keyspace.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
+        else {
             return;
         };
         let Some(Place { state: State::Holds(held), group, .. }) =
-            self.keyspace.line_mut().remove(number)
+            self.keyspace.lock_queue_mut().remove(number)
         else {
             return;
         };
         if !finish.is_committed {
             return;
         }
-        let present = self.keyspace.go_to(held.moment);
+        let present = self.keyspace.switch_to(held.context);
         let mut replies = Vec::new();
         let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
         for (at, command) in commands.iter().enumerate() {
             prefetch(self.keyspace, &commands, at);
             let (slot, generation) = (command.slot, command.generation);
-            if let Some(scope) = scope_of(self.ownership, slot, generation, held.moment.now_ms) {
+            if let Some(scope) = scope_of(self.ownership, slot, generation, held.context.now_ms) {
                 execute::write(self.keyspace, &scope, command.args, &mut replies);
                 replies.clear();
             }
         }
-        self.keyspace.go_to(present);
+        self.keyspace.switch_to(present);
     }
 }
 
 impl Machine {
     /// Resumes all groups that waited for keys that are now unlocked.
-    pub(super) fn let_go(&mut self, is_there: &impl Fn(Origin) -> bool, answers: &mut Answers) {
-        while let Some((number, place)) = self.keyspace.next_in_line() {
+    pub(super) fn resume_unlocked(
+        &mut self,
+        is_answered: &impl Fn(Origin) -> bool,
+        answers: &mut Answers,
+    ) {
+        while let Some((number, place)) = self.keyspace.pop_runnable() {
             let chunk = Chunk::validated(&place.group);
             let head = chunk.head();
             let group: Group<'_> = chunk.commands().collect();
             let last = group.last().map_or(0, |last| last.seq);
-            let Some(stream) = self.sessions.stream_mut(&head.origin) else { continue };
-            if matches!(stream.position(last), Position::New(_)) {
-                let mut told = Told::new(answers, &head, is_there(head.origin));
+            let Some(session) = self.sessions.session_mut(&head.origin) else { continue };
+            if matches!(session.position(last), Position::New(_)) {
+                let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
                 let (ownership, clock_ms) = (&self.ownership, self.clock_ms);
                 let keyspace = &mut self.keyspace;
-                let mut at = Execution { keyspace, ownership, clock_ms, stream };
-                if at.is_put_off(&group) {
+                let mut at = Execution { keyspace, ownership, clock_ms, session };
+                if at.is_deferred(&group) {
                     drop(group);
-                    self.keyspace.line_mut().put_off(number, place);
+                    self.keyspace.lock_queue_mut().defer(number, place);
                 } else {
-                    at.go(&group, (number, place.wants), None, &mut told);
+                    at.run_group(&group, (number, place.locks), None, &mut sink);
                 }
             }
         }
-        self.keyspace.end_line();
+        self.keyspace.drop_empty_lock_queue();
     }
 
     /// Whether a read from this sender (a node and one of its connections) conflicts with an entry
     /// of the lock queue ahead of position `before`.
-    pub fn is_in_the_way(&self, from: (u32, u8), args: Args<'_>, slot: u16, before: u64) -> bool {
-        let Some(line) = self.keyspace.line() else { return false };
+    pub fn has_lock_conflict(
+        &self,
+        from: (u32, u8),
+        args: Args<'_>,
+        slot: u16,
+        before: u64,
+    ) -> bool {
+        let Some(lock_queue) = self.keyspace.lock_queue() else { return false };
         let read = ChunkCommand { seq: 0, slot, generation: 0, joined: false, args };
-        let wants = wants_of(&self.keyspace, from, &smallvec![read], self.clock_ms);
-        line.is_in_the_way(&wants, before)
+        let locks = locks_of(&self.keyspace, from, &smallvec![read], self.clock_ms);
+        lock_queue.has_lock_conflict(&locks, before)
     }
 
     /// The position at the end of the lock queue; `None` if the queue is empty.
-    pub fn end_of_line(&self) -> Option<u64> {
-        self.keyspace.line().map(|_| self.keyspace.next_place())
+    pub fn lock_queue_end(&self) -> Option<u64> {
+        self.keyspace.lock_queue().map(|_| self.keyspace.next_place())
     }
 }
 
@@ -324,15 +340,15 @@ const BUSY: &[u8] = b"BUSY its keys are locked";
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";
 
 /// Maximum bytes of strings that a dry run copies.
-const TRIED_BYTES_MAX: usize = 256 << 20;
+const DRY_RUN_BYTES_MAX: usize = 256 << 20;
 const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
     shard have more than 256 MiB";
 
 /// Prefetches the keys of a group's next commands, once for each [`LOOKED_AT`] commands.
 fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {
-    if at.is_multiple_of(LOOKED_AT) && group.len() - at >= MANY {
-        _ = keyspace.read_ahead(group[at..].iter().map(|command| (command.slot, command.args)));
+    if at.is_multiple_of(LOOKED_AT) && group.len() - at >= PREFETCH_MIN {
+        _ = keyspace.prefetch_keys(group[at..].iter().map(|command| (command.slot, command.args)));
     }
 }
 
@@ -350,12 +366,12 @@ fn is_delete(args: Args<'_>) -> bool {
 
 /// The locks that a group needs: its keys, and its connection, so that the group waits behind the
 /// connection's earlier commands.
-fn wants_of(
+fn locks_of(
     keyspace: &Keyspace,
     (node, sender): (u32, u8),
     group: &Group<'_>,
     now_ms: u64,
-) -> Wants {
+) -> LockSet {
     let (mut keys, mut whole) = (Vec::with_capacity(group.len() + 1), false);
     let is_of_node = |command: &ChunkCommand<'_>| {
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
@@ -370,7 +386,7 @@ fn wants_of(
             continue;
         }
         let Some(spec) = entry_of(*args) else { continue };
-        if spec.reads_others(*args) {
+        if spec.reads_pattern_keys(*args) {
             whole = true;
         } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
             keys.push(keyspace.locked_key(*slot, key));
@@ -383,7 +399,7 @@ fn wants_of(
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }
-    Wants::new(keys, whole)
+    LockSet::new(keys, whole)
 }
 
 /// Encodes a group as a batch of its own.
@@ -392,7 +408,7 @@ pub(super) fn bytes_of(head: &ChunkHead, sender: u8, group: &Group<'_>) -> Vec<u
     let head = ChunkHead { unsettled: None, ..*head };
     let mut chunk = ChunkWriter::with_room(&head, group.len(), bytes);
     for (at, ChunkCommand { seq, slot, generation, args, .. }) in group.iter().enumerate() {
-        chunk.push_of(sender, *seq, *slot, *generation, at + 1 < group.len(), *args);
+        chunk.push_from_sender(sender, *seq, *slot, *generation, at + 1 < group.len(), *args);
     }
     chunk.finish()
 }

@@ -15,18 +15,18 @@ use flotilla_resp::encode;
 use flotilla_shard::{SLOTS, Slot, slot_of};
 use smallvec::SmallVec;
 
-use super::groups::{Group, Told, bytes_of};
+use super::groups::{AnswerSink, Group, bytes_of};
 use super::{Execution, Outcome, scope_of};
 use crate::entry::ChunkCommand;
-use crate::execute::{self, Failure, Writing};
+use crate::execute::{self, Failure, WriteCall};
 use crate::keyspace::Keyspace;
 use crate::scope::SlotSet;
 use crate::scripts::{
-    INSTRUCTIONS_MAX, ScriptAccess, ScriptCall, ScriptDone, ScriptNeeds, ScriptPlace, ScriptReply,
-    is_script, run_script,
+    INSTRUCTIONS_MAX, ScriptAccess, ScriptCall, ScriptContext, ScriptNeeds, ScriptOutput,
+    ScriptReply, is_script, run_script,
 };
 use crate::session::Position;
-use crate::transactions::{Place, State, Wants};
+use crate::transactions::{LockSet, Place, State};
 
 /// An entry starts no further script once its scripts have run this many instructions in total.
 const ENTRY_WORK_MAX: u64 = INSTRUCTIONS_MAX;
@@ -47,13 +47,13 @@ pub(crate) struct Attempt {
     /// The group's position in the lock queue.
     place: u64,
     /// The declared keys, and the other keys that the group has to wait for.
-    wants: Wants,
+    locks: LockSet,
     /// Whether the group has to wait for locks.
     must_wait: bool,
     /// Whether the scripts need all keys, or their source.
     needs: ScriptNeeds,
     /// Whether the scripts use keys of other shards.
-    is_spread: bool,
+    is_cross_shard: bool,
     /// All keys that the scripts use without declaring them.
     others: BTreeSet<(u8, Vec<u8>)>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Attempt {
 impl Attempt {
     /// Whether the attempt must be rolled back.
     fn has_failed(&self) -> bool {
-        self.must_wait || self.is_spread || !self.needs.is_empty()
+        self.must_wait || self.is_cross_shard || !self.needs.is_empty()
     }
 }
 
@@ -79,17 +79,19 @@ impl ScriptAccess for Access<'_> {
         }
         let slot = slot_of(key);
         let locked = keyspace.locked_key(slot.0, key);
-        if attempt.wants.has(locked) {
+        if attempt.locks.has(locked) {
             return !attempt.must_wait;
         }
         attempt.others.insert((database, key.to_vec()));
         if !self.owned.contains(slot) {
-            attempt.is_spread = true;
+            attempt.is_cross_shard = true;
             return false;
         }
-        let is_taken = keyspace.line().is_some_and(|line| line.is_taken(locked, attempt.place));
+        let is_taken = keyspace
+            .lock_queue()
+            .is_some_and(|lock_queue| lock_queue.is_taken(locked, attempt.place));
         if is_taken {
-            attempt.wants.add(locked);
+            attempt.locks.add(locked);
             attempt.must_wait = true;
         }
         !is_taken
@@ -101,8 +103,8 @@ impl ScriptAccess for Access<'_> {
             attempt.needs.all = true;
             return false;
         }
-        if keyspace.line().is_some_and(|line| line.is_any_taken(attempt.place)) {
-            attempt.wants.whole = true;
+        if keyspace.lock_queue().is_some_and(|lock_queue| lock_queue.is_any_taken(attempt.place)) {
+            attempt.locks.whole = true;
             attempt.must_wait = true;
             return false;
         }
@@ -115,22 +117,22 @@ impl ScriptAccess for Access<'_> {
 
 /// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`: runs a script as part of the
 /// current attempt.
-pub(crate) fn eval(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
     let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
     let (scope, database) = (call.scope(), call.args().database());
     let keyspace = call.keyspace_mut();
-    let mut attempt = keyspace.attempt.take().ok_or(Failure::NotOfShards)?;
+    let mut attempt = keyspace.attempt.take().ok_or(Failure::NotExecutableHere)?;
     let text = keyspace.scripts.take(&script.sha1, script.text, scope.now_ms);
     if let Some(text) = text {
         let script = ScriptCall { text: Some(&text), ..script };
         let level = keyspace.level.max(LEVEL);
         let (slots, now_ms) = (&*EVERY_SLOT, scope.now_ms);
-        let place = ScriptPlace { keyspace, slots, now_ms, database, level };
+        let place = ScriptContext { keyspace, slots, now_ms, database, level };
         let mut access = Access { attempt: &mut attempt, owned: scope.owned };
-        let (reply, said) = run_script(place, &script, &mut access);
-        let used_others = !attempt.others.is_empty();
-        ScriptReply::Done(ScriptDone { reply, said, used_others }).write_to(out);
+        let (reply, to_publish) = run_script(place, &script, &mut access);
+        let used_undeclared_keys = !attempt.others.is_empty();
+        ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys }).write_to(out);
     } else {
         attempt.needs.text = true;
     }
@@ -141,7 +143,7 @@ pub(crate) fn eval(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group contains a script, and this entry
     /// has used up its script budget.
-    pub(super) fn is_put_off(&self, group: &Group<'_>) -> bool {
+    pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
         self.keyspace.script_work >= ENTRY_WORK_MAX && has_scripts(group)
     }
 
@@ -150,49 +152,49 @@ impl Execution<'_> {
     pub(super) fn try_scripts(
         &mut self,
         group: &Group<'_>,
-        (place, wants): (u64, Wants),
+        (place, locks): (u64, LockSet),
         sender: Option<u8>,
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) {
         let is_here = |command: &ChunkCommand<'_>| {
             scope_of(self.ownership, command.slot, command.generation, self.clock_ms).is_some()
         };
         if !group.iter().all(is_here) {
-            return group.iter().for_each(|command| told.tell(command.seq, Outcome::NotOwner));
+            return group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
         }
-        let may_fail = self.keyspace.line().is_some() || !self.ownership.owned.is_full();
+        let may_fail = self.keyspace.lock_queue().is_some() || !self.ownership.owned.is_full();
         self.keyspace.attempt = Some(Box::new(Attempt {
             may_fail,
             place,
-            wants,
+            locks,
             must_wait: false,
             needs: ScriptNeeds::default(),
-            is_spread: false,
+            is_cross_shard: false,
             others: BTreeSet::new(),
         }));
         if may_fail {
             self.keyspace.begin_attempt();
         }
-        let start = told.answers.bytes.len();
-        let ends = self.execute_unrecorded(group, told);
+        let start = sink.answers.bytes.len();
+        let ends = self.execute_unrecorded(group, sink);
         let attempt = self.keyspace.attempt.take().expect("the attempt was set above");
         if let Some(ends) = ends {
             self.keyspace.keep_attempt();
-            return self.record_all(group, (start, &ends), told);
+            return self.record_all(group, (start, &ends), sink);
         }
         self.keyspace.undo_attempt();
-        told.answers.bytes.truncate(start);
-        let Attempt { wants, must_wait, is_spread, mut needs, others, .. } = *attempt;
-        let can_wait = must_wait && !is_spread && needs.is_empty();
+        sink.answers.bytes.truncate(start);
+        let Attempt { locks, must_wait, is_cross_shard, mut needs, others, .. } = *attempt;
+        let can_wait = must_wait && !is_cross_shard && needs.is_empty();
         if let Some(sender) = sender.filter(|_| can_wait) {
-            let (state, group) = (State::Waits(None), bytes_of(told.head, sender, group));
-            self.keyspace.line_mut().add(place, Place { wants, state, group });
+            let (state, group) = (State::Waits(None), bytes_of(sink.head, sender, group));
+            self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
             return;
         }
         // The origin's node gets these keys in another way.
-        needs.all |= wants.whole && must_wait;
+        needs.all |= locks.whole && must_wait;
         needs.keys.extend(others);
-        self.refuse(group, |out| needs.write_to(out), told);
+        self.refuse(group, |out| needs.write_to(out), sink);
     }
 
     /// Executes a group without recording the replies in the session. Returns the end offset of
@@ -200,7 +202,7 @@ impl Execution<'_> {
     fn execute_unrecorded(
         &mut self,
         group: &Group<'_>,
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) -> Option<SmallVec<[usize; 4]>> {
         let is_known = |script: ScriptCall<'_>| {
             script.text.is_some() || self.keyspace.scripts.has(&script.sha1)
@@ -212,19 +214,19 @@ impl Execution<'_> {
             attempt.needs.text = true;
             return None;
         }
-        let (mut ends, mut is_in_vain) = (SmallVec::new(), false);
+        let (mut ends, mut is_aborted) = (SmallVec::new(), false);
         for command in group {
             let (slot, generation) = (command.slot, command.generation);
-            let out = &mut told.answers.bytes;
-            if is_in_vain {
+            let out = &mut sink.answers.bytes;
+            if is_aborted {
                 encode::null(out);
-            } else if self.lacks_room_to_reply(command) {
-                encode::error(out, super::UNSETTLED_TEXT);
+            } else if self.is_reply_cache_full(command) {
+                encode::error(out, super::REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
                 execute::write(self.keyspace, &scope, command.args, out);
             }
-            is_in_vain |= std::mem::take(&mut self.keyspace.is_in_vain);
-            ends.push(told.answers.bytes.len());
+            is_aborted |= std::mem::take(&mut self.keyspace.is_aborted);
+            ends.push(sink.answers.bytes.len());
             if self.keyspace.attempt.as_ref().is_some_and(|attempt| attempt.has_failed()) {
                 return None;
             }
@@ -237,18 +239,18 @@ impl Execution<'_> {
         &mut self,
         group: &Group<'_>,
         (start, ends): (usize, &[usize]),
-        told: &mut Told<'_>,
+        sink: &mut AnswerSink<'_>,
     ) {
         let starts = [start].into_iter().chain(ends.iter().copied());
         let replies: SmallVec<[_; 4]> = starts.zip(ends).map(|(start, end)| start..*end).collect();
         for (command, reply) in group.iter().zip(&replies) {
-            if let Position::New(place) = self.stream.position(command.seq) {
-                let bytes = &told.answers.bytes[reply.clone()];
-                self.stream.record_at(place, command.seq, command.slot, bytes);
+            if let Position::New(place) = self.session.position(command.seq) {
+                let bytes = &sink.answers.bytes[reply.clone()];
+                self.session.record_at(place, command.seq, command.slot, bytes);
             }
         }
         for (command, reply) in group.iter().zip(replies) {
-            told.tell(command.seq, Outcome::Reply(reply));
+            sink.report(command.seq, Outcome::Reply(reply));
         }
     }
 }

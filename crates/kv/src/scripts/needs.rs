@@ -31,20 +31,20 @@ pub struct ScriptNeeds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScriptReply {
     /// The script has run.
-    Done(ScriptDone),
+    Done(ScriptOutput),
     /// The script lacks input and has changed nothing.
     Needs(ScriptNeeds),
 }
 
 /// The results of a script, besides the effects of its commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScriptDone {
+pub struct ScriptOutput {
     /// The script's reply in RESP3.
     pub reply: Vec<u8>,
     /// The messages that the script publishes.
-    pub said: Vec<Message>,
+    pub to_publish: Vec<Message>,
     /// Whether the script used undeclared keys.
-    pub used_others: bool,
+    pub used_undeclared_keys: bool,
 }
 
 /// A message that a script publishes.
@@ -86,14 +86,16 @@ impl ScriptReply {
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match self {
             Self::Needs(needs) => needs.write_to(out),
-            Self::Done(ScriptDone { reply, said, used_others: false }) if said.is_empty() => {
+            Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys: false })
+                if to_publish.is_empty() =>
+            {
                 out.extend_from_slice(reply);
             }
-            Self::Done(ScriptDone { reply, said, used_others }) => {
-                encode::push_header(out, 2 + 3 * said.len());
-                encode::bulk(out, if *used_others { b"MORE" } else { b"SAID" });
+            Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys }) => {
+                encode::push_header(out, 2 + 3 * to_publish.len());
+                encode::bulk(out, if *used_undeclared_keys { b"MORE" } else { b"SAID" });
                 encode::bulk(out, reply);
-                for Message { is_sharded, channel, message } in said {
+                for Message { is_sharded, channel, message } in to_publish {
                     encode::integer(out, i64::from(*is_sharded));
                     encode::bulk(out, channel);
                     encode::bulk(out, message);
@@ -104,7 +106,7 @@ impl ScriptReply {
 
     /// Decodes an answer. Anything that is not a push is the script's own reply.
     pub fn read(reply: &[u8]) -> Self {
-        let done = || Self::Done(ScriptDone { reply: reply.to_vec(), ..ScriptDone::default() });
+        let done = || Self::Done(ScriptOutput { reply: reply.to_vec(), ..ScriptOutput::default() });
         let Some(b'>') = reply.first() else { return done() };
         let Ok(Some((Value::Push(elements), _))) = parse_value(reply) else { return done() };
         let mut elements = elements.into_iter();
@@ -119,14 +121,14 @@ impl ScriptReply {
             b"TEXT" => needs.text = true,
             b"ALL" => needs.all = true,
             b"SAID" | b"MORE" => {
-                let used_others = word == b"MORE";
-                let (reply, mut said) = (bytes().unwrap_or_default(), Vec::new());
+                let used_undeclared_keys = word == b"MORE";
+                let (reply, mut to_publish) = (bytes().unwrap_or_default(), Vec::new());
                 while let Some(number) = bytes() {
                     let (is_sharded, channel) = (number == [1], bytes().unwrap_or_default());
                     let message = bytes().unwrap_or_default();
-                    said.push(Message { is_sharded, channel, message });
+                    to_publish.push(Message { is_sharded, channel, message });
                 }
-                return Self::Done(ScriptDone { reply, said, used_others });
+                return Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
             }
             _ => {
                 while let Some(database) = bytes() {
@@ -147,13 +149,13 @@ mod tests {
     fn a_reply_is_read_as_it_was_written() {
         let keys = vec![(0, b"a".to_vec()), (15, b"".to_vec())];
         let (channel, message) = (b"news".to_vec(), b"x".to_vec());
-        let said = vec![Message { is_sharded: true, channel, message }, Message::default()];
-        let (reply, used_others) = (b"*1\r\n:1\r\n".to_vec(), false);
-        let done = ScriptDone { reply, said: Vec::new(), used_others };
+        let to_publish = vec![Message { is_sharded: true, channel, message }, Message::default()];
+        let (reply, used_undeclared_keys) = (b"*1\r\n:1\r\n".to_vec(), false);
+        let done = ScriptOutput { reply, to_publish: Vec::new(), used_undeclared_keys };
         for reply in [
             ScriptReply::Done(done.clone()),
-            ScriptReply::Done(ScriptDone { used_others: true, ..done.clone() }),
-            ScriptReply::Done(ScriptDone { said, ..done }),
+            ScriptReply::Done(ScriptOutput { used_undeclared_keys: true, ..done.clone() }),
+            ScriptReply::Done(ScriptOutput { to_publish, ..done }),
             ScriptReply::Needs(ScriptNeeds { keys, ..ScriptNeeds::default() }),
             ScriptReply::Needs(ScriptNeeds { text: true, ..ScriptNeeds::default() }),
             ScriptReply::Needs(ScriptNeeds { all: true, ..ScriptNeeds::default() }),

@@ -55,14 +55,14 @@ pub trait ScriptAccess {
     }
 
     /// If the keyspace lacks keys: all shards' reply to a whole-keyspace command, if it is known.
-    fn answer_of_all(&mut self, _: &Spec, _: Args<'_>) -> Option<Vec<u8>> {
+    fn reply_of_all_shards(&mut self, _: &Spec, _: Args<'_>) -> Option<Vec<u8>> {
         None
     }
 }
 
 /// The keyspace, time and feature level with which a script runs.
 #[derive(Debug)]
-pub struct ScriptPlace<'a> {
+pub struct ScriptContext<'a> {
     /// The keys.
     pub keyspace: &'a mut Keyspace,
     /// The slots whose keys count as local.
@@ -77,30 +77,30 @@ pub struct ScriptPlace<'a> {
 
 /// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
 pub fn run_script(
-    place: ScriptPlace<'_>,
+    context: ScriptContext<'_>,
     call: &ScriptCall<'_>,
     access: &mut dyn ScriptAccess,
 ) -> (Vec<u8>, Vec<Message>) {
-    let seed = if call.function.is_some() { place.keyspace.next_seed() as u32 } else { 0 };
+    let seed = if call.function.is_some() { context.keyspace.next_seed() as u32 } else { 0 };
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
     let run = Run { script: text.unwrap_or_default(), function: *function, keys, args, seed };
-    let mut runner = Runner { place, access, args: ArgsBuf::new(), said: Vec::new() };
+    let mut runner = Runner { context, access, args: ArgsBuf::new(), to_publish: Vec::new() };
     let (reply, work) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
         (reply, engine.spent())
     });
-    runner.place.keyspace.note_script(work);
+    runner.context.keyspace.note_script(work);
     let mut out = Vec::new();
     encode::value(&mut out, &reply);
-    (out, runner.said)
+    (out, runner.to_publish)
 }
 
 struct Runner<'a, 'b> {
-    place: ScriptPlace<'a>,
+    context: ScriptContext<'a>,
     access: &'b mut dyn ScriptAccess,
     /// A reused buffer for arguments.
     args: ArgsBuf,
-    said: Vec<Message>,
+    to_publish: Vec<Message>,
 }
 
 impl Runner<'_, '_> {
@@ -108,7 +108,7 @@ impl Runner<'_, '_> {
     fn call(&mut self, command: &Command<'_>, is_read_only: bool) -> Value {
         let mut buffer = mem::take(&mut self.args);
         buffer.set(command.args.iter().copied());
-        buffer.set_database(self.place.database);
+        buffer.set_database(self.context.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
         self.args = buffer;
         reply.unwrap_or_else(|text| Value::Error(text.to_owned()))
@@ -126,7 +126,8 @@ impl Runner<'_, '_> {
             let denied = self.access.denied(spec, buffer.as_args(), true);
             return Ok(Value::Boolean(denied.is_none()));
         }
-        let Some(spec) = spec.filter(|it| it.level_of(buffer.as_args()) <= self.place.level) else {
+        let Some(spec) = spec.filter(|it| it.level_of(buffer.as_args()) <= self.context.level)
+        else {
             let is_known = command.args.first().is_some_and(|name| find(name).is_some());
             return Err(if is_known {
                 "ERR Wrong number of args calling Redis command from script"
@@ -143,7 +144,7 @@ impl Runner<'_, '_> {
         if is_read_only && spec.is_write() {
             return Err("ERR Write commands are not allowed from read-only scripts.");
         }
-        if let Some(text) = spec.flaw(buffer.as_args()) {
+        if let Some(text) = spec.argument_error(buffer.as_args()) {
             return Ok(Value::Error(String::from_utf8_lossy(&text).into_owned()));
         }
         if spec.is_of_node() {
@@ -174,14 +175,14 @@ impl Runner<'_, '_> {
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
         for (_, key) in spec.keys(args).into_iter().flatten() {
-            self.access.admits(self.place.keyspace, database, key);
+            self.access.admits(self.context.keyspace, database, key);
         }
         if let Some((database, key)) = key_in_other_database(args) {
-            self.access.admits(self.place.keyspace, database, key);
+            self.access.admits(self.context.keyspace, database, key);
         }
-        if spec.reads_others(args) {
-            for key in execute::sort::named_keys(self.place.keyspace, args, self.place.now_ms) {
-                self.access.admits(self.place.keyspace, database, &key);
+        if spec.reads_pattern_keys(args) {
+            for key in execute::sort::named_keys(self.context.keyspace, args, self.context.now_ms) {
+                self.access.admits(self.context.keyspace, database, &key);
             }
         }
     }
@@ -219,8 +220,8 @@ impl Runner<'_, '_> {
 
     /// Executes a whole-keyspace command. If not all keys are local, `access` may know the reply.
     fn execute_whole(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
-        if !self.access.admits_all(self.place.keyspace) {
-            match self.access.answer_of_all(spec, args) {
+        if !self.access.admits_all(self.context.keyspace) {
+            match self.access.reply_of_all_shards(spec, args) {
                 Some(answer) => out.extend_from_slice(&answer),
                 None => encode::error(out, "ERR this needs all keys"),
             }
@@ -255,9 +256,9 @@ impl Runner<'_, '_> {
     }
 
     fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
-        let ScriptPlace { now_ms, slots, .. } = self.place;
+        let ScriptContext { now_ms, slots, .. } = self.context;
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
-        execute::write(self.place.keyspace, &scope, args, out);
+        execute::write(self.context.keyspace, &scope, args, out);
     }
 
     /// Answers a node-local command.
@@ -266,7 +267,7 @@ impl Runner<'_, '_> {
         Ok(match spec.name {
             "time" => {
                 let now_ms =
-                    self.place.now_ms - self.place.keyspace.ahead_ms.min(self.place.now_ms);
+                    self.context.now_ms - self.context.keyspace.ahead_ms.min(self.context.now_ms);
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
                 Value::Array(parts.map(|it| Value::Bulk(it.to_string().into())).into())
             }
@@ -276,13 +277,13 @@ impl Runner<'_, '_> {
                 let index =
                     parse_i64(words[1]).ok_or("ERR value is not an integer or out of range")?;
                 let database = u8::try_from(index).ok().filter(|database| *database < DATABASES);
-                self.place.database = database.ok_or("ERR DB index is out of range")?;
+                self.context.database = database.ok_or("ERR DB index is out of range")?;
                 Value::Simple("OK".to_owned())
             }
             "publish" | "spublish" => {
                 let (channel, message) = (words[1].to_vec(), words[2].to_vec());
                 let is_sharded = spec.name == "spublish";
-                self.said.push(Message { is_sharded, channel, message });
+                self.to_publish.push(Message { is_sharded, channel, message });
                 // The number of receivers is not known yet.
                 Value::Integer(0)
             }

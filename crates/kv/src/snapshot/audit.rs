@@ -3,7 +3,7 @@
 use flotilla_shard::Slot;
 
 use super::pieces::{Decoder, Piece};
-use super::restore::Building;
+use super::restore::StateBuilder;
 use super::{SnapshotItem, SnapshotKey};
 use crate::args::Malformed;
 use crate::keyspace::ItemDigest;
@@ -50,20 +50,20 @@ pub struct KeySums {
 impl KeySums {
     /// Adds a key with a string.
     pub fn add(&mut self, item: &SnapshotKey<'_>, digest: ItemDigest) {
-        let word = digest.of(item.key, item.value, item.expires_at_ms);
-        self.add_word((item.key.len() + item.value.len()) as u64, word);
+        let key_digest = digest.of(item.key, item.value, item.expires_at_ms);
+        self.add_digest((item.key.len() + item.value.len()) as u64, key_digest);
     }
 
     /// Adds a key with a value of any kind.
     pub fn add_item(&mut self, item: &SnapshotItem<'_>) {
-        self.add_word(item.bytes(), item.word());
+        self.add_digest(item.bytes(), item.key_digest());
     }
 
-    /// Adds a key with `bytes` bytes of key and value, and the digest `word`.
-    pub fn add_word(&mut self, bytes: u64, word: u64) {
+    /// Adds a key with `bytes` bytes of key and value, and the digest `key_digest`.
+    pub fn add_digest(&mut self, bytes: u64, key_digest: u64) {
         self.keys += 1;
         self.bytes += bytes;
-        self.digest = self.digest.wrapping_add(word);
+        self.digest = self.digest.wrapping_add(key_digest);
     }
 
     /// The combined sums of these keys and `others`.
@@ -79,7 +79,7 @@ impl KeySums {
 
 #[derive(Debug)]
 struct Contents {
-    building: Building,
+    builder: StateBuilder,
     digest: ItemDigest,
     /// All keys, with their expiries as stored.
     all: KeySums,
@@ -132,7 +132,7 @@ impl Audit {
 
     /// The snapshot's wall-clock time in Unix milliseconds; valid after the first chunk.
     pub fn clock_ms(&self) -> u64 {
-        time_of_day(&self.contents.building.machine)
+        wall_clock_ms(&self.contents.builder.machine)
     }
 
     /// Verifies the snapshot's end and returns its summary.
@@ -140,13 +140,13 @@ impl Audit {
     /// # Errors
     /// The snapshot is incomplete, or its contents don't match its hash.
     pub fn finish(self) -> Result<Audited, Malformed> {
-        let Contents { building, all, live, .. } = self.contents;
-        building.check_end(all.digest, all.keys)?;
-        let machine = building.machine;
+        let Contents { builder, all, live, .. } = self.contents;
+        builder.check_end(all.digest, all.keys)?;
+        let machine = builder.machine;
         Ok(Audited {
             hash_seed: machine.keyspace.hash_seed(),
             applied_index: machine.applied_index(),
-            clock_ms: time_of_day(&machine),
+            clock_ms: wall_clock_ms(&machine),
             slots: machine.ownership.owned.ranges(),
             live,
             expired_keys: all.keys - live.keys,
@@ -157,7 +157,7 @@ impl Audit {
 impl Contents {
     fn new(hash_seed: u64) -> Self {
         Self {
-            building: Building::new(hash_seed),
+            builder: StateBuilder::new(hash_seed),
             digest: ItemDigest::new(hash_seed),
             all: KeySums::default(),
             live: KeySums::default(),
@@ -173,9 +173,9 @@ impl Contents {
             Piece::Key(item, value, database) => self.take_key(item, value, database, on_item),
             Piece::Head { hash_seed, .. } => {
                 *self = Self::new(hash_seed);
-                self.building.take(piece)
+                self.builder.take(piece)
             }
-            piece => self.building.take(piece),
+            piece => self.builder.take(piece),
         }
     }
 }
@@ -188,22 +188,22 @@ impl Contents {
         tables: u8,
         on_item: &mut dyn FnMut(&SnapshotItem<'_>),
     ) -> Result<(), Malformed> {
-        let machine = &self.building.machine;
+        let machine = &self.builder.machine;
         if !machine.ownership.owned.contains(key.slot) {
             return Err(Malformed::new("snapshot: a key in a slot that is not owned"));
         }
         // The sums use the table number, while clients see the database number.
         let database = machine.keyspace.database_of(tables);
-        let word =
+        let key_digest =
             |key: &SnapshotKey<'_>| self.digest.of_value(tables, key.key, value, key.expires_at_ms);
         let ahead_ms = machine.ahead_ms();
-        let item = SnapshotItem { key, value, database, word: word(&key), ahead_ms };
+        let item = SnapshotItem { key, value, database, key_digest: key_digest(&key), ahead_ms };
         self.all.add_item(&item);
         if key.expires_at_ms.is_none_or(|at| at > machine.clock_ms) {
             let by_wall = |at: u64| at.saturating_sub(machine.ahead_ms());
             let expires_at_ms = key.expires_at_ms.map(by_wall);
             let key = SnapshotKey { expires_at_ms, ..key };
-            let item = SnapshotItem { key, word: word(&key), ..item };
+            let item = SnapshotItem { key, key_digest: key_digest(&key), ..item };
             self.live.add_item(&item);
             on_item(&item);
         }
@@ -212,6 +212,6 @@ impl Contents {
 }
 
 /// The wall-clock time of the last entry.
-fn time_of_day(machine: &Machine) -> u64 {
+fn wall_clock_ms(machine: &Machine) -> u64 {
     machine.clock_ms().saturating_sub(machine.ahead_ms())
 }

@@ -18,7 +18,7 @@ pub struct SnapshotItem<'a> {
     pub(super) key: SnapshotKey<'a>,
     pub(super) value: Value<'a>,
     pub(super) database: u8,
-    pub(super) word: u64,
+    pub(super) key_digest: u64,
     /// Milliseconds by which the fields' expiry times are ahead of the wall clock.
     pub(super) ahead_ms: u64,
 }
@@ -60,8 +60,8 @@ impl<'a> SnapshotItem<'a> {
     }
 
     /// The key's contribution to the digest of [`KeySums`](super::KeySums).
-    pub fn word(&self) -> u64 {
-        self.word
+    pub fn key_digest(&self) -> u64 {
+        self.key_digest
     }
 
     /// The result of `FLOTILLA DIGEST` for this key.
@@ -69,13 +69,13 @@ impl<'a> SnapshotItem<'a> {
         self.value.contents_digest()
     }
 
-    /// Passes to `give` the commands that create this key with its value, without its expiry. The
+    /// Passes to `emit` the commands that create this key with its value, without its expiry. The
     /// key must not exist yet; each command after the first adds to the value.
-    pub fn commands(&self, give: &mut dyn FnMut(&[&[u8]])) {
+    pub fn commands(&self, emit: &mut dyn FnMut(&[&[u8]])) {
         let (key, value) = (self.key.key, self.value);
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         if let Some(stream) = stream_of(value) {
-            return stream.commands(key, wall_ms, give);
+            return stream.commands(key, wall_ms, emit);
         }
         let name: &[u8] = match value.kind() {
             None => b"SET",
@@ -86,7 +86,7 @@ impl<'a> SnapshotItem<'a> {
             Some(Kind::Stream) => return,
         };
         if let Value::String(value) = value {
-            return give(&[name, key, value]);
+            return emit(&[name, key, value]);
         }
         // The texts of one command are stored back to back.
         let (mut texts, mut ends, mut entries) = (Vec::new(), Vec::new(), 0);
@@ -98,7 +98,7 @@ impl<'a> SnapshotItem<'a> {
                 start = end;
             }
             if !ends.is_empty() {
-                give(&words);
+                emit(&words);
             }
             texts.clear();
             ends.clear();
@@ -117,7 +117,7 @@ impl<'a> SnapshotItem<'a> {
         end_command(&mut texts, &mut ends);
         for (at_ms, field) in hash::expiries(value) {
             let at_ms = wall_ms(at_ms).to_string();
-            give(&[b"HPEXPIREAT", key, at_ms.as_bytes(), b"FIELDS", b"1", &field]);
+            emit(&[b"HPEXPIREAT", key, at_ms.as_bytes(), b"FIELDS", b"1", &field]);
         }
     }
 }

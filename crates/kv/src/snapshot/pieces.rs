@@ -6,7 +6,8 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 use super::trees::OpenTree;
 use super::{
     BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, GENERATION, HEAD, KEY,
-    MAP, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, STREAM, TRANSACTIONS, TREE_KEY, WATCH,
+    MAP, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS, TREE_KEY,
+    WATCH,
 };
 use crate::args::{Malformed, Reader};
 use crate::entry::WHOLE_SHARD;
@@ -49,7 +50,7 @@ pub(super) enum Piece<'a> {
         incarnation: u64,
         nonce: u64,
     },
-    Stream {
+    Session {
         lane: u16,
         epoch: u64,
         acked: u64,
@@ -93,21 +94,21 @@ pub(super) struct Decoder {
     has_end: bool,
     /// The database that was named for the next key.
     database: u8,
-    open: Option<Open>,
+    open: Option<OpenBody>,
     tree: Option<OpenTree>,
 }
 
 /// A record or key whose body is still incomplete.
 #[derive(Debug)]
-struct Open {
-    of: Of,
+struct OpenBody {
+    of: BodyKind,
     len: u64,
     body: Vec<u8>,
 }
 
 /// The header piece to which a body belongs.
 #[derive(Clone, Copy, Debug)]
-enum Of {
+enum BodyKind {
     Map,
     Transactions,
     Scripts,
@@ -143,15 +144,15 @@ impl Decoder {
                 KEY | PACKED_KEY => self.key(&mut reader, kind == PACKED_KEY, take)?,
                 MAP => {
                     let len = reader.u32("length of a cluster map")?;
-                    self.open(Of::Map, len.into(), take)?;
+                    self.open(BodyKind::Map, len.into(), take)?;
                 }
                 TRANSACTIONS => {
                     let len = reader.u32("length of the transactions")?;
-                    self.open(Of::Transactions, len.into(), take)?;
+                    self.open(BodyKind::Transactions, len.into(), take)?;
                 }
                 SCRIPTS => {
                     let len = reader.u32("length of the scripts")?;
-                    self.open(Of::Scripts, len.into(), take)?;
+                    self.open(BodyKind::Scripts, len.into(), take)?;
                 }
                 DOCUMENT => {
                     let kind = reader.u8("kind of a document")?;
@@ -160,7 +161,7 @@ impl Decoder {
                     if name_len > len {
                         return Err(Malformed::new("length of a document"));
                     }
-                    let of = Of::Document { kind, name_len: name_len as usize };
+                    let of = BodyKind::Document { kind, name_len: name_len as usize };
                     self.open(of, len.into(), take)?;
                 }
                 TREE_KEY => {
@@ -198,7 +199,7 @@ impl Decoder {
             return Err(Malformed::new("slot of a record"));
         }
         let len = reader.u32("length of a reply")?;
-        self.open(Of::Record { seq, slot }, len.into(), take)
+        self.open(BodyKind::Record { seq, slot }, len.into(), take)
     }
 
     fn key(
@@ -210,7 +211,7 @@ impl Decoder {
         let slot = slot(reader)?;
         let expires_at_ms = Some(reader.u64("expiry")?).filter(|&at| at != 0);
         let (key_len, value_len) = (reader.u32("key length")?, reader.u32("value length")?);
-        let of = Of::Key { slot, expires_at_ms, key_len: key_len as usize, is_packed };
+        let of = BodyKind::Key { slot, expires_at_ms, key_len: key_len as usize, is_packed };
         self.open(of, u64::from(key_len) + u64::from(value_len), take)
     }
 
@@ -237,14 +238,14 @@ impl Decoder {
     /// Waits for the body of a record or key.
     fn open(
         &mut self,
-        of: Of,
+        of: BodyKind,
         len: u64,
         take: &mut impl FnMut(Piece<'_>) -> Result<(), Malformed>,
     ) -> Result<(), Malformed> {
         if len == 0 {
             return take(whole(of, &[], &mut self.database)?);
         }
-        self.open = Some(Open { of, len, body: Vec::new() });
+        self.open = Some(OpenBody { of, len, body: Vec::new() });
         Ok(())
     }
 
@@ -255,7 +256,8 @@ impl Decoder {
     ) -> Result<(), Malformed> {
         let len = reader.u32("length of a body")?;
         let part = reader.take(len as usize, "body")?;
-        let mut open = self.open.take().ok_or(Malformed::new("snapshot: a body without a header"))?;
+        let mut open =
+            self.open.take().ok_or(Malformed::new("snapshot: a body without a header"))?;
         let so_far = (open.body.len() + part.len()) as u64;
         if part.is_empty() || so_far > open.len {
             return Err(Malformed::new("length of a body"));
@@ -318,7 +320,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
             incarnation: reader.u64("incarnation")?,
             nonce: reader.u64("boot nonce")?,
         },
-        STREAM => Piece::Stream {
+        SESSION => Piece::Session {
             lane: reader.u16("lane")?,
             epoch: reader.u64("epoch")?,
             acked: reader.u64("acked position")?,
@@ -333,17 +335,17 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
 }
 
 /// Combines a header piece with its complete body. A key takes the database named before it.
-fn whole<'a>(of: Of, body: &'a [u8], database: &mut u8) -> Result<Piece<'a>, Malformed> {
+fn whole<'a>(of: BodyKind, body: &'a [u8], database: &mut u8) -> Result<Piece<'a>, Malformed> {
     match of {
-        Of::Map => Ok(Piece::Map(body)),
-        Of::Transactions => Ok(Piece::Transactions(body)),
-        Of::Scripts => Ok(Piece::Scripts(body)),
-        Of::Document { kind, name_len } => {
+        BodyKind::Map => Ok(Piece::Map(body)),
+        BodyKind::Transactions => Ok(Piece::Transactions(body)),
+        BodyKind::Scripts => Ok(Piece::Scripts(body)),
+        BodyKind::Document { kind, name_len } => {
             let (name, bytes) = body.split_at(name_len);
             Ok(Piece::Document { kind, name, bytes })
         }
-        Of::Record { seq, slot } => Ok(Piece::Record { seq, slot, reply: body }),
-        Of::Key { slot, expires_at_ms, key_len, is_packed } => {
+        BodyKind::Record { seq, slot } => Ok(Piece::Record { seq, slot, reply: body }),
+        BodyKind::Key { slot, expires_at_ms, key_len, is_packed } => {
             let (key, value) = body.split_at(key_len);
             check_slot(key, slot)?;
             let item = SnapshotKey { slot, key, value, expires_at_ms };

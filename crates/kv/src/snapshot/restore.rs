@@ -6,20 +6,20 @@ use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
 use crate::keyspace::{TableId, Watches};
 use crate::machine::Machine;
-use crate::scripts::Known;
-use crate::session::{NodeSession, Stream};
+use crate::scripts::ScriptCache;
+use crate::session::{NodeSession, Session};
 
 /// A machine being restored. The work for a chunk is linear in its length.
 #[derive(Debug)]
 pub struct Restorer {
     decoder: Decoder,
-    building: Building,
+    builder: StateBuilder,
 }
 
 impl Restorer {
     /// Starts a restore with the cluster's hash seed.
     pub fn new(hash_seed: u64) -> Self {
-        Self { decoder: Decoder::default(), building: Building::new(hash_seed) }
+        Self { decoder: Decoder::default(), builder: StateBuilder::new(hash_seed) }
     }
 
     /// Restores the next whole pieces.
@@ -30,17 +30,17 @@ impl Restorer {
     pub fn chunk(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
         self.decoder.chunk(bytes, &mut |piece| match piece {
             Piece::Key(SnapshotKey { slot, key, expires_at_ms, .. }, value, database) => {
-                let keyspace = &mut self.building.machine.keyspace;
+                let keyspace = &mut self.builder.machine.keyspace;
                 keyspace.set_value(TableId::new(slot.0, database), key, value, expires_at_ms);
                 Ok(())
             }
-            piece => self.building.take(piece),
+            piece => self.builder.take(piece),
         })
     }
 
     /// Bytes of the keys and values that are restored so far, as [`Machine::bytes`] counts them.
     pub fn bytes(&self) -> u64 {
-        self.building.machine.bytes()
+        self.builder.machine.bytes()
     }
 
     /// The restored machine.
@@ -48,15 +48,15 @@ impl Restorer {
     /// # Errors
     /// The snapshot is incomplete, or the restored state doesn't match its hash.
     pub fn finish(self) -> Result<Machine, Malformed> {
-        let machine = &self.building.machine;
-        self.building.check_end(machine.keyspace.digest(), machine.key_count())?;
-        Ok(self.building.machine)
+        let machine = &self.builder.machine;
+        self.builder.check_end(machine.keyspace.digest(), machine.key_count())?;
+        Ok(self.builder.machine)
     }
 }
 
 /// Restores all of a machine except its keys.
 #[derive(Debug)]
-pub(super) struct Building {
+pub(super) struct StateBuilder {
     pub(super) machine: Machine,
     /// The node and the lane whose sessions are being restored.
     node: Option<u32>,
@@ -67,7 +67,7 @@ pub(super) struct Building {
     end: Option<(u64, u64)>,
 }
 
-impl Building {
+impl StateBuilder {
     pub(super) fn new(hash_seed: u64) -> Self {
         let (machine, watches) = (Machine::new(hash_seed, &[]), Watches::default());
         Self { machine, watches, node: None, lane: None, end: None }
@@ -116,7 +116,7 @@ impl Building {
                 self.machine.keyspace.restore_transactions(bytes)?;
             }
             Piece::Scripts(bytes) => {
-                self.machine.keyspace.scripts = Known::from_bytes(bytes)?;
+                self.machine.keyspace.scripts = ScriptCache::from_bytes(bytes)?;
             }
             Piece::Documents(kind, version) => {
                 let documents = &mut self.machine.keyspace.documents;
@@ -127,15 +127,15 @@ impl Building {
                 documents.get_or_insert_default().restore(kind, name, bytes)?;
             }
             Piece::Node { id, min_incarnation, incarnation, nonce } => {
-                let streams = std::collections::BTreeMap::new();
-                let node = NodeSession { min_incarnation, incarnation, nonce, streams };
+                let lanes = std::collections::BTreeMap::new();
+                let node = NodeSession { min_incarnation, incarnation, nonce, lanes };
                 if !self.machine.sessions.restore_node(id, node) {
                     return Err(Malformed::new("snapshot: duplicate node"));
                 }
                 (self.node, self.lane) = (Some(id), None);
             }
-            Piece::Stream { lane, epoch, acked, floor } => {
-                return self.stream(lane, Stream::new(epoch, acked, floor));
+            Piece::Session { lane, epoch, acked, floor } => {
+                return self.session(lane, Session::new(epoch, acked, floor));
             }
             Piece::Record { seq, slot, reply } => return self.record(seq, slot, reply),
             Piece::Key(..) => {
@@ -158,10 +158,10 @@ impl Building {
         Ok(())
     }
 
-    fn stream(&mut self, lane: u16, stream: Stream) -> Result<(), Malformed> {
+    fn session(&mut self, lane: u16, session: Session) -> Result<(), Malformed> {
         let node = self.node.and_then(|id| self.machine.sessions.node_mut(id));
         let node = node.ok_or(Malformed::new("snapshot: a session without its node"))?;
-        if node.streams.insert(lane, stream).is_some() {
+        if node.lanes.insert(lane, session).is_some() {
             return Err(Malformed::new("snapshot: duplicate session"));
         }
         self.lane = Some(lane);
@@ -170,12 +170,12 @@ impl Building {
 
     fn record(&mut self, seq: u64, slot: u16, reply: &[u8]) -> Result<(), Malformed> {
         let node = self.node.and_then(|id| self.machine.sessions.node_mut(id));
-        let stream = self.lane.and_then(|lane| node?.streams.get_mut(&lane));
-        let stream = stream.ok_or(Malformed::new("snapshot: a record without a session"))?;
-        if seq <= stream.acked || stream.has_record(seq) {
+        let session = self.lane.and_then(|lane| node?.lanes.get_mut(&lane));
+        let session = session.ok_or(Malformed::new("snapshot: a record without a session"))?;
+        if seq <= session.acked || session.has_record(seq) {
             return Err(Malformed::new("snapshot: an acked or duplicate record"));
         }
-        stream.record(seq, slot, reply);
+        session.record(seq, slot, reply);
         Ok(())
     }
 }

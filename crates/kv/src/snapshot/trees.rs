@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use super::{BODY, BODY_HEADER, BODY_MIN, length};
 use crate::args::{Malformed, Reader};
-use crate::keyspace::{KeyHasher, Old, Written};
+use crate::keyspace::{KeyHasher, OldItem, Written};
 use crate::values::element::{Element, LONG, payload_len};
 use crate::values::stream::row_width;
 use crate::values::{Kind, Large};
@@ -16,7 +16,7 @@ use crate::values::{Kind, Large};
 pub(super) fn write(
     out: &mut Vec<u8>,
     limit: usize,
-    old: &Old<'_>,
+    old: &OldItem<'_>,
     large: &Large,
     written: Written,
 ) -> Written {
@@ -29,16 +29,16 @@ pub(super) fn write(
     let start = out.len();
     let mut rest = Rest { out, limit, skipped: written.bytes, bytes: written.bytes };
     let mut entries = written.entries;
-    let mut goes_on = true;
+    let mut continues = true;
     if entries == 0 {
-        goes_on = rest.put(old.body);
-        entries += usize::from(goes_on);
+        continues = rest.put(old.body);
+        entries += usize::from(continues);
     }
-    if goes_on {
+    if continues {
         if written.entries == 0 {
             rest.begin();
         }
-        let is_scored = has_words(large.kind());
+        let is_scored = has_scores(large.kind());
         large.visit(entries - 1, |word, entry| {
             let is_whole = (!is_scored || rest.put(&word.to_le_bytes()))
                 && entry.iter().all(|element| rest.put_element(*element));
@@ -83,8 +83,8 @@ impl Rest<'_> {
     }
 
     fn put_element(&mut self, element: Element<'_>) -> bool {
-        let mut room = [0; 8];
-        let (code, payload) = element.encode(&mut room);
+        let mut buffer = [0; 8];
+        let (code, payload) = element.encode(&mut buffer);
         self.put(&[code])
             && (code != LONG || self.put(&length(payload.len()).to_le_bytes()))
             && self.put(payload)
@@ -165,7 +165,7 @@ impl OpenTree {
 }
 
 /// Whether an 8-byte score precedes each entry.
-fn has_words(kind: Kind) -> bool {
+fn has_scores(kind: Kind) -> bool {
     matches!(kind, Kind::SortedSet | Kind::ExpiringHash | Kind::Stream)
 }
 
@@ -173,7 +173,7 @@ type Entry<'a> = (u64, SmallVec<[Element<'a>; 3]>);
 
 /// The next entry, if it is complete.
 fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a>>, Malformed> {
-    let word = if has_words(kind) { reader.u64("score").ok() } else { Some(0) };
+    let word = if has_scores(kind) { reader.u64("score").ok() } else { Some(0) };
     let Some(word) = word else { return Ok(None) };
     let mut width = match kind {
         Kind::Hash | Kind::Stream => 2,

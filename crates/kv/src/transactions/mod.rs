@@ -5,15 +5,15 @@
 //! primary then executes its own part and records the transaction as committed, which is the
 //! decision. Finally the other shards receive the request to commit their parts, or to abort.
 //!
-//! [`Line`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a primary.
+//! [`LockQueue`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a primary.
 
 mod id;
-mod line;
+mod lock_queue;
 mod outcomes;
 
 pub use id::TransactionId;
 pub(crate) use id::number;
-pub(crate) use line::{Held, Line, LockedKey, Moment, Place, State, Wants};
+pub(crate) use lock_queue::{LockQueue, LockSet, LockedKey, Place, Prepared, ReplayContext, State};
 pub(crate) use outcomes::Outcomes;
 
 /// A cross-shard transaction in which a shard participates.
@@ -24,14 +24,14 @@ pub struct OpenTransaction {
     /// When this shard's part began, by its clock.
     pub since_ms: u64,
     /// The shard's role in the transaction.
-    pub share: Share,
+    pub role: TransactionRole,
 }
 
 /// A shard's role in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum TransactionRole {
     /// A participant that holds locks. The shard with this number is the primary.
-    Held(u32),
+    Prepared(u32),
     /// The primary, which has committed; these shards may not know the decision yet.
     Committed(Vec<u32>),
 }

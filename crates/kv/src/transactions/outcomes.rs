@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{OpenTransaction, Share, TransactionId};
+use super::{OpenTransaction, TransactionId, TransactionRole};
 use crate::args::{Malformed, Reader};
 
 /// The decisions that may still be queried.
@@ -73,7 +73,7 @@ impl Outcomes {
         self.committed.iter().map(|(id, it)| OpenTransaction {
             id: *id,
             since_ms: it.since_ms,
-            share: Share::Committed(it.shards.clone()),
+            role: TransactionRole::Committed(it.shards.clone()),
         })
     }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use flotilla_resp::encode;
 
 use crate::execute::parse_i64;
-use crate::words::{chain, of_words};
+use crate::hashing::{chain, hash_words};
 
 /// The code of a text with a separate allocation; the codes of integers follow.
 pub(crate) const LONG: u8 = 240;
@@ -86,12 +86,12 @@ impl<'a> Element<'a> {
     pub(crate) fn chain(self, start: u64) -> u64 {
         match self {
             Self::Text(text) => chain(start, text),
-            Self::Integer(value) => of_words(start, value as u64, 1),
+            Self::Integer(value) => hash_words(start, value as u64, 1),
         }
     }
 
-    /// Code and payload; `room` holds the payload of an integer.
-    pub(crate) fn encode<'b>(self, room: &'b mut [u8; 8]) -> (u8, &'b [u8])
+    /// Code and payload; `buffer` holds the payload of an integer.
+    pub(crate) fn encode<'b>(self, buffer: &'b mut [u8; 8]) -> (u8, &'b [u8])
     where
         'a: 'b,
     {
@@ -100,8 +100,8 @@ impl<'a> Element<'a> {
             Self::Text(text) => (LONG, text),
             Self::Integer(value) => {
                 let len = integer_len(value);
-                *room = value.to_le_bytes();
-                (LONG + len as u8, &room[..len])
+                *buffer = value.to_le_bytes();
+                (LONG + len as u8, &buffer[..len])
             }
         }
     }
@@ -118,7 +118,7 @@ impl<'a> Element<'a> {
     }
 
     /// Bytes of the inline payload, without the code.
-    pub(crate) fn place_len(self) -> usize {
+    pub(crate) fn inline_len(self) -> usize {
         match self {
             Self::Text(text) if text.len() <= SHORT_MAX => text.len(),
             Self::Text(_) => 0,
@@ -197,8 +197,8 @@ impl<'a> Row<'a> {
 
     /// Finds a key among entries of `WIDTH` elements, and returns the entry's index.
     pub(crate) fn find<const WIDTH: usize>(self, key: Element<'_>) -> Option<usize> {
-        let mut room = [0; 8];
-        let (code, payload) = key.encode(&mut room);
+        let mut buffer = [0; 8];
+        let (code, payload) = key.encode(&mut buffer);
         // Keys often have the same length, and differ in their last digit or lowest byte.
         let at = if code > LONG { 0 } else { payload.len().saturating_sub(1) };
         let may_be = |other: &[u8]| payload.is_empty() || other[at] == payload[at];
@@ -268,8 +268,8 @@ mod tests {
             let element = Element::new(text);
             assert_eq!(element.to_vec(), text);
             assert_eq!(element.text_len(), text.len());
-            let mut room = [0; 8];
-            let (code, payload) = element.encode(&mut room);
+            let mut buffer = [0; 8];
+            let (code, payload) = element.encode(&mut buffer);
             assert_eq!(payload.len(), payload_len(code));
             assert_eq!(Element::decode(code, payload), element);
         }

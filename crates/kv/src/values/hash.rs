@@ -95,17 +95,18 @@ pub(crate) fn first_expiry_ms(value: Value<'_>) -> Option<u64> {
     first
 }
 
-fn each_expiry(value: Value<'_>, see: &mut dyn FnMut(u64, &[u8]) -> bool) {
+fn each_expiry(value: Value<'_>, visitor: &mut dyn FnMut(u64, &[u8]) -> bool) {
     match value {
         Value::Packed(Kind::ExpiringHash, bytes) => {
             let entries = Rows::<2>::Packed(packed::row(parts(bytes).1)).entries(0);
             let mut texts = entries.map(|(_, [field, at_ms])| (score_of(at_ms), field));
-            texts.all(|(at_ms, field)| see(at_ms as u64, field.text(&mut [0; 20])));
+            texts.all(|(at_ms, field)| visitor(at_ms as u64, field.text(&mut [0; 20])));
         }
         Value::Large(Large::Hash(HashTree { expiries: Some(tree), .. })) => {
             let mut entries = Rows::Tree(tree.entries_tree()).entries(0);
-            entries
-                .all(|(word, [field])| see(score_of_word(word) as u64, field.text(&mut [0; 20])));
+            entries.all(|(word, [field])| {
+                visitor(score_of_word(word) as u64, field.text(&mut [0; 20]))
+            });
         }
         _ => {}
     }
@@ -139,7 +140,7 @@ impl<'a> Hash<'a> {
     }
 
     fn new(fields: Keyed<'a, 2>, expiries: Option<SortedSet<'a>>, now_ms: u64) -> Self {
-        let expired = expiries.map_or(0, |expiries| expiries.position_behind(now_ms as f64));
+        let expired = expiries.map_or(0, |expiries| expiries.position_after(now_ms as f64));
         Self { fields, expiries, now_ms, expired }
     }
 
@@ -151,7 +152,7 @@ impl<'a> Hash<'a> {
     /// A field with its value.
     pub(crate) fn get(self, field: &[u8]) -> Option<[Element<'a>; 2]> {
         let found = self.fields.get(field)?;
-        self.is_there(field).then_some(found)
+        self.exists(field).then_some(found)
     }
 
     /// Whether the field exists.
@@ -164,12 +165,12 @@ impl<'a> Hash<'a> {
         self.expiries?.score(field).map(|at_ms| at_ms as u64)
     }
 
-    fn is_there(self, field: &[u8]) -> bool {
+    fn exists(self, field: &[u8]) -> bool {
         self.expired == 0 || self.expires_at_ms(field).is_none_or(|at_ms| at_ms > self.now_ms)
     }
 
     fn has_entry(self, [field, _]: &[Element<'_>; 2]) -> bool {
-        self.expired == 0 || self.is_there(field.text(&mut [0; 20]))
+        self.expired == 0 || self.exists(field.text(&mut [0; 20]))
     }
 
     /// All fields with their values.
@@ -333,8 +334,8 @@ impl HashTree {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        self.fields.entries_tree_mut().dismantle()
-            && self.expiries.as_mut().is_none_or(|expiries| expiries.dismantle())
+    pub(super) fn free_step(&mut self) -> bool {
+        self.fields.entries_tree_mut().free_step()
+            && self.expiries.as_mut().is_none_or(|expiries| expiries.free_step())
     }
 }

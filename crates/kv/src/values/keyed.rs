@@ -121,15 +121,15 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
     pub(super) fn put(&mut self, hasher: &KeyHasher, entry: [Element<'_>; WIDTH]) -> bool {
         let word = word_of(hasher, entry[0]);
         let new = Sums::of(word, &entry);
-        let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, is_there| {
+        let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, exists| {
             // A set member has no value that could change.
-            if is_there && WIDTH == 1 {
+            if exists && WIDTH == 1 {
                 return (0, Some(new));
             }
-            let old = if is_there { leaf.entries(at).next() } else { None };
+            let old = if exists { leaf.entries(at).next() } else { None };
             let old = old.map(|(_, old)| Sums::of(word, &old));
-            leaf.put(at, is_there, Some(word), entry);
-            (isize::from(!is_there), old)
+            leaf.put(at, exists, Some(word), entry);
+            (isize::from(!exists), old)
         });
         self.sums = self.sums.changed(old.unwrap_or_default(), new);
         old.is_none()
@@ -140,16 +140,16 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         self.take(place, |_| {}).is_some()
     }
 
-    /// Removes the entry at a place, after passing it to `see`.
+    /// Removes the entry at a place, after passing it to `visitor`.
     fn take<R>(
         &mut self,
         place: Place<'_>,
-        see: impl FnOnce([Element<'_>; WIDTH]) -> R,
+        visitor: impl FnOnce([Element<'_>; WIDTH]) -> R,
     ) -> Option<R> {
-        let (old, result) = self.tree.edit(place, |leaf, at, is_there| {
-            let entry = leaf.entries(at).next().filter(|_| is_there);
+        let (old, result) = self.tree.edit(place, |leaf, at, exists| {
+            let entry = leaf.entries(at).next().filter(|_| exists);
             let Some((word, entry)) = entry else { return (0, None) };
-            let seen = (Sums::of(word, &entry), see(entry));
+            let seen = (Sums::of(word, &entry), visitor(entry));
             leaf.remove(at);
             (-1, Some(seen))
         })?;
@@ -239,7 +239,7 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
                 return false;
             }
             let replaced = if found.is_some() { WIDTH } else { 0 };
-            if packed::has_room(packed, replaced, &entry) {
+            if packed::fits(packed, replaced, &entry) {
                 let place = found.map(|number| number * WIDTH);
                 let place = place.unwrap_or_else(|| place_of_new::<WIDTH>(packed, entry[0]));
                 packed::splice(packed, place, replaced, &entry);
@@ -275,21 +275,21 @@ impl<const WIDTH: usize> KeyedEdit<WIDTH> {
         is_removed
     }
 
-    /// Removes the entry at a position, after passing it to `see`. Panics if there is none.
+    /// Removes the entry at a position, after passing it to `visitor`. Panics if there is none.
     pub(crate) fn remove_at<R>(
         &mut self,
         position: usize,
-        see: impl FnOnce([Element<'_>; WIDTH]) -> R,
+        visitor: impl FnOnce([Element<'_>; WIDTH]) -> R,
     ) -> R {
         self.is_changed = true;
         match &mut self.form {
             Form::Packed(packed) => {
-                let result = see(Rows::Packed(packed::row(packed)).at(position));
+                let result = visitor(Rows::Packed(packed::row(packed)).at(position));
                 packed::splice(packed, position * WIDTH, WIDTH, &[]);
                 result
             }
             Form::Tree(tree) => {
-                let result = tree.take(Place::At(position), see);
+                let result = tree.take(Place::At(position), visitor);
                 result.expect("there is an entry at this position")
             }
         }

@@ -59,25 +59,25 @@ impl ListTree {
         } else if position == self.tree.len() {
             self.total.then(new)
         } else {
-            let [before, behind] = self.totals_around(position);
-            before.then(new).then(behind)
+            let [before, after] = self.totals_around(position);
+            before.then(new).then(after)
         };
         let entry = [element];
         self.tree.edit(Place::At(position), |leaf, at, _| (1, leaf.put(at, false, None, entry)));
     }
 
-    /// Removes the element at a position, after passing it to `see`.
-    fn remove<R>(&mut self, position: usize, see: impl FnOnce(Element<'_>) -> R) -> R {
+    /// Removes the element at a position, after passing it to `visitor`.
+    fn remove<R>(&mut self, position: usize, visitor: impl FnOnce(Element<'_>) -> R) -> R {
         let is_at_end = position == 0 || position + 1 == self.tree.len();
         let around = (!is_at_end).then(|| self.totals_around(position));
         let (old, result) = self.tree.edit(Place::At(position), |leaf, at, _| {
             let (_, [old]) = leaf.entries(at).next().expect("a position below the length");
-            let seen = (Total::of(old), see(old));
+            let seen = (Total::of(old), visitor(old));
             leaf.remove(at);
             (-1, seen)
         });
         self.total = match around {
-            Some([before, behind]) => before.then(behind.without_start(old, 1)),
+            Some([before, after]) => before.then(after.without_start(old, 1)),
             None if position == 0 => self.total.without_start(old, 1),
             None => self.total.without_end(old, 1),
         };
@@ -116,9 +116,9 @@ impl ListTree {
 
     /// Splits off the elements from a position on.
     fn split_off(&mut self, position: usize) -> Self {
-        let [before, behind] = self.totals_around(position);
+        let [before, after] = self.totals_around(position);
         self.total = before;
-        Self { tree: self.tree.split_off(position), total: behind }
+        Self { tree: self.tree.split_off(position), total: after }
     }
 
     /// The totals of the elements before a position, and of the rest. Scans the smaller part.
@@ -132,8 +132,8 @@ impl ListTree {
             let before = Total::of_all(self.elements(0).take(position));
             [before, total.without_start(before, position)]
         } else {
-            let behind = Total::of_all(self.elements(position));
-            [total.without_end(behind, len - position), behind]
+            let after = Total::of_all(self.elements(position));
+            [total.without_end(after, len - position), after]
         }
     }
 
@@ -173,7 +173,7 @@ impl ListEdit {
     pub(crate) fn insert(&mut self, position: usize, text: &[u8]) {
         self.is_changed = true;
         let element = Element::new(text);
-        if let Some(packed) = self.packed_with_room(0, element) {
+        if let Some(packed) = self.packed_if_fits(0, element) {
             packed::splice(packed, position, 0, &[element]);
             return;
         }
@@ -189,24 +189,28 @@ impl ListEdit {
     pub(crate) fn set(&mut self, position: usize, text: &[u8]) {
         self.is_changed = true;
         let element = Element::new(text);
-        if let Some(packed) = self.packed_with_room(1, element) {
+        if let Some(packed) = self.packed_if_fits(1, element) {
             packed::splice(packed, position, 1, &[element]);
             return;
         }
         self.tree_mut().set(position, element);
     }
 
-    /// Removes the element at a position, after passing it to `see`. Panics if there is none. The
+    /// Removes the element at a position, after passing it to `visitor`. Panics if there is none. The
     /// cost is linear in the distance to the nearer end.
-    pub(crate) fn remove<R>(&mut self, position: usize, see: impl FnOnce(Element<'_>) -> R) -> R {
+    pub(crate) fn remove<R>(
+        &mut self,
+        position: usize,
+        visitor: impl FnOnce(Element<'_>) -> R,
+    ) -> R {
         self.is_changed = true;
         match &mut self.form {
             Form::Packed(packed) => {
-                let result = see(packed::row(packed).get(position));
+                let result = visitor(packed::row(packed).get(position));
                 packed::splice(packed, position, 1, &[]);
                 result
             }
-            Form::Tree(list) => list.remove(position, see),
+            Form::Tree(list) => list.remove(position, visitor),
         }
     }
 
@@ -260,10 +264,10 @@ impl ListEdit {
     }
 
     /// The packed string, if an element fits into it in place of `count` others.
-    fn packed_with_room(&mut self, count: usize, element: Element<'_>) -> Option<&mut Vec<u8>> {
+    fn packed_if_fits(&mut self, count: usize, element: Element<'_>) -> Option<&mut Vec<u8>> {
         let Form::Packed(packed) = &mut self.form else { return None };
-        let is_short = packed.len() + element.place_len() < PACKED_BYTES_MAX;
-        (is_short && packed::has_room(packed, count, &[element])).then_some(packed)
+        let is_short = packed.len() + element.inline_len() < PACKED_BYTES_MAX;
+        (is_short && packed::fits(packed, count, &[element])).then_some(packed)
     }
 
     /// The tree; converts a packed string first.
@@ -398,7 +402,7 @@ const INVERSE: u64 = power(BASE, PRIME - 2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::words::of_words;
+    use crate::hashing::hash_words;
 
     /// At the ends and in the middle, packed and in a tree.
     #[test]
@@ -407,7 +411,7 @@ mod tests {
         let mut list = ListEdit::open(&hasher, Form::Packed(packed::empty(Kind::List)));
         let (mut model, mut word) = (Vec::<Vec<u8>>::new(), 1);
         for step in 0..20_000 {
-            word = of_words(word, 0, 0);
+            word = hash_words(word, 0, 0);
             let text = format!("{}", word % 100_000).repeat((word >> 60) as usize).into_bytes();
             let len = model.len();
             let at = [0, len, (word >> 8) as usize % (len + 1)][(word >> 30) as usize % 3];

@@ -24,11 +24,11 @@ pub(crate) use hash::{Hash, HashEdit};
 pub(crate) use keyed::{Set, SetEdit};
 pub(crate) use list::ListEdit;
 pub(crate) use rows::Rows;
-pub(crate) use sorted_set::{Gathered, SortedSet, SortedSetEdit, sort_by_score};
+pub(crate) use sorted_set::{ScoredMember, SortedSet, SortedSetEdit, sort_by_score};
 pub(crate) use stream::{StreamEdit, StreamTree};
 
+use crate::hashing::hash_words;
 use crate::keyspace::KeyHasher;
-use crate::words::of_words;
 
 use hash::HashTree;
 use keyed::KeyedTree;
@@ -205,7 +205,7 @@ fn element_bytes(element: Element<'_>) -> u64 {
     const ALLOCATION: u64 = 32;
     match element {
         Element::Text(text) if element.is_long() => text.len() as u64 + ALLOCATION,
-        _ => element.place_len() as u64 + 2,
+        _ => element.inline_len() as u64 + 2,
     }
 }
 
@@ -260,32 +260,36 @@ impl Large {
 
     /// The collection's contribution to the digest of its key.
     pub(crate) fn digest(&self, key_hash: u64) -> u64 {
-        of_words(key_hash, self.sums().digest, (self.len() as u64) << 8 | self.kind() as u64)
+        hash_words(key_hash, self.sums().digest, (self.len() as u64) << 8 | self.kind() as u64)
     }
 
-    /// Passes the entries from a position on to `see`, until `see` returns `false`. Each call gets
+    /// Passes the entries from a position on to `visitor`, until `visitor` returns `false`. Each call gets
     /// the encoded score (0 if there is none) and the elements that a snapshot stores.
-    pub(crate) fn visit(&self, position: usize, mut see: impl FnMut(u64, &[Element<'_>]) -> bool) {
+    pub(crate) fn visit(
+        &self,
+        position: usize,
+        mut visitor: impl FnMut(u64, &[Element<'_>]) -> bool,
+    ) {
         match self {
             Self::Hash(hash) => {
                 let fields = Rows::Tree(hash.fields.entries_tree());
-                let behind = position.saturating_sub(fields.len());
-                fields.entries(position).all(|(_, entry)| see(0, &entry))
+                let after = position.saturating_sub(fields.len());
+                fields.entries(position).all(|(_, entry)| visitor(0, &entry))
                     && hash.expiries.as_ref().is_none_or(|expiries| {
-                        let expiries = Rows::Tree(expiries.entries_tree()).entries(behind);
-                        expiries.into_iter().all(|(word, entry)| see(word, &entry))
+                        let expiries = Rows::Tree(expiries.entries_tree()).entries(after);
+                        expiries.into_iter().all(|(word, entry)| visitor(word, &entry))
                     })
             }
-            Self::Set(set) => {
-                Rows::Tree(set.entries_tree()).entries(position).all(|(_, entry)| see(0, &entry))
-            }
-            Self::List(list) => {
-                Rows::Tree(list.entries_tree()).entries(position).all(|(_, entry)| see(0, &entry))
-            }
+            Self::Set(set) => Rows::Tree(set.entries_tree())
+                .entries(position)
+                .all(|(_, entry)| visitor(0, &entry)),
+            Self::List(list) => Rows::Tree(list.entries_tree())
+                .entries(position)
+                .all(|(_, entry)| visitor(0, &entry)),
             Self::SortedSet(set) => Rows::Tree(set.entries_tree())
                 .entries(position)
-                .all(|(word, entry)| see(word, &entry)),
-            Self::Stream(stream) => stream.visit(position, &mut see),
+                .all(|(word, entry)| visitor(word, &entry)),
+            Self::Stream(stream) => stream.visit(position, &mut visitor),
         };
     }
 
@@ -316,13 +320,13 @@ impl Large {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(crate) fn dismantle(&mut self) -> bool {
+    pub(crate) fn free_step(&mut self) -> bool {
         match self {
-            Self::Hash(hash) => hash.dismantle(),
-            Self::Set(set) => set.entries_tree_mut().dismantle(),
-            Self::List(list) => list.entries_tree_mut().dismantle(),
-            Self::SortedSet(set) => set.dismantle(),
-            Self::Stream(stream) => stream.dismantle(),
+            Self::Hash(hash) => hash.free_step(),
+            Self::Set(set) => set.entries_tree_mut().free_step(),
+            Self::List(list) => list.entries_tree_mut().free_step(),
+            Self::SortedSet(set) => set.free_step(),
+            Self::Stream(stream) => stream.free_step(),
         }
     }
 }

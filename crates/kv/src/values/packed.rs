@@ -33,25 +33,25 @@ pub(crate) fn row(packed: &[u8]) -> Row<'_> {
 }
 
 /// Whether these elements fit into a packed string, in place of `count` old ones.
-pub(crate) fn has_room(packed: &[u8], count: usize, new: &[Element<'_>]) -> bool {
-    let bytes: usize = new.iter().map(|element| 1 + element.place_len()).sum();
+pub(crate) fn fits(packed: &[u8], count: usize, new: &[Element<'_>]) -> bool {
+    let bytes: usize = new.iter().map(|element| 1 + element.inline_len()).sum();
     !new.iter().any(|element| element.is_long())
         && packed.len() + bytes <= BYTES_MAX
         && row(packed).len() - count + new.len() <= ELEMENTS_MAX
 }
 
 /// Replaces `count` elements from `index` on with `new`. Panics if there are too many for a packed
-/// string ([`has_room`]).
+/// string ([`fits`]).
 pub(crate) fn splice(packed: &mut Vec<u8>, index: usize, count: usize, new: &[Element<'_>]) {
     let row = row(packed);
     let (codes, elements) = (row.codes, row.len() - count + new.len());
     let from = HEADER + codes.len() + payloads_len(&codes[..index]);
     let to = from + payloads_len(&codes[index..index + count]);
-    let len = new.iter().map(|element| element.place_len()).sum();
+    let len = new.iter().map(|element| element.inline_len()).sum();
     let mut place = gap(packed, from..to, len);
     for element in new {
-        let mut room = [0; 8];
-        let (_, payload) = element.encode(&mut room);
+        let mut buffer = [0; 8];
+        let (_, payload) = element.encode(&mut buffer);
         let (here, rest) = place.split_at_mut(payload.len());
         here.copy_from_slice(payload);
         place = rest;
@@ -87,13 +87,13 @@ mod tests {
         let (mut packed, mut model) = (empty(Kind::List), Vec::<Vec<u8>>::new());
         let mut word = 1;
         for _ in 0..3_000 {
-            word = crate::words::of_words(word, 0, 0);
+            word = crate::hashing::hash_words(word, 0, 0);
             let index = word as usize % (model.len() + 1);
             let count = (word >> 20) as usize % 3 % (model.len() - index + 1);
             let texts = [format!("{}", word % 1_000), "x".repeat((word >> 30) as usize % 40)];
             let new = &texts[..(word >> 40) as usize % 3];
             let elements: Vec<_> = new.iter().map(|it| Element::new(it.as_bytes())).collect();
-            if has_room(&packed, count, &elements) {
+            if fits(&packed, count, &elements) {
                 splice(&mut packed, index, count, &elements);
                 model.splice(index..index + count, new.iter().map(|it| it.clone().into_bytes()));
             }

@@ -31,7 +31,7 @@ impl<'a, const WIDTH: usize> Rows<'a, WIDTH> {
         match self {
             Self::Packed(row) => {
                 let elements = row.from((position * WIDTH).min(row.len()));
-                Entries { tree: None, words: [].iter(), elements, behind: 0 }
+                Entries { tree: None, words: [].iter(), elements, after: 0 }
             }
             Self::Tree(tree) => Entries::of_tree(tree, position),
         }
@@ -102,15 +102,15 @@ pub(crate) struct Entries<'a, const WIDTH: usize> {
     words: std::slice::Iter<'a, u64>,
     elements: Elements<'a>,
     /// The position of the first entry after the current leaf.
-    behind: usize,
+    after: usize,
 }
 
 impl<'a, const WIDTH: usize> Entries<'a, WIDTH> {
     fn of_tree(tree: &'a Tree<WIDTH>, position: usize) -> Self {
         let (leaf, index) = tree.leaf_at(position);
         let (words, elements) = leaf.parts(index.min(leaf.len()));
-        let behind = position + elements.len() / WIDTH;
-        Self { tree: Some(tree), words: words.iter(), elements, behind }
+        let after = position + elements.len() / WIDTH;
+        Self { tree: Some(tree), words: words.iter(), elements, after }
     }
 }
 
@@ -120,8 +120,8 @@ impl<'a, const WIDTH: usize> Iterator for Entries<'a, WIDTH> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.elements.len() == 0 {
-            let tree = self.tree.filter(|tree| self.behind < tree.len())?;
-            *self = Self::of_tree(tree, self.behind);
+            let tree = self.tree.filter(|tree| self.after < tree.len())?;
+            *self = Self::of_tree(tree, self.after);
         }
         let word = self.words.next().copied().unwrap_or(0);
         Some((word, std::array::from_fn(|_| self.elements.next().expect("entries are whole"))))
@@ -134,7 +134,7 @@ impl<'a, const WIDTH: usize> Iterator for Entries<'a, WIDTH> {
             self.elements.pass(count * WIDTH);
             self.words = self.words.as_slice().get(count..).unwrap_or(&[]).iter();
         } else {
-            let position = self.behind.saturating_add(count - here);
+            let position = self.after.saturating_add(count - here);
             let tree = self.tree.filter(|tree| position < tree.len());
             let Some(tree) = tree else {
                 self.elements.pass(usize::MAX);

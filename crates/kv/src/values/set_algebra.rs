@@ -16,28 +16,28 @@ use super::rows::Entries;
 pub(crate) type Member<'a> = (u64, Element<'a>);
 
 /// One lookup in a tree costs as much as scanning this many members.
-const PASSED_PER_SEARCH: usize = 8;
+const VISITS_PER_LOOKUP: usize = 8;
 
 /// The operation exceeded its limit of members to visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooMany;
 
 /// A set that is probed for members in the order of a base set.
-enum Other<'a> {
+enum Probe<'a> {
     /// A tree that is scanned in step with the base.
-    Beside(Peekable<Entries<'a, 1>>),
+    Merged(Peekable<Entries<'a, 1>>),
     /// A packed string, sorted into the base's order and scanned in step with the base.
     Sorted(Peekable<IntoIter<Member<'a>>>),
     /// A set in which each member is looked up.
-    Asked(Set<'a>),
+    Lookup(Set<'a>),
 }
 
-impl<'a> Other<'a> {
+impl<'a> Probe<'a> {
     fn new(base: Set<'a>, set: Set<'a>) -> Self {
-        if !base.is_tree() || set.len() / PASSED_PER_SEARCH > base.len() {
-            Self::Asked(set)
+        if !base.is_tree() || set.len() / VISITS_PER_LOOKUP > base.len() {
+            Self::Lookup(set)
         } else if set.is_tree() {
-            Self::Beside(set.rows().entries(0).peekable())
+            Self::Merged(set.rows().entries(0).peekable())
         } else {
             let mut members: Vec<_> = hashed(set).collect();
             members.sort();
@@ -45,15 +45,15 @@ impl<'a> Other<'a> {
         }
     }
 
-    /// Whether the set has a member; adds the cost to `passed`.
-    fn has(&mut self, member: Member<'a>, passed: &mut usize) -> bool {
+    /// Whether the set has a member; adds the cost to `visited`.
+    fn has(&mut self, member: Member<'a>, visited: &mut usize) -> bool {
         match self {
-            Self::Beside(entries) => {
-                reach(entries, |&(hash, [element])| (hash, element).cmp(&member), passed)
+            Self::Merged(entries) => {
+                skip_to(entries, |&(hash, [element])| (hash, element).cmp(&member), visited)
             }
-            Self::Sorted(members) => reach(members, |other| other.cmp(&member), passed),
-            Self::Asked(set) => {
-                *passed += PASSED_PER_SEARCH;
+            Self::Sorted(members) => skip_to(members, |other| other.cmp(&member), visited),
+            Self::Lookup(set) => {
+                *visited += VISITS_PER_LOOKUP;
                 set.has_member(member)
             }
         }
@@ -61,13 +61,13 @@ impl<'a> Other<'a> {
 }
 
 /// Skips all items below the target, and returns whether the next item is the target.
-fn reach<I: Iterator>(
+fn skip_to<I: Iterator>(
     items: &mut Peekable<I>,
     compare: impl Fn(&I::Item) -> Ordering,
-    passed: &mut usize,
+    visited: &mut usize,
 ) -> bool {
     while items.next_if(|item| compare(item).is_lt()).is_some() {
-        *passed += 1;
+        *visited += 1;
     }
     items.peek().is_some_and(|item| compare(item).is_eq())
 }
@@ -80,36 +80,36 @@ fn hashed(set: Set<'_>) -> impl Iterator<Item = Member<'_>> {
     })
 }
 
-/// Passes to `see` the members of `base` that are in all other sets (`is_in_others`), or in none of
-/// them, until `see` returns `false`. Visits at most `most` members.
+/// Passes to `visitor` the members of `base` that are in all other sets (`is_in_others`), or in none of
+/// them, until `visitor` returns `false`. Visits at most `limit` members.
 pub(crate) fn sift<'a>(
     base: Set<'a>,
     others: impl Iterator<Item = Set<'a>>,
     is_in_others: bool,
-    most: usize,
-    mut see: impl FnMut(Member<'a>) -> bool,
+    limit: usize,
+    mut visitor: impl FnMut(Member<'a>) -> bool,
 ) -> Result<(), TooMany> {
-    let mut others: Vec<_> = others.map(|set| Other::new(base, set)).collect();
-    let mut passed = 0;
+    let mut others: Vec<_> = others.map(|set| Probe::new(base, set)).collect();
+    let mut visited = 0;
     for (hash, [element]) in base.rows().entries(0) {
         let member = (hash, element);
-        passed += 1;
+        visited += 1;
         let is_wanted =
-            others.iter_mut().all(|other| other.has(member, &mut passed) == is_in_others);
-        if passed > most {
+            others.iter_mut().all(|other| other.has(member, &mut visited) == is_in_others);
+        if visited > limit {
             return Err(TooMany);
         }
-        if is_wanted && !see(member) {
+        if is_wanted && !visitor(member) {
             break;
         }
     }
     Ok(())
 }
 
-/// The union of the sets, in hash order. Visits at most `most` members.
-pub(crate) fn union<'a>(sets: &[Set<'a>], most: usize) -> Result<Vec<Member<'a>>, TooMany> {
+/// The union of the sets, in hash order. Visits at most `limit` members.
+pub(crate) fn union<'a>(sets: &[Set<'a>], limit: usize) -> Result<Vec<Member<'a>>, TooMany> {
     let count = sets.iter().map(|set| set.len()).sum();
-    if count > most {
+    if count > limit {
         return Err(TooMany);
     }
     let mut members = Vec::with_capacity(count);
@@ -124,15 +124,15 @@ pub(crate) fn union<'a>(sets: &[Set<'a>], most: usize) -> Result<Vec<Member<'a>>
 
 /// A copy-on-write clone of the largest set, with the other sets' members added or removed: cheap
 /// if these are few. `None` if the largest set is not a tree, if building a new tree is cheaper, or
-/// if the changes cost as much as visiting `most` members.
+/// if the changes cost as much as visiting `limit` members.
 pub(crate) fn changed<'a>(
     largest: Set<'a>,
     others: impl Iterator<Item = Set<'a>> + Clone,
     are_added: bool,
-    most: usize,
+    limit: usize,
 ) -> Option<SetEdit> {
     let changes: usize = others.clone().map(Set::len).sum();
-    if changes >= largest.len().min(most) / BUILT_PER_CHANGE {
+    if changes >= largest.len().min(limit) / BUILT_PER_CHANGE {
         return None;
     }
     let mut set = SetEdit::shared_with(largest)?;
@@ -151,17 +151,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::hashing::hash_words;
     use crate::keyspace::KeyHasher;
     use crate::values::Collection;
-    use crate::words::of_words;
 
     type Model = BTreeSet<Vec<u8>>;
 
     /// Sets of all sizes, packed and trees, that have many members in common.
     fn any_set(hasher: &KeyHasher, seed: u64) -> (SetEdit, Model) {
-        let len = [0, 3, 50, 400, 5_000][(of_words(seed, 1, 0) % 5) as usize];
+        let len = [0, 3, 50, 400, 5_000][(hash_words(seed, 1, 0) % 5) as usize];
         let model: Model = (0..len)
-            .map(|number| match of_words(seed, number, 1) % 4_000 {
+            .map(|number| match hash_words(seed, number, 1) % 4_000 {
                 number if number % 3 == 0 => number.to_string().into_bytes(),
                 number if number % 50 == 1 => vec![b'x'; 300 + number as usize / 50],
                 number => format!("member:{number}").into_bytes(),
@@ -248,7 +248,7 @@ mod tests {
             let (mut set, _) = any_set(&hasher, seed);
             let before: Vec<_> =
                 set.view().rows().entries(0).map(|(_, [member])| member.to_vec()).collect();
-            let step = 1 + (of_words(seed, 0, 5) % 40) as usize;
+            let step = 1 + (hash_words(seed, 0, 5) % 40) as usize;
             let positions: Vec<_> = (seed as usize % 3..before.len()).step_by(step).collect();
             let picked = set.view().rows().pick(&positions).map(|[member]| member.to_vec());
             assert!(picked.eq(positions.iter().map(|&position| before[position].clone())));

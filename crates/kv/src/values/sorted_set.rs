@@ -57,7 +57,7 @@ pub(crate) struct SortedSetEdit {
 }
 
 /// A member with its score, as input for a new sorted set.
-pub(crate) trait Gathered {
+pub(crate) trait ScoredMember {
     /// The hash of the member.
     fn hash(&self) -> u64;
     /// The member's score.
@@ -66,7 +66,7 @@ pub(crate) trait Gathered {
     fn member(&self) -> &[u8];
 }
 
-impl Gathered for (u64, f64, &[u8]) {
+impl ScoredMember for (u64, f64, &[u8]) {
     fn hash(&self) -> u64 {
         self.0
     }
@@ -80,12 +80,12 @@ impl Gathered for (u64, f64, &[u8]) {
     }
 }
 
-fn hash_and_member(it: &impl Gathered) -> (u64, &[u8]) {
+fn hash_and_member(it: &impl ScoredMember) -> (u64, &[u8]) {
     (it.hash(), it.member())
 }
 
 /// Sorts members by (score, member).
-pub(crate) fn sort_by_score(members: &mut [impl Gathered]) {
+pub(crate) fn sort_by_score(members: &mut [impl ScoredMember]) {
     members.sort_unstable_by(|a, b| {
         let words = word_of_score(a.score()).cmp(&word_of_score(b.score()));
         words.then_with(|| a.member().cmp(b.member()))
@@ -191,7 +191,7 @@ impl<'a> SortedSet<'a> {
     }
 
     /// Returns the number of members with this score or a lower one.
-    pub(crate) fn position_behind(self, score: f64) -> usize {
+    pub(crate) fn position_after(self, score: f64) -> usize {
         match self.form {
             Scored::Packed(_) => self.count_while(|at, _| at <= score),
             Scored::Tree(tree) => match word_of_score(score).checked_add(1) {
@@ -290,14 +290,14 @@ impl ScoredTree {
     ) -> (Option<f64>, Option<f64>) {
         let element = Element::Text(member);
         let word = word_of(hasher, element);
-        let change = |leaf: &mut Leaf<2>, at, is_there| {
-            let old = leaf.entries(at).next().filter(|_| is_there);
+        let change = |leaf: &mut Leaf<2>, at, exists| {
+            let old = leaf.entries(at).next().filter(|_| exists);
             let old = old.map(|(_, [_, score])| score_of(score));
             let new = decide(old).filter(|&new| old != Some(new));
             let Some(score) = new else { return (0, (old, None)) };
             let mut bits = [0; 8];
-            leaf.put(at, is_there, Some(word), [element, element_of(score, &mut bits)]);
-            (isize::from(!is_there), (old, new))
+            leaf.put(at, exists, Some(word), [element, element_of(score, &mut bits)]);
+            (isize::from(!exists), (old, new))
         };
         let (old, new) = self.by_member.edit(Place::Key(word, element), change);
         if let Some(score) = new {
@@ -316,12 +316,12 @@ impl ScoredTree {
         Some(old)
     }
 
-    /// Removes the member at a position, and passes it with its score to `see`.
+    /// Removes the member at a position, and passes it with its score to `visitor`.
     fn remove_at<R>(
         &mut self,
         hasher: &KeyHasher,
         position: usize,
-        see: impl FnOnce(f64, &[u8]) -> R,
+        visitor: impl FnOnce(f64, &[u8]) -> R,
     ) -> R {
         let by_member = &mut self.by_member;
         let (sums, result) = self.by_score.edit(Place::At(position), |leaf, at, _| {
@@ -329,7 +329,7 @@ impl ScoredTree {
             let member = text_of(element);
             let score = remove_member(by_member, hasher, member);
             assert_eq!(score.map(word_of_score), Some(word), "both trees have the same members");
-            let seen = (sums_of(word, element), see(score_of_word(word), member));
+            let seen = (sums_of(word, element), visitor(score_of_word(word), member));
             leaf.remove(at);
             (-1, seen)
         });
@@ -338,7 +338,7 @@ impl ScoredTree {
     }
 
     /// Builds a sorted set from distinct members.
-    fn from_gathered(members: &mut [impl Gathered]) -> Self {
+    fn from_members(members: &mut [impl ScoredMember]) -> Self {
         let mut set = Self::default();
         // Large sources already deliver their members in hash order.
         let compare = |a: &_, b: &_| hash_and_member(a).cmp(&hash_and_member(b));
@@ -383,8 +383,8 @@ impl ScoredTree {
             members.sort_unstable();
             for (hash, member) in members {
                 let place = Place::Key(hash, member);
-                self.by_member.edit(place, |leaf, at, is_there| {
-                    assert!(is_there, "both trees have the same members");
+                self.by_member.edit(place, |leaf, at, exists| {
+                    assert!(exists, "both trees have the same members");
                     (-1, leaf.remove(at))
                 });
             }
@@ -396,9 +396,9 @@ impl ScoredTree {
             });
             self.by_member.extend(kept.map(|(hash, entry)| (Some(hash), entry)));
         }
-        let behind = self.cut_scored(positions, is_small_part, &mut garbage.by_score);
-        let behind = Self { by_score: behind, ..Self::default() };
-        [garbage, behind].into_iter().map(Large::from).collect()
+        let after = self.cut_scored(positions, is_small_part, &mut garbage.by_score);
+        let after = Self { by_score: after, ..Self::default() };
+        [garbage, after].into_iter().map(Large::from).collect()
     }
 
     /// Removes these positions from the tree by score. `garbage` receives the entries that were
@@ -411,8 +411,8 @@ impl ScoredTree {
     ) -> Tree<1> {
         let tree = &mut self.by_score;
         if positions.start == 0 {
-            let behind = tree.split_off(positions.end);
-            *garbage = std::mem::replace(tree, behind);
+            let after = tree.split_off(positions.end);
+            *garbage = std::mem::replace(tree, after);
         } else if positions.end == tree.len() {
             *garbage = tree.split_off(positions.start);
         } else if is_small_part {
@@ -420,11 +420,11 @@ impl ScoredTree {
                 tree.edit(Place::At(positions.start), |leaf, at, _| (-1, leaf.remove(at)));
             }
         } else {
-            let behind = tree.split_off(positions.end);
+            let after = tree.split_off(positions.end);
             *garbage = tree.split_off(positions.start);
-            let entries = Rows::Tree(&behind).entries(0);
+            let entries = Rows::Tree(&after).entries(0);
             tree.extend(entries.map(|(word, entry)| (Some(word), entry)));
-            return behind;
+            return after;
         }
         Tree::default()
     }
@@ -437,13 +437,13 @@ impl ScoredTree {
 
     fn remove_scored(&mut self, score: f64, member: &[u8]) {
         let (word, element) = (word_of_score(score), Element::Text(member));
-        let was_there = self.by_score.edit(Place::Key(word, element), |leaf, at, is_there| {
-            if is_there {
+        let existed = self.by_score.edit(Place::Key(word, element), |leaf, at, exists| {
+            if exists {
                 leaf.remove(at);
             }
-            (-isize::from(is_there), is_there)
+            (-isize::from(exists), exists)
         });
-        assert!(was_there, "both trees have the same members");
+        assert!(existed, "both trees have the same members");
         self.sums = self.sums.changed(sums_of(word, element), Sums::default());
     }
 
@@ -467,9 +467,9 @@ impl ScoredTree {
         }
         let (hash, mut bits) = (word_of(hasher, member), [0; 8]);
         let entry = [member, element_of(score, &mut bits)];
-        let is_new = self.by_member.edit(Place::Key(hash, member), |leaf, at, is_there| {
-            leaf.put(at, is_there, Some(hash), entry);
-            (isize::from(!is_there), !is_there)
+        let is_new = self.by_member.edit(Place::Key(hash, member), |leaf, at, exists| {
+            leaf.put(at, exists, Some(hash), entry);
+            (isize::from(!exists), !exists)
         });
         self.add_scored(Place::At(self.by_score.len()), score, text);
         is_new.then_some(())
@@ -480,8 +480,8 @@ impl ScoredTree {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        self.by_score.dismantle() && self.by_member.dismantle()
+    pub(super) fn free_step(&mut self) -> bool {
+        self.by_score.free_step() && self.by_member.free_step()
     }
 
     pub(super) fn sums(&self) -> Sums {
@@ -492,13 +492,13 @@ impl ScoredTree {
 /// Removes a member from the tree by member, and returns its score.
 fn remove_member(tree: &mut Tree<2>, hasher: &KeyHasher, member: &[u8]) -> Option<f64> {
     let element = Element::Text(member);
-    tree.edit(Place::Key(word_of(hasher, element), element), |leaf, at, is_there| {
-        let old = leaf.entries(at).next().filter(|_| is_there);
+    tree.edit(Place::Key(word_of(hasher, element), element), |leaf, at, exists| {
+        let old = leaf.entries(at).next().filter(|_| exists);
         let old = old.map(|(_, [_, score])| score_of(score));
-        if is_there {
+        if exists {
             leaf.remove(at);
         }
-        (-isize::from(is_there), old)
+        (-isize::from(exists), old)
     })
 }
 
@@ -516,10 +516,10 @@ impl SortedSetEdit {
     }
 
     /// Builds a sorted set from distinct members.
-    pub(crate) fn from_gathered(hasher: &KeyHasher, members: &mut [impl Gathered]) -> Self {
+    pub(crate) fn from_members(hasher: &KeyHasher, members: &mut [impl ScoredMember]) -> Self {
         let mut set = Self::empty(hasher);
         if members.len() > PACKED_MEMBERS_MAX {
-            set.form = Form::Tree(ScoredTree::from_gathered(members));
+            set.form = Form::Tree(ScoredTree::from_members(members));
         } else {
             for it in members {
                 set.put(it.score(), it.member());
@@ -543,7 +543,7 @@ impl SortedSetEdit {
         let entries = set.entries(positions.start).take(positions.len());
         let mut members: Vec<_> =
             entries.map(|(score, member)| (set.hasher.hash(member), score, member)).collect();
-        Self::from_gathered(set.hasher, &mut members)
+        Self::from_members(set.hasher, &mut members)
     }
 
     /// A view of the current state.
@@ -586,7 +586,7 @@ impl SortedSetEdit {
         }
         let mut bits = [0; 8];
         let entry = [element, element_of(score, &mut bits)];
-        if packed::has_room(packed, 0, &entry) {
+        if packed::fits(packed, 0, &entry) {
             let set = SortedSet { hasher: &self.hasher, form: Scored::Packed(packed) };
             let position = set.position(score, member);
             packed::splice(packed, 2 * position, 0, &entry);
@@ -613,20 +613,24 @@ impl SortedSetEdit {
         Some(old)
     }
 
-    /// Removes the member at a position, and passes it with its score to `see`. Panics if there is
+    /// Removes the member at a position, and passes it with its score to `visitor`. Panics if there is
     /// none.
-    pub(crate) fn remove_at<R>(&mut self, position: usize, see: impl FnOnce(f64, &[u8]) -> R) -> R {
+    pub(crate) fn remove_at<R>(
+        &mut self,
+        position: usize,
+        visitor: impl FnOnce(f64, &[u8]) -> R,
+    ) -> R {
         self.is_changed = true;
         match &mut self.form {
             Form::Packed(packed) => {
                 let mut entry = packed::row(packed).from(2 * position);
                 let mut next = || entry.next().expect("a position below the length");
                 let (member, score) = (text_of(next()), score_of(next()));
-                let result = see(score, member);
+                let result = visitor(score, member);
                 packed::splice(packed, 2 * position, 2, &[]);
                 result
             }
-            Form::Tree(tree) => tree.remove_at(&self.hasher, position, see),
+            Form::Tree(tree) => tree.remove_at(&self.hasher, position, visitor),
         }
     }
 
@@ -687,7 +691,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
-    use crate::words::of_words;
+    use crate::hashing::hash_words;
 
     #[test]
     fn words_have_the_order_of_scores() {
@@ -706,7 +710,7 @@ mod tests {
         let mut set = SortedSetEdit::open(&hasher, Form::Packed(packed::empty(Kind::SortedSet)));
         let (mut model, mut word) = (BTreeMap::<Vec<u8>, i64>::new(), 1);
         for step in 0..20_000 {
-            word = of_words(word, 0, 0);
+            word = hash_words(word, 0, 0);
             let kinds = if step < 3_000 { 50 } else { 3_000 };
             let member = (word >> 8) % kinds;
             let member = member.to_string().repeat(1 + member as usize % 3).into_bytes();
@@ -729,8 +733,8 @@ mod tests {
                     let score = *halves as f64 / 2.0;
                     assert_eq!(view.position(score, member), position);
                     assert_eq!(view.score(member), Some(score));
-                    let behind = sorted.iter().filter(|it| it.0 <= *halves).count();
-                    assert_eq!(view.position_behind(score), behind);
+                    let after = sorted.iter().filter(|it| it.0 <= *halves).count();
+                    assert_eq!(view.position_after(score), after);
                 }
             }
         }
@@ -743,10 +747,10 @@ mod tests {
         let hasher = KeyHasher::new(1);
         let name = |number: u64| format!("{number:0>width$}", width = number as usize % 60);
         for seed in 0..60 {
-            let random = |number, end: usize| of_words(seed, number, 0) as usize % end;
+            let random = |number, end: usize| hash_words(seed, number, 0) as usize % end;
             let len = 1 + random(1, if seed % 2 == 0 { 3_000 } else { 200 });
             let mut all: Vec<_> = (0..len as u64)
-                .map(|number| (of_words(seed, number, 1) as i64 % 50, name(number)))
+                .map(|number| (hash_words(seed, number, 1) as i64 % 50, name(number)))
                 .collect();
             all.sort_unstable();
             let entries = |all: &[(i64, String)]| {
@@ -757,7 +761,7 @@ mod tests {
             let made = entries(&all);
             let made = made.iter().map(|(score, it)| (*score, it.as_bytes()));
             let mut made: Vec<_> = made.map(|(score, it)| (hasher.hash(it), score, it)).collect();
-            let mut set = SortedSetEdit::from_gathered(&hasher, &mut made);
+            let mut set = SortedSetEdit::from_members(&hasher, &mut made);
             while !all.is_empty() {
                 let first = [0, random(all.len() as u64, all.len())][random(2, 2)];
                 let most = [all.len() - first, 5][random(all.len() as u64 + 1, 2)];

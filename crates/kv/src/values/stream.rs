@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub(crate) use entries::{Entries, Head};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;
-pub(crate) use reads::Reads;
+pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
 
 use super::element::Element;
@@ -111,11 +111,11 @@ impl StreamTree {
         usize::from(self.has_head) + entries + self.groups_rows
     }
 
-    /// Passes the snapshot rows from a position on to `see`, until `see` returns `false`.
+    /// Passes the snapshot rows from a position on to `visitor`, until `visitor` returns `false`.
     pub(super) fn visit(
         &self,
         mut position: usize,
-        see: &mut dyn FnMut(u64, &[Element<'_>]) -> bool,
+        visitor: &mut dyn FnMut(u64, &[Element<'_>]) -> bool,
     ) -> bool {
         // The number of rows to skip in the next section, which has `len` rows.
         let mut from = |len: usize| {
@@ -125,22 +125,21 @@ impl StreamTree {
         };
         let (shapes, entries) = (&self.entries.shapes, &self.entries);
         let head = [Element::Integer(HEAD), Element::Text(&entries.head().write())];
-        let is_head_seen = from(1) == 1 || see(0, &head);
+        let is_head_seen = from(1) == 1 || visitor(0, &head);
         is_head_seen
-            && shapes
-                .iter()
-                .skip(from(shapes.iter().count()))
-                .all(|(at, names)| see(at as u64, &[Element::Integer(SHAPE), Element::Text(names)]))
-            && entries.rows().entries(from(entries.len())).all(|(ms, entry)| see(ms, &entry))
+            && shapes.iter().skip(from(shapes.iter().count())).all(|(at, names)| {
+                visitor(at as u64, &[Element::Integer(SHAPE), Element::Text(names)])
+            })
+            && entries.rows().entries(from(entries.len())).all(|(ms, entry)| visitor(ms, &entry))
             && self.groups().all(|(name, group)| {
                 let (consumers, pending) = (group.consumer_rows(), group.pending_rows());
                 let head = [Element::Integer(GROUP), Element::Text(name)];
-                (from(1) == 1 || see(0, &[head[0], head[1], Element::Text(&group.head())]))
+                (from(1) == 1 || visitor(0, &[head[0], head[1], Element::Text(&group.head())]))
                     && consumers.entries(from(consumers.len())).all(|(number, [name, times])| {
-                        see(number, &[Element::Integer(CONSUMER), name, times])
+                        visitor(number, &[Element::Integer(CONSUMER), name, times])
                     })
                     && pending.entries(from(pending.len())).all(|(ms, [seq, delivery])| {
-                        see(ms, &[Element::Integer(PENDING), seq, delivery])
+                        visitor(ms, &[Element::Integer(PENDING), seq, delivery])
                     })
             })
     }
@@ -177,8 +176,8 @@ impl StreamTree {
     ) -> Option<()> {
         let groups = Arc::make_mut(&mut self.groups);
         if kind == GROUP {
-            let is_behind = groups.last_key_value().is_none_or(|(last, _)| **last < *key);
-            if !is_behind || word != 0 {
+            let is_after = groups.last_key_value().is_none_or(|(last, _)| **last < *key);
+            if !is_after || word != 0 {
                 return None;
             }
             let group = Group::from_head(about)?;
@@ -202,13 +201,13 @@ impl StreamTree {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        if !self.entries.dismantle() {
+    pub(super) fn free_step(&mut self) -> bool {
+        if !self.entries.free_step() {
             return false;
         }
         // If the groups are shared, their last owner frees them.
         let Some(groups) = Arc::get_mut(&mut self.groups) else { return true };
-        if groups.last_entry().is_some_and(|mut last| last.get_mut().dismantle()) {
+        if groups.last_entry().is_some_and(|mut last| last.get_mut().free_step()) {
             groups.pop_last();
         }
         groups.is_empty()
@@ -233,16 +232,16 @@ impl StreamEdit {
 
     /// Removes an entry; returns whether it existed.
     pub(crate) fn remove(&mut self, id: StreamId) -> bool {
-        let was_there = self.stream.entries.remove(id);
-        self.is_changed |= was_there;
-        was_there
+        let existed = self.stream.entries.remove(id);
+        self.is_changed |= existed;
+        existed
     }
 
     /// Removes the first `count` entries. Scans these or the remaining ones, whichever are fewer.
     pub(crate) fn remove_front(&mut self, count: usize) {
         self.is_changed |= count > 0;
         if let Some(entries) = self.stream.entries.remove_front(count) {
-            self.bury(StreamTree { entries, ..StreamTree::default() });
+            self.free_later(StreamTree { entries, ..StreamTree::default() });
         }
     }
 
@@ -270,7 +269,7 @@ impl StreamEdit {
         let sums = group.sums(name);
         self.stream.groups_sums = self.stream.groups_sums.changed(sums, Sums::default());
         self.stream.groups_rows -= group.rows_len();
-        self.bury_group(group);
+        self.free_group_later(group);
         self.is_changed = true;
         true
     }
@@ -296,16 +295,16 @@ impl StreamEdit {
     /// Removes a consumer of a group with its pending entries.
     pub(crate) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) {
         let gone = self.change_group(group, |_, group| group.remove_consumer(name));
-        gone.flatten().into_iter().for_each(|gone| self.bury_group(gone));
+        gone.flatten().into_iter().for_each(|gone| self.free_group_later(gone));
     }
 
-    fn bury_group(&mut self, group: Group) {
+    fn free_group_later(&mut self, group: Group) {
         let groups_sums = group.sums(b"");
         let groups = Arc::new(BTreeMap::from([(Arc::default(), group)]));
-        self.bury(StreamTree { groups, groups_sums, ..StreamTree::default() });
+        self.free_later(StreamTree { groups, groups_sums, ..StreamTree::default() });
     }
 
-    fn bury(&mut self, stream: StreamTree) {
+    fn free_later(&mut self, stream: StreamTree) {
         self.garbage.push(Box::new(stream).into());
     }
 }

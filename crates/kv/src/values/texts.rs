@@ -5,7 +5,7 @@ use super::hash::packed_fields;
 use super::sorted_set::{score_of, score_of_word};
 use super::stream::stream_of;
 use super::{Kind, Large, Rows, Value, packed};
-use crate::words::{chain, of_words};
+use crate::hashing::{chain, hash_words};
 
 impl Value<'_> {
     /// A hash of the contents only, equal in all clusters. It ignores the form, the order of fields
@@ -19,26 +19,26 @@ impl Value<'_> {
             let mut sum = 0_u64;
             self.each_entry(&mut |entry| {
                 let word = entry.iter().fold(1, |word, text| chain(word, text));
-                sum = if is_list { of_words(sum, word, 0) } else { sum.wrapping_add(word) };
+                sum = if is_list { hash_words(sum, word, 0) } else { sum.wrapping_add(word) };
             });
             return sum;
         };
         chain(0, value)
     }
 
-    /// Passes the texts of each entry of a collection to `see`, in the order in which commands take
+    /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands take
     /// them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
     /// produce commands instead.
-    pub(crate) fn each_entry(&self, see: &mut dyn FnMut(&[&[u8]])) {
-        let mut give = |entry: &[Element<'_>], score: Option<f64>| {
-            let mut rooms: [Digits; 2] = [[0; 20]; 2];
-            let [one, other] = &mut rooms;
+    pub(crate) fn each_entry(&self, visitor: &mut dyn FnMut(&[&[u8]])) {
+        let mut emit = |entry: &[Element<'_>], score: Option<f64>| {
+            let mut buffers: [Digits; 2] = [[0; 20]; 2];
+            let [one, other] = &mut buffers;
             match (entry, score) {
                 (&[member, ..], Some(score)) => {
-                    see(&[score_text(score).as_bytes(), member.text(one)]);
+                    visitor(&[score_text(score).as_bytes(), member.text(one)]);
                 }
-                (&[field, value], None) => see(&[field.text(one), value.text(other)]),
-                (&[element], None) => see(&[element.text(one)]),
+                (&[field, value], None) => visitor(&[field.text(one), value.text(other)]),
+                (&[element], None) => visitor(&[element.text(one)]),
                 _ => {}
             }
         };
@@ -48,16 +48,16 @@ impl Value<'_> {
                 let is_plain = kind == Kind::Hash;
                 let fields = if is_plain { bytes } else { packed_fields(bytes) };
                 let rows = Rows::<2>::Packed(packed::row(fields));
-                rows.entries(0).for_each(|(_, entry)| give(&entry, None));
+                rows.entries(0).for_each(|(_, entry)| emit(&entry, None));
             }
             Self::Packed(Kind::List | Kind::Set, bytes) => {
                 let rows = Rows::<1>::Packed(packed::row(bytes));
-                rows.entries(0).for_each(|(_, entry)| give(&entry, None));
+                rows.entries(0).for_each(|(_, entry)| emit(&entry, None));
             }
             Self::Packed(Kind::SortedSet, bytes) => {
                 let rows = Rows::<2>::Packed(packed::row(bytes));
                 rows.entries(0).for_each(|(_, entry)| {
-                    give(&entry[..1], Some(score_of(entry[1])));
+                    emit(&entry[..1], Some(score_of(entry[1])));
                 });
             }
             Self::Large(large) => large.visit(0, |word, entry| {
@@ -66,7 +66,7 @@ impl Value<'_> {
                     return false;
                 }
                 let is_scored = large.kind() == Kind::SortedSet;
-                give(entry, is_scored.then(|| score_of_word(word)));
+                emit(entry, is_scored.then(|| score_of_word(word)));
                 true
             }),
         }

@@ -58,12 +58,12 @@ impl OwnedRow {
             self.long.reserve_exact(new.len());
             self.long.splice(first..first + long_texts(old), texts);
         }
-        let len = new.iter().map(|element| element.place_len()).sum();
+        let len = new.iter().map(|element| element.inline_len()).sum();
         let mut place = gap(&mut self.payloads, from..to, len);
         let codes = gap(&mut self.codes, index..index + count, new.len());
         for (code, element) in codes.iter_mut().zip(new) {
-            let mut room = [0; 8];
-            let (new_code, payload) = element.encode(&mut room);
+            let mut buffer = [0; 8];
+            let (new_code, payload) = element.encode(&mut buffer);
             *code = new_code;
             if new_code != LONG {
                 let (here, rest) = place.split_at_mut(payload.len());
@@ -74,8 +74,8 @@ impl OwnedRow {
     }
 
     fn push(&mut self, element: Element<'_>) {
-        let mut room = [0; 8];
-        let (code, payload) = element.encode(&mut room);
+        let mut buffer = [0; 8];
+        let (code, payload) = element.encode(&mut buffer);
         self.codes.push(code);
         if code == LONG {
             self.long.push(payload.into());
@@ -230,16 +230,16 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         if entry[0] == key {
             return Some(entry);
         }
-        let (index, is_there) = leaf.find(place);
-        leaf.entries(index).next().filter(|_| is_there).map(|(_, entry)| entry)
+        let (index, exists) = leaf.find(place);
+        leaf.entries(index).next().filter(|_| exists).map(|(_, entry)| entry)
     }
 
     /// The number of entries before a place, and whether an entry exists at that place.
     pub(crate) fn rank(&self, place: Place<'_>) -> (usize, bool) {
         let mut rank = 0;
         let (leaf, place) = self.descend(place, |passed| rank += passed.iter().sum::<usize>());
-        let (index, is_there) = leaf.find(place);
-        (rank + index, is_there)
+        let (index, exists) = leaf.find(place);
+        (rank + index, exists)
     }
 
     /// The leaf that holds the entry at a position, and the entry's index in that leaf.
@@ -319,7 +319,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
 
     /// Frees one leaf, or releases a subtree that other trees share; returns whether the tree may
     /// be dropped now. Dropping a large tree at once would take long.
-    pub(crate) fn dismantle(&mut self) -> bool {
+    pub(crate) fn free_step(&mut self) -> bool {
         free_leaf(&mut self.root)
     }
 
@@ -537,8 +537,8 @@ fn edit<const WIDTH: usize, R>(
 ) -> Changed<R> {
     match Arc::make_mut(node) {
         Node::Leaf(leaf) => {
-            let (at, is_there) = leaf.find(place);
-            let (grown, result) = change(leaf, at, is_there);
+            let (at, exists) = leaf.find(place);
+            let (grown, result) = change(leaf, at, exists);
             Changed { grown, at: at + grown.max(1) as usize - 1, result }
         }
         Node::Inner(inner) => {

@@ -20,7 +20,7 @@ pub(crate) enum Keys {
 
 /// The placement of the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Placing {
+pub(crate) enum Placement {
     /// A connection for each command, all on the leader.
     Leader,
     /// One connection per command, spread evenly over the three nodes.
@@ -31,9 +31,9 @@ pub(crate) enum Placing {
     Alone,
 }
 
-impl Placing {
+impl Placement {
     /// Parses the program's first argument; the default is `leader`.
-    pub(crate) fn of_arguments() -> Self {
+    pub(crate) fn from_arguments() -> Self {
         match std::env::args().nth(1).as_deref() {
             None | Some("leader" | "--bench") => Self::Leader,
             Some("spread") => Self::Spread,
@@ -72,9 +72,9 @@ pub(crate) struct Load {
 
 impl Load {
     /// Creates a load over `count` existing keys.
-    pub(crate) fn new(keys: Keys, count: u64, placing: Placing) -> Self {
-        let commands = if placing == Placing::Alone { 1 } else { TURN };
-        Self { keys, count, pipeline: commands / placing.connections() as u64, random: 1 }
+    pub(crate) fn new(keys: Keys, count: u64, placement: Placement) -> Self {
+        let commands = if placement == Placement::Alone { 1 } else { TURN };
+        Self { keys, count, pipeline: commands / placement.connections() as u64, random: 1 }
     }
 
     /// Multiplies the commands per turn by `factor`.

@@ -1,6 +1,8 @@
 //! One node with its log, its disk and its pending events.
 
-use flotilla_node::{Boot, ConnId, Durability, Event, Face, Node, Now, Options, Output, Secrets};
+use flotilla_node::{
+    Boot, ConnId, Durability, Event, Node, Now, Options, Output, PortKind, Secrets,
+};
 use flotilla_shard::{Layout, NodeId};
 use flotilla_storage::{AlignedBuffer, Disk as _, FrameWrite, Log, MemoryDisk};
 
@@ -9,7 +11,7 @@ const NO_SNAPSHOT_BYTES: u64 = 1 << 40;
 
 /// An event since the last turn.
 pub(super) enum Incoming {
-    Accepted { conn: ConnId, face: Face, remote: String, local: String },
+    Accepted { conn: ConnId, port_kind: PortKind, remote: String, local: String },
     Dialed { conn: ConnId },
     Closed { conn: ConnId },
     Received { conn: ConnId, bytes: Vec<u8> },
@@ -100,9 +102,9 @@ impl Machine {
                 }
                 Incoming::Dialed { conn } => Event::Dialed { conn: *conn, connected: true },
                 Incoming::Closed { conn } => Event::Closed { conn: *conn },
-                Incoming::Accepted { conn, face, remote, local } => {
+                Incoming::Accepted { conn, port_kind, remote, local } => {
                     let (remote, local) = (std::mem::take(remote), std::mem::take(local));
-                    Event::Accepted { conn: *conn, face: *face, remote, local }
+                    Event::Accepted { conn: *conn, port_kind: *port_kind, remote, local }
                 }
             };
             self.node.handle(now, event);

@@ -13,12 +13,12 @@ mod machine;
 
 use std::collections::BTreeMap;
 
-use flotilla_node::{ConnId, Face, Node, Now, Output};
+use flotilla_node::{ConnId, Node, Now, Output, PortKind};
 use flotilla_raft::Time;
 use flotilla_shard::{Layout, NodeId, ShardId};
 
 use load::KEYS;
-pub(crate) use load::{Keys, Load, Placing};
+pub(crate) use load::{Keys, Load, Placement};
 use machine::{Incoming, Machine};
 
 /// The only data shard.
@@ -27,11 +27,11 @@ const SHARD: ShardId = ShardId(1);
 pub(crate) const NODES: usize = 3;
 /// The polling interval, microseconds. 32 commands take four or five polls, which makes about
 /// 150,000 commands per second.
-const LOOK_MICROS: u64 = 50;
+const POLL_MICROS: u64 = 50;
 /// The limit of polls for the nodes to connect and elect a leader.
-const LOOKS_TO_LEAD: u32 = 1_000_000;
+const POLLS_TO_LEAD: u32 = 1_000_000;
 /// The limit of polls for commands to be answered.
-const LOOKS_TO_ANSWER: u32 = 100;
+const POLLS_TO_ANSWER: u32 = 100;
 /// The number of rounds between two preparations of log files.
 const CHORES_EVERY: u64 = 32;
 /// The initial wall-clock time, milliseconds since 1970.
@@ -71,8 +71,8 @@ pub(crate) struct ThreeNodes {
 }
 
 impl ThreeNodes {
-    /// Creates a cluster whose first node leads, and connects clients according to `placing`.
-    pub(crate) fn new(placing: Placing) -> Self {
+    /// Creates a cluster whose first node leads, and connects clients according to `placement`.
+    pub(crate) fn new(placement: Placement) -> Self {
         let addresses: Vec<String> =
             (1..=NODES).map(|n| format!("127.0.0.1:{}", 7000 + n)).collect();
         let layout = Layout::local(&addresses, 1, NODES).expect("three nodes can hold a shard");
@@ -91,8 +91,8 @@ impl ThreeNodes {
         // A lane starts by ending a turn: the node must persist its boot.
         (0..NODES).for_each(|at| cluster.take_turn(at, &mut unmeasured));
         cluster.wait_for_leader();
-        for client in 0..placing.connections() {
-            cluster.connect_client(placing.node(client, cluster.leader));
+        for client in 0..placement.connections() {
+            cluster.connect_client(placement.node(client, cluster.leader));
         }
         cluster
     }
@@ -103,8 +103,8 @@ impl ThreeNodes {
     }
 
     /// Sets the initial keys. Returns their number.
-    pub(crate) fn fill(&mut self, placing: Placing) -> u64 {
-        let mut load = Load::new(Keys::New, 0, placing);
+    pub(crate) fn fill(&mut self, placement: Placement) -> u64 {
+        let mut load = Load::new(Keys::New, 0, placement);
         let mut keys = 0;
         while keys < KEYS {
             keys += self.round(&mut load, &mut unmeasured);
@@ -129,7 +129,7 @@ impl ThreeNodes {
         let answered = |cluster: &Self| cluster.replies.iter().map(Vec::len).sum::<usize>();
         let wanted = asked as usize * OK.len();
         // Under load the next commands follow the replies at once: the cluster never becomes idle.
-        self.look_until(LOOKS_TO_ANSWER, meter, |cluster| answered(cluster) == wanted);
+        self.poll_until(POLLS_TO_ANSWER, meter, |cluster| answered(cluster) == wanted);
         for reply in &mut self.replies {
             assert!(reply.chunks(OK.len()).all(|reply| reply == OK), "a SET was refused");
             reply.clear();
@@ -139,7 +139,7 @@ impl ThreeNodes {
 
     fn wait_for_leader(&mut self) {
         let leads = |node: &Node| node.inspect().any(|seen| seen.shard == SHARD && seen.leads);
-        self.look_until(LOOKS_TO_LEAD, &mut unmeasured, |cluster| {
+        self.poll_until(POLLS_TO_LEAD, &mut unmeasured, |cluster| {
             cluster.machines.iter().any(|machine| leads(&machine.node)) && cluster.is_quiet()
         });
         let leader = self.machines.iter().position(|machine| leads(&machine.node));
@@ -157,7 +157,12 @@ impl ThreeNodes {
         let conn = self.machines[at].next_accepted();
         self.ends.insert((at, conn), from);
         let local = self.addresses[at].clone();
-        self.machines[at].inbox.push(Incoming::Accepted { conn, face: Face::Plain, remote, local });
+        self.machines[at].inbox.push(Incoming::Accepted {
+            conn,
+            port_kind: PortKind::Plain,
+            remote,
+            local,
+        });
         conn
     }
 
@@ -176,24 +181,24 @@ impl ThreeNodes {
         })
     }
 
-    fn look_until(
+    fn poll_until(
         &mut self,
-        looks: u32,
+        polls: u32,
         meter: &mut Meter<'_>,
         mut done: impl FnMut(&Self) -> bool,
     ) {
-        for _ in 0..looks {
-            self.look(meter);
+        for _ in 0..polls {
+            self.poll(meter);
             if done(self) {
                 return;
             }
         }
-        panic!("the condition is not met after {looks} polls");
+        panic!("the condition is not met after {polls} polls");
     }
 
     /// Runs a turn on every node that has work.
-    fn look(&mut self, meter: &mut Meter<'_>) {
-        self.micros += LOOK_MICROS;
+    fn poll(&mut self, meter: &mut Meter<'_>) {
+        self.micros += POLL_MICROS;
         for at in 0..NODES {
             let machine = &self.machines[at];
             if !machine.inbox.is_empty() || machine.node.deadline() <= self.now().time {

@@ -4,14 +4,14 @@
 //! is deleted or `off`, and clients subscribed to a channel that their user may no longer access.
 //! Commands in flight are answered first.
 
-pub(crate) mod following;
+pub(crate) mod replication;
 
 use std::sync::Arc;
 
 use flotilla_access::{AccessLog, PasswordHash, Place, Reason, Secrets, User, Users};
 
 use crate::clients::Clients;
-use crate::clients::access::following::Following;
+use crate::clients::access::replication::UserReplication;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -23,14 +23,14 @@ pub(crate) struct Access {
     pub(crate) users: Arc<Users>,
     pub(crate) log: AccessLog,
     pub(crate) secrets: Secrets,
-    pub(crate) following: Following,
+    pub(crate) replication: UserReplication,
 }
 
 impl Access {
     /// Creates the state with only the user `default`, which has this optional password.
     pub(crate) fn new(password: Option<PasswordHash>, secrets: Secrets) -> Self {
         let (users, log) = (Arc::new(Users::new(password)), AccessLog::default());
-        Self { users, log, secrets, following: Following::default() }
+        Self { users, log, secrets, replication: UserReplication::default() }
     }
 }
 
@@ -48,7 +48,7 @@ impl Clients {
             caller.client.set_rules(&user);
             let may_hear =
                 |(topic, name): &(Topic, Vec<u8>)| user.may_hear(name, *topic == Topic::Pattern);
-            if !caller.listened.names().all(may_hear) {
+            if !caller.subscriptions.names().all(may_hear) {
                 self.close_client(cx, shards, conn);
             }
         }
@@ -81,7 +81,7 @@ impl Clients {
 
     /// Starts no more commands of a client, and closes the client after its outstanding replies.
     fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
-        if self.close_asleep(cx, shards, conn) {
+        if self.close_if_blocked(cx, shards, conn) {
             return;
         }
         if let Some(caller) = self.callers.get_mut(conn) {
@@ -128,9 +128,9 @@ mod tests {
 
     const ANN: ConnId = ConnId(2);
 
-    struct Story(Host);
+    struct Fixture(Host);
 
-    impl Story {
+    impl Fixture {
         fn new() -> Self {
             Self(Host::start(None, BTreeMap::new()))
         }
@@ -158,35 +158,35 @@ mod tests {
     const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
 
     #[test]
-    fn who_has_to_log_in_can_do_little_before() {
-        let mut story = Story::new();
-        assert_eq!(story.ann("GET a"), "$-1\r\n");
-        assert_eq!(story.admin("CONFIG SET requirepass secret"), "+OK\r\n");
-        assert_eq!(story.ann("GET a"), "$-1\r\n", "an existing client stays logged in");
-        assert_eq!(story.ann("RESET"), "+RESET\r\n");
+    fn an_unauthenticated_client_can_do_little() {
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.ann("GET a"), "$-1\r\n");
+        assert_eq!(fixture.admin("CONFIG SET requirepass secret"), "+OK\r\n");
+        assert_eq!(fixture.ann("GET a"), "$-1\r\n", "an existing client stays logged in");
+        assert_eq!(fixture.ann("RESET"), "+RESET\r\n");
         for line in ["GET a", "ACL WHOAMI", "PING", "MULTI", "SUBSCRIBE news"] {
-            assert_eq!(story.ann(line), NO_AUTH, "{line}");
+            assert_eq!(fixture.ann(line), NO_AUTH, "{line}");
         }
-        assert!(story.ann("HELLO 3").starts_with("-NOAUTH HELLO must be called with"));
-        assert!(story.ann("NOSUCH").starts_with("-ERR unknown command"));
-        assert!(story.ann("AUTH guess").starts_with("-WRONGPASS invalid username-password pair"));
-        assert_eq!(story.ann("AUTH secret"), "+OK\r\n");
-        assert_eq!(story.ann("ACL WHOAMI"), "$7\r\ndefault\r\n");
-        assert!(story.ann("HELLO 3 AUTH default secret").starts_with("%7\r\n"));
-        assert!(story.admin("CONFIG GET requirepass").ends_with("$10\r\n(redacted)\r\n"));
-        story.0.ask_words(&["CONFIG", "SET", "requirepass", ""]);
-        story.ann("RESET");
-        assert_eq!(story.ann("PING"), "+PONG\r\n", "nobody needs a password any more");
+        assert!(fixture.ann("HELLO 3").starts_with("-NOAUTH HELLO must be called with"));
+        assert!(fixture.ann("NOSUCH").starts_with("-ERR unknown command"));
+        assert!(fixture.ann("AUTH guess").starts_with("-WRONGPASS invalid username-password pair"));
+        assert_eq!(fixture.ann("AUTH secret"), "+OK\r\n");
+        assert_eq!(fixture.ann("ACL WHOAMI"), "$7\r\ndefault\r\n");
+        assert!(fixture.ann("HELLO 3 AUTH default secret").starts_with("%7\r\n"));
+        assert!(fixture.admin("CONFIG GET requirepass").ends_with("$10\r\n(redacted)\r\n"));
+        fixture.0.ask_args(&["CONFIG", "SET", "requirepass", ""]);
+        fixture.ann("RESET");
+        assert_eq!(fixture.ann("PING"), "+PONG\r\n", "nobody needs a password any more");
     }
 
     /// Passwords appear neither in replies, nor in output to other clients, nor in the node's logs.
     #[test]
     fn passwords_are_shown_to_nobody() {
         const MONITOR: ConnId = ConnId(3);
-        let mut story = Story::new();
-        story.admin("CONFIG SET slowlog-log-slower-than 0");
-        story.0.ask_as(MONITOR, "MONITOR");
-        assert_eq!(story.admin("ACL SETUSER ann on >hunter2 ~* &* +@all"), "+OK\r\n");
+        let mut fixture = Fixture::new();
+        fixture.admin("CONFIG SET slowlog-log-slower-than 0");
+        fixture.0.ask_as(MONITOR, "MONITOR");
+        assert_eq!(fixture.admin("ACL SETUSER ann on >hunter2 ~* &* +@all"), "+OK\r\n");
         for (line, beginning) in [
             ("AUTH ann hunter2", "+OK"),
             ("AUTH ann hunter22", "-WRONGPASS"),
@@ -215,110 +215,116 @@ mod tests {
             ("MIGRATE 127.0.0.1 1 a 0 9 AUTH2 ann hunter2 KEYS a", "-ERR unknown command"),
             ("MIGRATE 127.0.0.1 1 a 0 9 AUTH hunter2", "-ERR unknown command"),
         ] {
-            let answer = story.ann(line);
+            let answer = fixture.ann(line);
             assert!(answer.starts_with(beginning), "{line}: {answer}");
             assert!(!answer.contains("hunter2"), "{line}: {answer}");
         }
         for line in ["SLOWLOG GET 1000", "CLIENT LIST", "INFO everything", "ACL LOG", "ACL LIST"] {
-            let answer = story.admin(line);
+            let answer = fixture.admin(line);
             assert!(answer.len() > 100 && !answer.contains("hunter2"), "{line}: {answer}");
         }
-        let slow = story.admin("SLOWLOG GET 1000").to_lowercase();
+        let slow = fixture.admin("SLOWLOG GET 1000").to_lowercase();
         for word in ["auth", "hello", "acl", "setuser", "config", "requirepass"] {
             assert!(slow.contains(&format!("\r\n{word}\r\n")), "{word} is not in {slow}");
         }
-        let told = story.0.take_answer_of(MONITOR);
-        assert!(told.contains("\"AUTH\" \"(redacted)\"") && !told.contains("hunter2"), "{told}");
+        let monitor_output = fixture.0.take_answer_of(MONITOR);
+        assert!(
+            monitor_output.contains("\"AUTH\" \"(redacted)\"")
+                && !monitor_output.contains("hunter2"),
+            "{monitor_output}"
+        );
     }
 
     #[test]
-    fn strangers_send_only_short_requests() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER default >secret");
+    fn unauthenticated_clients_send_only_short_requests() {
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER default >secret");
         let long = "x".repeat(20_000);
-        let answer = story.ann(&format!("AUTH {long}"));
+        let answer = fixture.ann(&format!("AUTH {long}"));
         assert!(answer.starts_with("-ERR Protocol error: invalid bulk length"), "{answer}");
-        assert!(story.is_closed());
-        assert_eq!(story.admin(&format!("SET a {long}")), "+OK\r\n", "no limit after a login");
+        assert!(fixture.is_closed());
+        assert_eq!(fixture.admin(&format!("SET a {long}")), "+OK\r\n", "no limit after a login");
     }
 
     #[test]
     fn a_change_of_rules_counts_at_once() {
-        let mut story = Story::new();
-        assert_eq!(story.admin("ACL SETUSER ann on >pw ~a* +@read"), "+OK\r\n");
-        assert_eq!(story.ann("AUTH ann pw"), "+OK\r\n");
-        assert_eq!(story.ann("GET a1"), "$-1\r\n");
-        assert_eq!(story.ann("GET b"), NO_KEY);
-        assert_eq!(story.ann("SET a1 x"), NO_COMMAND);
-        story.admin("ACL SETUSER ann +set");
-        assert_eq!(story.ann("SET a1 x"), "+OK\r\n");
-        assert!(story.admin("CLIENT LIST").contains(" user=ann "));
-        story.admin("ACL SETUSER ann off");
-        assert!(story.is_closed());
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.admin("ACL SETUSER ann on >pw ~a* +@read"), "+OK\r\n");
+        assert_eq!(fixture.ann("AUTH ann pw"), "+OK\r\n");
+        assert_eq!(fixture.ann("GET a1"), "$-1\r\n");
+        assert_eq!(fixture.ann("GET b"), NO_KEY);
+        assert_eq!(fixture.ann("SET a1 x"), NO_COMMAND);
+        fixture.admin("ACL SETUSER ann +set");
+        assert_eq!(fixture.ann("SET a1 x"), "+OK\r\n");
+        assert!(fixture.admin("CLIENT LIST").contains(" user=ann "));
+        fixture.admin("ACL SETUSER ann off");
+        assert!(fixture.is_closed());
     }
 
     #[test]
     fn clients_of_a_deleted_user_are_closed() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER ann on nopass allkeys allcommands");
-        story.ann("AUTH ann x");
-        story.ann("BLPOP queue 0");
-        assert!(story.admin("ACL DELUSER default").starts_with("-ERR The 'default' user cannot"));
-        assert_eq!(story.admin("ACL DELUSER ann ann nobody"), ":1\r\n");
-        assert!(story.is_closed());
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER ann on nopass allkeys allcommands");
+        fixture.ann("AUTH ann x");
+        fixture.ann("BLPOP queue 0");
+        assert!(fixture.admin("ACL DELUSER default").starts_with("-ERR The 'default' user cannot"));
+        assert_eq!(fixture.admin("ACL DELUSER ann ann nobody"), ":1\r\n");
+        assert!(fixture.is_closed());
     }
 
     #[test]
     fn users_outlast_a_restart_and_nobody_is_served_before_they_are_known() {
-        let mut story = Story::new();
-        assert_eq!(story.admin("ACL SETUSER ann on >pw ~a* +@read"), "+OK\r\n");
-        assert_eq!(story.admin("CONFIG SET requirepass secret"), "+OK\r\n");
-        let mut story = Story(story.0.restart());
-        assert_eq!(story.ann("GET a"), NO_AUTH, "GET waited until the users were known");
-        assert_eq!(story.ann("AUTH ann pw"), "+OK\r\n");
-        assert_eq!(story.ann("SET a x"), NO_COMMAND);
-        assert_eq!(story.ann("GET a"), "$-1\r\n");
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.admin("ACL SETUSER ann on >pw ~a* +@read"), "+OK\r\n");
+        assert_eq!(fixture.admin("CONFIG SET requirepass secret"), "+OK\r\n");
+        let mut fixture = Fixture(fixture.0.restart());
+        assert_eq!(fixture.ann("GET a"), NO_AUTH, "GET waited until the users were known");
+        assert_eq!(fixture.ann("AUTH ann pw"), "+OK\r\n");
+        assert_eq!(fixture.ann("SET a x"), NO_COMMAND);
+        assert_eq!(fixture.ann("GET a"), "$-1\r\n");
     }
 
     #[test]
     fn users_are_not_changed_in_a_transaction() {
-        let mut story = Story::new();
-        assert_eq!(story.admin("MULTI"), "+OK\r\n");
-        let refusal = story.admin("ACL SETUSER ann on");
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.admin("MULTI"), "+OK\r\n");
+        let refusal = fixture.admin("ACL SETUSER ann on");
         assert_eq!(refusal, "-ERR ACL SETUSER inside MULTI is not allowed\r\n");
-        assert_eq!(story.admin("CONFIG SET requirepass x"), "+QUEUED\r\n");
-        assert!(story.admin("EXEC").starts_with("*1\r\n-ERR the password was not changed"));
-        assert_eq!(story.ann("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
+        assert_eq!(fixture.admin("CONFIG SET requirepass x"), "+QUEUED\r\n");
+        assert!(fixture.admin("EXEC").starts_with("*1\r\n-ERR the password was not changed"));
+        assert_eq!(fixture.ann("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
     }
 
     #[test]
-    fn who_may_hear_a_channel_no_more_is_closed() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER ann on nopass allcommands &news &w*");
-        story.ann("AUTH ann x");
-        assert!(story.ann("SUBSCRIBE sports").starts_with("-NOPERM this user has no permissions"));
-        story.ann("PSUBSCRIBE w*");
-        story.ann("SUBSCRIBE weather");
-        story.admin("ACL SETUSER ann resetchannels &w*");
-        assert!(!story.is_closed());
-        story.admin("ACL SETUSER ann resetchannels &weather");
-        assert!(story.is_closed());
+    fn a_subscriber_that_loses_a_channel_is_closed() {
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER ann on nopass allcommands &news &w*");
+        fixture.ann("AUTH ann x");
+        assert!(
+            fixture.ann("SUBSCRIBE sports").starts_with("-NOPERM this user has no permissions")
+        );
+        fixture.ann("PSUBSCRIBE w*");
+        fixture.ann("SUBSCRIBE weather");
+        fixture.admin("ACL SETUSER ann resetchannels &w*");
+        assert!(!fixture.is_closed());
+        fixture.admin("ACL SETUSER ann resetchannels &weather");
+        assert!(fixture.is_closed());
     }
 
     #[test]
     fn transactions_are_checked_twice() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER ann on nopass ~* +@read +@transaction +set +ping");
-        story.ann("AUTH ann x");
-        story.ann("MULTI");
-        assert!(story.ann("DEL a").starts_with("-NOPERM"));
-        assert!(story.ann("EXEC").starts_with("-EXECABORT Transaction discarded"));
-        story.ann("MULTI");
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER ann on nopass ~* +@read +@transaction +set +ping");
+        fixture.ann("AUTH ann x");
+        fixture.ann("MULTI");
+        assert!(fixture.ann("DEL a").starts_with("-NOPERM"));
+        assert!(fixture.ann("EXEC").starts_with("-EXECABORT Transaction discarded"));
+        fixture.ann("MULTI");
         for line in ["SET a 1", "PING", "GET a"] {
-            assert_eq!(story.ann(line), "+QUEUED\r\n", "{line}");
+            assert_eq!(fixture.ann(line), "+QUEUED\r\n", "{line}");
         }
-        story.admin("ACL SETUSER ann -set -ping");
-        let answer = story.ann("EXEC");
+        fixture.admin("ACL SETUSER ann -set -ping");
+        let answer = fixture.ann("EXEC");
         let changed = "-NOPERM ACLs rules changed between the moment the transaction was \
                        accumulated and the EXEC call. This command is no longer allowed for the \
                        following reason: no permission to execute the command or subcommand\r\n";
@@ -327,16 +333,16 @@ mod tests {
 
     #[test]
     fn scripts_may_do_no_more_than_their_user() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER ann on nopass ~a* +@read +eval");
-        story.ann("AUTH ann x");
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER ann on nopass ~a* +@read +eval");
+        fixture.ann("AUTH ann x");
         let mut ask = |words: &[&str]| {
             let mut bytes = Vec::new();
             let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             flotilla_resp::encode_command(&words, &mut bytes);
-            story.0.tell(Event::Received { conn: ANN, bytes: &bytes });
-            story.0.wait(100_000);
-            story.0.take_answer_of(ANN)
+            fixture.0.tell(Event::Received { conn: ANN, bytes: &bytes });
+            fixture.0.wait(100_000);
+            fixture.0.take_answer_of(ANN)
         };
         assert_eq!(ask(&["EVAL", "return redis.call('get', KEYS[1])", "1", "a"]), "$-1\r\n");
         let denied = ask(&["EVAL", "return redis.call('set', KEYS[1], 1)", "1", "a"]);
@@ -348,26 +354,26 @@ mod tests {
         assert!(denied.contains("BY option of SORT denied"), "{denied}");
         let may = "return {redis.acl_check_cmd('get', 'a') and 1, redis.acl_check_cmd('get', 'b')}";
         assert_eq!(ask(&["EVAL", may, "0"]), "*2\r\n:1\r\n$-1\r\n");
-        let log = story.admin("ACL LOG 1");
+        let log = fixture.admin("ACL LOG 1");
         assert!(log.contains("\r\nlua\r\n") && log.contains("\r\nkey\r\n"), "{log}");
     }
 
     #[test]
-    fn the_log_says_what_was_denied() {
-        let mut story = Story::new();
-        story.admin("ACL SETUSER ann on >pw ~a* +get +acl|log");
-        story.ann("AUTH ann guess");
-        story.ann("AUTH ann pw");
+    fn the_acl_log_records_denials() {
+        let mut fixture = Fixture::new();
+        fixture.admin("ACL SETUSER ann on >pw ~a* +get +acl|log");
+        fixture.ann("AUTH ann guess");
+        fixture.ann("AUTH ann pw");
         for _ in 0..3 {
-            story.ann("GET b");
+            fixture.ann("GET b");
         }
-        let log = story.ann("ACL LOG");
+        let log = fixture.ann("ACL LOG");
         assert!(log.starts_with("*2\r\n*20\r\n$5\r\ncount\r\n:3\r\n"), "{log}");
         for word in ["reason", "key", "toplevel", "auth", "AUTH", "ann"] {
             assert!(log.contains(&format!("\r\n{word}\r\n")), "{word}: {log}");
         }
         assert!(!log.contains("guess"), "{log}");
-        assert_eq!(story.admin("ACL LOG RESET"), "+OK\r\n");
-        assert_eq!(story.admin("ACL LOG"), "*0\r\n");
+        assert_eq!(fixture.admin("ACL LOG RESET"), "+OK\r\n");
+        assert_eq!(fixture.admin("ACL LOG"), "*0\r\n");
     }
 }

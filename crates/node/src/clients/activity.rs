@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use flotilla_raft::Time;
 
 /// The sampling interval, microseconds.
-const SAMPLE_EVERY: u64 = 100_000;
+const SAMPLE_INTERVAL_MICROS: u64 = 100_000;
 /// The number of samples kept; they cover at least a second.
 const SAMPLES: usize = 12;
 /// Rates are averaged over this many microseconds, if the samples reach back that far.
-const RATE_OVER: u64 = 1_000_000;
+const RATE_WINDOW_MICROS: u64 = 1_000_000;
 
 /// A snapshot of the counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Activity {
     /// Takes a sample at the end of a turn, if one is due. `commands` is the total so far.
     #[inline]
     pub(crate) fn note_turn(&mut self, now: Time, commands: u64) {
-        if now.since(self.sampled_at) >= SAMPLE_EVERY {
+        if now.since(self.sampled_at) >= SAMPLE_INTERVAL_MICROS {
             self.sample(now, commands);
         }
     }
@@ -58,10 +58,10 @@ impl Activity {
 
     /// The recent rates per second.
     pub(crate) fn per_second(&self, now: Time, commands: u64) -> Traffic {
-        let is_old = |(at, _): &&(Time, Traffic)| now.since(*at) >= RATE_OVER;
+        let is_old = |(at, _): &&(Time, Traffic)| now.since(*at) >= RATE_WINDOW_MICROS;
         let since = self.samples.iter().rev().find(is_old).or_else(|| self.samples.front());
         let Some((at, before)) = since else { return Traffic::default() };
-        let (total, micros) = (self.traffic(commands), now.since(*at).max(SAMPLE_EVERY));
+        let (total, micros) = (self.traffic(commands), now.since(*at).max(SAMPLE_INTERVAL_MICROS));
         let rate = |total: u64, before: u64| total.saturating_sub(before) * 1_000_000 / micros;
         Traffic {
             commands: rate(total.commands, before.commands),

@@ -4,7 +4,7 @@ use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::refusals::is_refusal;
-use crate::clients::requests::stream::{Ended, ReplyTo, Way};
+use crate::clients::requests::queue::{FailedRequest, ReplyTo, RequestKind};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -19,41 +19,41 @@ impl Clients {
         shards: &mut Shards,
         shard: ShardId,
         to: ReplyTo,
-        way: Way,
+        kind: RequestKind,
         reply: &[u8],
     ) -> bool {
-        let is_wanted = self.answer_client(Some(shard), to, way, reply);
+        let needs_args = self.answer_client(Some(shard), to, kind, reply);
         if !matches!(to, ReplyTo::Client { .. }) {
             self.answer_part(cx, shards, to, reply);
         }
-        is_wanted
+        needs_args
     }
 
     /// Fails requests of a shard, each with the error from `text`. Completes all of them before
     /// delivering the first error, because a client's next step depends on its other open requests.
-    pub(crate) fn end_all(
+    pub(crate) fn fail_all(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         shard: ShardId,
-        all: Vec<Ended>,
-        text: impl Fn(&Ended) -> String,
+        all: Vec<FailedRequest>,
+        text: impl Fn(&FailedRequest) -> String,
     ) {
         if all.is_empty() {
             return;
         }
-        self.release_held();
-        for ended in &all {
-            if let Some(caller) = self.callers.get_mut(ended.reply_to.conn()) {
-                caller.settle(shard, ended.way);
+        self.release_throttled();
+        for failed in &all {
+            if let Some(caller) = self.callers.get_mut(failed.reply_to.conn()) {
+                caller.complete(shard, failed.kind);
             }
         }
-        for ended in all {
-            let text = text(&ended);
-            if self.answer_client(None, ended.reply_to, ended.way, text.as_bytes()) {
-                self.timing.keep(ended.reply_to.conn(), ended.args);
+        for failed in all {
+            let text = text(&failed);
+            if self.answer_client(None, failed.reply_to, failed.kind, text.as_bytes()) {
+                self.timing.set_example(failed.reply_to.conn(), failed.args);
             }
-            self.answer_part(cx, shards, ended.reply_to, text.as_bytes());
+            self.answer_part(cx, shards, failed.reply_to, text.as_bytes());
         }
     }
 
@@ -64,34 +64,34 @@ impl Clients {
         &mut self,
         shard: Option<ShardId>,
         to: ReplyTo,
-        way: Way,
+        kind: RequestKind,
         reply: &[u8],
     ) -> bool {
         let conn = to.conn();
         let Some(caller) = self.callers.get_mut(conn) else { return false };
         if let Some(shard) = shard {
-            caller.settle(shard, way);
+            caller.complete(shard, kind);
         }
-        caller.has_written |= way == Way::Write && !is_refusal(reply);
-        let mut is_wanted = false;
+        caller.has_written |= kind == RequestKind::Write && !is_refusal(reply);
+        let mut needs_args = false;
         if let ReplyTo::Client { place, .. } = to {
-            is_wanted = self.timing.note(caller.fill(place, reply));
+            needs_args = self.timing.note(caller.fill(place, reply));
         }
         self.answered.insert(conn);
-        if caller.may_go_on() {
+        if caller.may_resume() {
             self.ready.insert(conn);
         }
-        is_wanted
+        needs_args
     }
 
     /// Delivers the final reply of a command that was executed in parts.
-    pub(crate) fn answer_whole(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+    pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        caller.client.end_hold(place, reply);
+        caller.client.resolve_session_change(place, reply);
         if self.timing.note(caller.fill(place, reply))
             && let Some(args) = caller.client.take_command(place)
         {
-            self.timing.keep_short(conn, args);
+            self.timing.set_shortened_example(conn, args);
         }
     }
 
@@ -104,7 +104,7 @@ impl Clients {
         if let ReplyTo::Part { conn, gather: id, part } = to
             && let Some(gather) = self.gathers.get_mut(&id)
             && {
-                let opened = gather.open_script_reply(reply);
+                let opened = gather.unwrap_script_reply(reply);
                 gather.answer(part, opened.as_deref().unwrap_or(reply))
             }
         {
@@ -116,7 +116,7 @@ impl Clients {
             gather.combined(&mut whole);
             let place = gather.place;
             self.gathers.remove(&id);
-            self.answer_whole(conn, place, &whole);
+            self.answer_combined(conn, place, &whole);
         }
     }
 }

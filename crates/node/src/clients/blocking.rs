@@ -27,17 +27,17 @@ use smallvec::SmallVec;
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Protocol;
+use crate::clients::cross_shard::WaitingClient;
 use crate::clients::gather::{Gather, Member};
-use crate::clients::over_shards::Waiting;
 use crate::clients::plan::{Requests, positions_of, whole_request};
-use crate::clients::refusals::is_out_of_reach;
-use crate::clients::requests::stream::{Ask, ReplyTo, Way};
-use crate::clients::stream_ends::Ends;
+use crate::clients::refusals::is_unreachable;
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::stream_ends::StreamEnds;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
-use crate::transport::codec::{BellNews, Since};
+use crate::transport::codec::{BlockedId, WakeupMessage};
 
 /// The reply to a command that `CLIENT UNBLOCK ERROR` interrupts.
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
@@ -48,44 +48,44 @@ const PROBE: u32 = ATTEMPT + 1;
 
 /// The blocked clients.
 #[derive(Debug, Default)]
-pub(crate) struct Sleepers {
-    all: BTreeMap<u64, Box<Sleeper>>,
+pub(crate) struct BlockedClients {
+    all: BTreeMap<u64, Box<BlockedClient>>,
     /// The clients' timeouts, earliest first.
     due: BTreeSet<(Time, u64)>,
     /// The replies of finished attempts.
-    tried: Vec<(u64, Vec<u8>)>,
+    attempt_replies: Vec<(u64, Vec<u8>)>,
     /// The replies to probes, one per key.
-    probed: Vec<(u64, Vec<u8>)>,
+    probe_replies: Vec<(u64, Vec<u8>)>,
     /// Clients whose `$` stream ids were just resolved.
-    opened: Vec<u64>,
+    resolved: Vec<u64>,
     /// For each shard, the term and node of the leader that holds the registrations.
     leaders: SmallMap<ShardId, Option<(u64, NodeId)>>,
 }
 
 #[derive(Debug)]
-struct Sleeper {
-    client: Waiting,
+struct BlockedClient {
+    client: WaitingClient,
     spec: &'static Spec,
     args: ArgsBuf,
-    since: Since,
+    since: BlockedId,
     until: Option<Time>,
     /// The shards that own the keys.
     shards: SmallVec<[ShardId; 4]>,
     /// Whether the client has had no attempt yet.
     is_first: bool,
     /// Whether an attempt is in flight.
-    is_trying: bool,
+    is_attempting: bool,
     /// Whether the keys may have had data all along: no attempt has found them empty.
-    needs_look: bool,
+    needs_probe: bool,
     /// The number of keys for which the probe still lacks a reply.
     probes: usize,
     /// The timeout or unblock reply, sent if the probe or the attempt in flight finds nothing.
     end: Option<Vec<u8>>,
     /// The command's `$` stream ids. The client registers only after they are resolved.
-    ends: Ends,
+    ends: StreamEnds,
 }
 
-impl Sleepers {
+impl BlockedClients {
     /// The earliest timeout.
     pub(crate) fn deadline(&self) -> Time {
         self.due.first().map_or(Time::NEVER, |(at, _)| *at)
@@ -97,33 +97,34 @@ impl Sleepers {
     }
 
     /// Whether a client is blocked with no attempt in flight.
-    pub(crate) fn is_asleep(&self, number: u64) -> bool {
-        self.all.get(&number).is_some_and(|it| !it.is_trying)
+    pub(crate) fn is_waiting(&self, number: u64) -> bool {
+        self.all.get(&number).is_some_and(|it| !it.is_attempting)
     }
 
     /// Stores `reply` and returns true if `number` is a client with an attempt in flight.
     pub(crate) fn take_reply(&mut self, number: Option<u64>, reply: &[u8]) -> bool {
-        let trying = number.filter(|number| self.all.get(number).is_some_and(|it| it.is_trying));
-        self.tried.extend(trying.map(|number| (number, reply.to_vec())));
-        trying.is_some()
+        let attempting =
+            number.filter(|number| self.all.get(number).is_some_and(|it| it.is_attempting));
+        self.attempt_replies.extend(attempting.map(|number| (number, reply.to_vec())));
+        attempting.is_some()
     }
 
     /// Stores a shard's reply and returns true if `number` is a blocked client.
-    pub(crate) fn take_part(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
-        let Some(sleeper) = self.all.get_mut(&number) else { return false };
-        let Sleeper { ends, args, is_trying, probes, .. } = &mut **sleeper;
+    pub(crate) fn take_shard_reply(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
+        let Some(blocked_client) = self.all.get_mut(&number) else { return false };
+        let BlockedClient { ends, args, is_attempting, probes, .. } = &mut **blocked_client;
         match part {
-            ATTEMPT => self.tried.push((number, reply.to_vec())),
-            PROBE => self.probed.push((number, reply.to_vec())),
+            ATTEMPT => self.attempt_replies.push((number, reply.to_vec())),
+            PROBE => self.probe_replies.push((number, reply.to_vec())),
             // An unresolved `$` ends the wait like a failed probe.
-            _ if reply.starts_with(b"-") && !*is_trying => {
+            _ if reply.starts_with(b"-") && !*is_attempting => {
                 *probes += 1;
-                self.probed.push((number, reply.to_vec()));
+                self.probe_replies.push((number, reply.to_vec()));
             }
             _ => {
                 if let Some(named) = ends.learn(part, reply, args) {
                     *args = named;
-                    self.opened.push(number);
+                    self.resolved.push(number);
                 }
             }
         }
@@ -131,7 +132,7 @@ impl Sleepers {
     }
 
     /// Forgets the registrations at a node whose link has closed, even if it reconnects at once.
-    pub(crate) fn forget_bells_at(&mut self, node: NodeId) {
+    pub(crate) fn forget_wakeups_at(&mut self, node: NodeId) {
         for leader in self.leaders.values_mut() {
             leader.take_if(|(_, at)| *at == node);
         }
@@ -139,7 +140,9 @@ impl Sleepers {
 
     /// Whether finished attempts, probes or resolved ids await processing.
     pub(crate) fn has_replies(&self) -> bool {
-        !self.tried.is_empty() || !self.probed.is_empty() || !self.opened.is_empty()
+        !self.attempt_replies.is_empty()
+            || !self.probe_replies.is_empty()
+            || !self.resolved.is_empty()
     }
 }
 
@@ -171,156 +174,165 @@ impl Clients {
         self.last_seq += 1;
         let number = self.last_seq;
         let places = vec![caller.client.defer()];
-        let (id, usual_bytes) = (caller.client.id(), caller.client.wait_alone());
-        caller.sleeps = Some(number);
+        let (id, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
+        caller.blocked_id = Some(number);
         let (is_write, user) = (spec.is_write(), Arc::clone(caller.client.user()));
-        let client = Waiting { conn, places, number: id, usual_bytes, is_write, user };
+        let client = WaitingClient { conn, places, number: id, usual_bytes, is_write, user };
         let until = (wait_ms > 0).then(|| now.time + wait_ms.saturating_mul(1_000));
-        self.sleepers.due.extend(until.map(|until| (until, number)));
+        self.blocked.due.extend(until.map(|until| (until, number)));
         let owners = awaited_keys(spec, args.as_args());
         let owners = owners.filter_map(|key| cx.map.as_ref()?.owner(slot_of(key)));
         let mut concerned: SmallVec<[ShardId; 4]> = owners.collect();
         concerned.sort_unstable();
         concerned.dedup();
-        let sleeper = Sleeper {
+        let blocked_client = BlockedClient {
             client,
             spec,
             args,
-            since: Since { at_ms: now.wall_ms, number },
+            since: BlockedId { at_ms: now.wall_ms, number },
             until,
             shards: concerned,
             is_first: true,
-            is_trying: false,
-            needs_look: true,
+            is_attempting: false,
+            needs_probe: true,
             probes: 0,
             end: None,
-            ends: Ends::default(),
+            ends: StreamEnds::default(),
         };
-        for shard in &sleeper.shards {
+        for shard in &blocked_client.shards {
             let target = shards.target_of(cx, *shard);
-            self.sleepers.leaders.get_or_insert(*shard, || target);
+            self.blocked.leaders.get_or_insert(*shard, || target);
         }
-        let ends = Ends::of(cx, &sleeper.args);
-        if !ends.are_known() {
-            self.ask_for_ends(cx, number, &ends, sleeper.args.as_args().database());
+        let ends = StreamEnds::of(cx, &blocked_client.args);
+        if !ends.are_resolved() {
+            self.request_last_ids(cx, number, &ends, blocked_client.args.as_args().database());
         }
-        self.sleepers.all.insert(number, Box::new(Sleeper { ends, ..sleeper }));
-        self.hang_bells(cx, shards, number, None);
+        self.blocked.all.insert(number, Box::new(BlockedClient { ends, ..blocked_client }));
+        self.register_wakeups(cx, shards, number, None);
         true
     }
 
     /// Registers a client with the leaders of all its shards, or of shard `only`.
-    fn hang_bells(
+    fn register_wakeups(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         number: u64,
         only: Option<ShardId>,
     ) {
-        let sleeper = self.sleepers.all.get_mut(&number).filter(|it| it.ends.are_known());
-        let Some(sleeper) = sleeper else { return };
-        let command = sleeper.args.as_args().bytes();
-        let news = BellNews::Hang { is_first: sleeper.is_first, command };
-        for shard in sleeper.shards.iter().filter(|shard| only.is_none_or(|it| it == **shard)) {
-            if let Some((_, node)) = self.sleepers.leaders.get(shard).copied().flatten() {
-                shards.tell_of_bell(cx, node, (*shard, sleeper.since, news));
+        let blocked_client = self.blocked.all.get_mut(&number).filter(|it| it.ends.are_resolved());
+        let Some(blocked_client) = blocked_client else { return };
+        let command = blocked_client.args.as_args().bytes();
+        let news = WakeupMessage::Register { is_first: blocked_client.is_first, command };
+        for shard in
+            blocked_client.shards.iter().filter(|shard| only.is_none_or(|it| it == **shard))
+        {
+            if let Some((_, node)) = self.blocked.leaders.get(shard).copied().flatten() {
+                shards.send_wakeup_item(cx, node, (*shard, blocked_client.since, news));
             }
         }
     }
 
     /// Registers the blocked clients again wherever a shard has a new leader or a new link.
-    pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards) {
-        if self.sleepers.leaders.is_empty() {
+    pub(crate) fn reregister_wakeups(&mut self, cx: &mut Context, shards: &mut Shards) {
+        if self.blocked.leaders.is_empty() {
             return;
         }
         let is_new = |(shard, at): (&ShardId, &Option<_>)| {
             let target = shards.target_of(cx, *shard);
             (target != *at).then_some((*shard, target))
         };
-        let new: Vec<_> = self.sleepers.leaders.iter().filter_map(is_new).collect();
+        let new: Vec<_> = self.blocked.leaders.iter().filter_map(is_new).collect();
         for (shard, target) in new {
-            self.sleepers.leaders.insert(shard, target);
-            let waiting = self.sleepers.all.iter().filter_map(|(number, it)| {
-                (!it.is_trying && it.shards.contains(&shard)).then_some(*number)
+            self.blocked.leaders.insert(shard, target);
+            let waiting = self.blocked.all.iter().filter_map(|(number, it)| {
+                (!it.is_attempting && it.shards.contains(&shard)).then_some(*number)
             });
             for number in waiting.collect::<Vec<_>>() {
-                self.hang_bells(cx, shards, number, Some(shard));
+                self.register_wakeups(cx, shards, number, Some(shard));
             }
         }
     }
 
     /// Processes resolved ids, attempts and probes, and starts attempts for woken clients.
-    pub(crate) fn wake_sleepers(&mut self, cx: &mut Context, shards: &mut Shards) {
-        for number in std::mem::take(&mut self.sleepers.opened) {
-            self.hang_bells(cx, shards, number, None);
+    pub(crate) fn process_wakeups(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for number in std::mem::take(&mut self.blocked.resolved) {
+            self.register_wakeups(cx, shards, number, None);
         }
-        for (number, reply) in std::mem::take(&mut self.sleepers.tried) {
+        for (number, reply) in std::mem::take(&mut self.blocked.attempt_replies) {
             self.on_attempt_reply(cx, shards, number, &reply);
         }
-        for (_, since) in std::mem::take(&mut cx.news.rung) {
+        for (_, since) in std::mem::take(&mut cx.notifications.woken) {
             self.begin_attempt(cx, since.number);
         }
-        for (number, reply) in std::mem::take(&mut self.sleepers.probed) {
+        for (number, reply) in std::mem::take(&mut self.blocked.probe_replies) {
             self.on_probe_reply(cx, shards, number, &reply);
         }
     }
 
     /// Executes a blocked client's command, unless an attempt is in flight. Supersedes a probe.
     fn begin_attempt(&mut self, cx: &mut Context, number: u64) {
-        let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
-        let map = cx.map.as_ref().filter(|_| !sleeper.is_trying);
-        let request = map.and_then(|map| whole_request(sleeper.spec, &sleeper.args, map));
+        let Some(blocked_client) = self.blocked.all.get_mut(&number) else { return };
+        let map = cx.map.as_ref().filter(|_| !blocked_client.is_attempting);
+        let request =
+            map.and_then(|map| whole_request(blocked_client.spec, &blocked_client.args, map));
         let Some(request) = request else { return };
-        (sleeper.is_trying, sleeper.is_first, sleeper.probes) = (true, false, 0);
-        let client = &sleeper.client;
-        if request.is_spread {
+        (blocked_client.is_attempting, blocked_client.is_first, blocked_client.probes) =
+            (true, false, 0);
+        let client = &blocked_client.client;
+        if request.spans_shards {
             let client = client.clone();
             let requests = Requests::from_iter([request]);
             let members = vec![Member::Parts(1, None)];
             let positions = positions_of(&requests);
-            let gather = Gather::of_row(client.places[0], client.is_write, members, positions);
-            return self.begin_over_shards(cx, client, requests, &[], gather);
+            let gather = Gather::of_batch(client.places[0], client.is_write, members, positions);
+            return self.begin_cross_shard(cx, client, requests, &[], gather);
         }
         let (shard, slot) = (request.shard, request.slot);
-        let Some(stream) = self.streams.get_mut(shard) else { return };
+        let Some(queue) = self.queues.get_mut(shard) else { return };
         let reply_to = ReplyTo::Transaction { number, shard, part: ATTEMPT };
-        let way = if client.is_write { Way::Write } else { Way::Read };
-        let deadline = if client.is_write { Time::NEVER } else { cx.hold_until() };
+        let kind = if client.is_write { RequestKind::Write } else { RequestKind::Read };
+        let deadline = if client.is_write { Time::NEVER } else { cx.request_deadline() };
         let args = request.into_args();
-        let ask = Ask { slot, joined: false, args, reply_to, deadline };
-        stream.ask(way, ask, &mut OpenRequests::default(), &mut self.last_seq);
+        let submission = Submission { slot, joined: false, args, reply_to, deadline };
+        queue.submit(kind, submission, &mut OpenRequests::default(), &mut self.last_seq);
     }
 
     /// Reads the type of each key that a client waits for. Returns false if no shard can be asked.
     fn begin_probe(&mut self, cx: &Context, number: u64) -> bool {
-        let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return false };
-        for key in awaited_keys(sleeper.spec, sleeper.args.as_args()) {
+        let Some(blocked_client) = self.blocked.all.get_mut(&number) else { return false };
+        for key in awaited_keys(blocked_client.spec, blocked_client.args.as_args()) {
             let slot = slot_of(key);
             let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) else { continue };
-            let Some(stream) = self.streams.get_mut(shard) else { continue };
-            let args =
-                ArgsBuf::from_slices(&[b"TYPE", key]).with_context_of(sleeper.args.as_args());
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let args = ArgsBuf::from_slices(&[b"TYPE", key])
+                .with_context_of(blocked_client.args.as_args());
             let reply_to = ReplyTo::Transaction { number, shard, part: PROBE };
-            let deadline = cx.hold_until();
-            let ask = Ask { slot: slot.0, joined: false, args, reply_to, deadline };
-            stream.ask(Way::Read, ask, &mut OpenRequests::default(), &mut self.last_seq);
-            sleeper.probes += 1;
+            let deadline = cx.request_deadline();
+            let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
+            queue.submit(
+                RequestKind::Read,
+                submission,
+                &mut OpenRequests::default(),
+                &mut self.last_seq,
+            );
+            blocked_client.probes += 1;
         }
-        sleeper.probes > 0
+        blocked_client.probes > 0
     }
 
     /// Starts a last attempt if the probed key may have data. Replies to the client if the probe
     /// has failed, or if no key has data.
     fn on_probe_reply(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, reply: &[u8]) {
-        let sleeper = self.sleepers.all.get_mut(&number).filter(|it| it.probes > 0);
-        let Some(sleeper) = sleeper else { return };
-        sleeper.probes -= 1;
-        if reply == awaited_type(sleeper.spec) {
+        let blocked_client = self.blocked.all.get_mut(&number).filter(|it| it.probes > 0);
+        let Some(blocked_client) = blocked_client else { return };
+        blocked_client.probes -= 1;
+        if reply == awaited_type(blocked_client.spec) {
             self.begin_attempt(cx, number);
         } else if reply.starts_with(b"-") {
-            self.end_sleep(cx, shards, number, reply);
-        } else if let Some(end) = sleeper.end.take_if(|_| sleeper.probes == 0) {
-            self.end_sleep(cx, shards, number, &end);
+            self.finish_blocking(cx, shards, number, reply);
+        } else if let Some(end) = blocked_client.end.take_if(|_| blocked_client.probes == 0) {
+            self.finish_blocking(cx, shards, number, &end);
         }
     }
 
@@ -332,25 +344,27 @@ impl Clients {
         number: u64,
         reply: &[u8],
     ) {
-        let Some(sleeper) = self.sleepers.all.get_mut(&number) else { return };
-        sleeper.is_trying = false;
-        if found_nothing(sleeper.spec, reply) {
-            sleeper.needs_look = false;
-        } else if !is_out_of_reach(reply) {
-            return self.end_sleep(cx, shards, number, reply);
+        let Some(blocked_client) = self.blocked.all.get_mut(&number) else { return };
+        blocked_client.is_attempting = false;
+        if found_nothing(blocked_client.spec, reply) {
+            blocked_client.needs_probe = false;
+        } else if !is_unreachable(reply) {
+            return self.finish_blocking(cx, shards, number, reply);
         }
-        match sleeper.end.take() {
+        match blocked_client.end.take() {
             // No attempt has reached a leader, so a null reply could be false.
-            Some(_) if sleeper.needs_look => self.end_sleep(cx, shards, number, reply),
-            Some(end) => self.end_sleep(cx, shards, number, &end),
-            None => self.hang_bells(cx, shards, number, None),
+            Some(_) if blocked_client.needs_probe => {
+                self.finish_blocking(cx, shards, number, reply)
+            }
+            Some(end) => self.finish_blocking(cx, shards, number, &end),
+            None => self.register_wakeups(cx, shards, number, None),
         }
     }
 
     /// Wakes the clients that have timed out.
-    pub(crate) fn wake_due(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
-        while let Some(&(at, number)) = self.sleepers.due.first().filter(|(at, _)| *at <= now) {
-            self.sleepers.due.remove(&(at, number));
+    pub(crate) fn expire_blocked(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+        while let Some(&(at, number)) = self.blocked.due.first().filter(|(at, _)| *at <= now) {
+            self.blocked.due.remove(&(at, number));
             self.wake(cx, shards, number, false);
         }
     }
@@ -362,74 +376,81 @@ impl Clients {
         shards: &mut Shards,
         (id, by_error): (u64, bool),
     ) {
-        let sleeper = self.sleepers.all.iter_mut().find(|(_, it)| it.client.number == id);
-        if let Some((&number, sleeper)) = sleeper {
+        let blocked_client = self.blocked.all.iter_mut().find(|(_, it)| it.client.number == id);
+        if let Some((&number, blocked_client)) = blocked_client {
             // The operator ends the wait, whatever the keys hold.
-            sleeper.needs_look = false;
+            blocked_client.needs_probe = false;
             self.wake(cx, shards, number, by_error);
         }
     }
 
     /// Unblocks a client with a null reply, an error, or the result of a probe or an attempt.
     fn wake(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, by_error: bool) {
-        let Some(sleeper) = self.sleepers.all.get(&number) else { return };
-        let caller = self.callers.get(sleeper.client.conn);
+        let Some(blocked_client) = self.blocked.all.get(&number) else { return };
+        let caller = self.callers.get(blocked_client.client.conn);
         let end = match caller.map(|caller| caller.client.protocol()) {
             _ if by_error => UNBLOCKED.to_vec(),
             Some(Protocol::Resp3) => b"_\r\n".to_vec(),
             _ => b"*-1\r\n".to_vec(),
         };
-        let (is_trying, needs_look) = (sleeper.is_trying, sleeper.needs_look);
-        let must_wait = is_trying || (needs_look && self.begin_probe(cx, number));
-        match self.sleepers.all.get_mut(&number) {
-            Some(sleeper) if must_wait => sleeper.end = Some(end),
-            _ => self.end_sleep(cx, shards, number, &end),
+        let (is_attempting, needs_probe) =
+            (blocked_client.is_attempting, blocked_client.needs_probe);
+        let must_wait = is_attempting || (needs_probe && self.begin_probe(cx, number));
+        match self.blocked.all.get_mut(&number) {
+            Some(blocked_client) if must_wait => blocked_client.end = Some(end),
+            _ => self.finish_blocking(cx, shards, number, &end),
         }
     }
 
-    fn end_sleep(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, reply: &[u8]) {
-        if let Some(client) = self.forget_sleeper(cx, shards, number) {
+    fn finish_blocking(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        number: u64,
+        reply: &[u8],
+    ) {
+        if let Some(client) = self.remove_blocked(cx, shards, number) {
             self.answer_waiting(cx, &client, &[], &[reply]);
         }
     }
 
     /// Removes a blocked client and cancels its registrations.
-    pub(crate) fn forget_sleeper(
+    pub(crate) fn remove_blocked(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         number: u64,
-    ) -> Option<Waiting> {
-        let sleeper = self.sleepers.all.remove(&number)?;
-        self.sleepers.due.remove(&(sleeper.until.unwrap_or(Time::NEVER), number));
-        if let Some(caller) = self.callers.get_mut(sleeper.client.conn) {
-            caller.sleeps = None;
+    ) -> Option<WaitingClient> {
+        let blocked_client = self.blocked.all.remove(&number)?;
+        self.blocked.due.remove(&(blocked_client.until.unwrap_or(Time::NEVER), number));
+        if let Some(caller) = self.callers.get_mut(blocked_client.client.conn) {
+            caller.blocked_id = None;
         }
-        for shard in &sleeper.shards {
-            if let Some((_, node)) = self.sleepers.leaders.get(shard).copied().flatten() {
-                let news = (*shard, sleeper.since, BellNews::TakeDown);
-                shards.tell_of_bell(cx, node, news);
+        for shard in &blocked_client.shards {
+            if let Some((_, node)) = self.blocked.leaders.get(shard).copied().flatten() {
+                let news = (*shard, blocked_client.since, WakeupMessage::Cancel);
+                shards.send_wakeup_item(cx, node, news);
             }
         }
-        if self.sleepers.all.is_empty() {
-            self.sleepers.leaders = SmallMap::default();
+        if self.blocked.all.is_empty() {
+            self.blocked.leaders = SmallMap::default();
         }
-        Some(sleeper.client)
+        Some(blocked_client.client)
     }
 
     /// Closes a blocked client whose input has ended. Returns true if so. The client is
     /// probably gone, so an element popped for it would be lost.
-    pub(crate) fn close_asleep(
+    pub(crate) fn close_if_blocked(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         conn: ConnId,
     ) -> bool {
-        let number = self.callers.get(conn).and_then(|caller| caller.sleeps);
-        let Some(number) = number.filter(|number| self.sleepers.is_asleep(*number)) else {
+        let number = self.callers.get(conn).and_then(|caller| caller.blocked_id);
+        let Some(number) = number.filter(|number| self.blocked.is_waiting(*number)) else {
             return false;
         };
-        self.forget_sleeper(cx, shards, number);
+        self.remove_blocked(cx, shards, number);
         self.on_closed(cx, shards, conn);
         cx.outputs.push(Output::Close { conn });
         true
@@ -491,7 +512,7 @@ mod tests {
         host.ask("RPUSH queue a");
         host.ask("LLEN queue");
         assert_eq!(host.take_answer(), ":1\r\n:1\r\n");
-        assert!(!host.node.owes_answers() && host.node.clients.sleepers.all.is_empty());
+        assert!(!host.node.has_pending_requests() && host.node.clients.blocked.all.is_empty());
     }
 
     #[test]
@@ -607,7 +628,7 @@ mod tests {
             host.wait(100_000);
             let answer = host.take_answer_of(OTHERS[0]);
             assert!(answer.starts_with(expected), "{command}: {answer}");
-            assert!(host.node.clients.sleepers.all.is_empty(), "{command}");
+            assert!(host.node.clients.blocked.all.is_empty(), "{command}");
         }
     }
 
@@ -619,7 +640,7 @@ mod tests {
         for (conn, command) in OTHERS.into_iter().zip(commands) {
             host.ask_as(conn, command);
         }
-        host.wait((host.node.cx.options.hold_ms + 200) * 1_000);
+        host.wait((host.node.cx.options.request_timeout_ms + 200) * 1_000);
         for conn in OTHERS {
             let answer = host.take_answer_of(conn);
             assert!(answer.starts_with("-CLUSTERDOWN "), "{answer}");

@@ -9,8 +9,8 @@ use hashbrown::HashMap;
 
 use crate::clients::connection::Client;
 use crate::clients::long_requests::LongRequest;
-use crate::clients::pubsub::{Listened, Said};
-use crate::clients::requests::stream::Way;
+use crate::clients::pubsub::{Publication, Subscriptions};
+use crate::clients::requests::queue::RequestKind;
 use crate::event::{ConnId, Now};
 use crate::small_map::SmallMap;
 
@@ -38,10 +38,10 @@ pub(crate) struct Caller {
     /// The state of the client's long request, if any.
     pub(crate) long_request: LongRequest,
     /// The client's number among the blocked clients, while blocked on a key.
-    pub(crate) sleeps: Option<u64>,
-    pub(crate) listened: Listened,
+    pub(crate) blocked_id: Option<u64>,
+    pub(crate) subscriptions: Subscriptions,
     /// Messages to publish when the client's transaction commits.
-    pub(crate) unsaid: Vec<Said>,
+    pub(crate) pending_publishes: Vec<Publication>,
 }
 
 impl Caller {
@@ -58,9 +58,9 @@ impl Caller {
             congested: false,
             has_written: false,
             long_request: LongRequest::default(),
-            sleeps: None,
-            listened: Listened::default(),
-            unsaid: Vec::new(),
+            blocked_id: None,
+            subscriptions: Subscriptions::default(),
+            pending_publishes: Vec::new(),
         }
     }
 
@@ -79,17 +79,17 @@ impl Caller {
 
     /// Records that a request to `shard` has completed.
     #[inline]
-    pub(crate) fn settle(&mut self, shard: ShardId, way: Way) {
+    pub(crate) fn complete(&mut self, shard: ShardId, kind: RequestKind) {
         if let Some(open) = self.open.get_mut(&shard) {
-            open.settle(way);
+            open.complete(kind);
         }
     }
 
     /// Frees an idle client's buffers. A client with a parked command is never idle, because the
     /// buffers hold that command's arguments.
-    pub(crate) fn rest(&mut self) {
+    pub(crate) fn release_buffers(&mut self) {
         if self.parked.is_none() && !self.stalled {
-            self.client.rest();
+            self.client.release_buffers();
             if self.open.values().all(|open| open.reads + open.logged == 0) {
                 self.open = OpenByShard::default();
             }
@@ -97,7 +97,7 @@ impl Caller {
     }
 
     /// Whether the client may need an output to the driver at the end of the turn.
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_pending_output(&self) -> bool {
         self.client.has_output()
             || self.client.is_closing()
             || self.stalled
@@ -106,12 +106,12 @@ impl Caller {
     }
 
     /// Whether a reply may unblock the client: a command or undecoded bytes are waiting.
-    pub(crate) fn may_go_on(&self) -> bool {
+    pub(crate) fn may_resume(&self) -> bool {
         self.stalled || self.parked.is_some() || self.client.unread() > 0
     }
 
     /// Whether the client has stopped sending and awaits no reply. A partial request is ignored.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn should_close(&self) -> bool {
         self.ended && !self.stalled && self.parked.is_none() && self.client.pending() == 0
     }
 }
@@ -138,29 +138,29 @@ impl OpenRequests {
     /// goes through the log, so the next write need not wait for the read. An open unlogged read
     /// rules this out, because that read might be served after the logged one.
     #[inline]
-    pub(crate) fn way_of(&self, is_write: bool, may_be_logged: bool) -> Way {
+    pub(crate) fn kind_of(&self, is_write: bool, may_be_logged: bool) -> RequestKind {
         if is_write {
-            Way::Write
+            RequestKind::Write
         } else if may_be_logged && self.reads == 0 && self.logged > self.logged_reads {
-            Way::LoggedRead
+            RequestKind::LoggedRead
         } else {
-            Way::Read
+            RequestKind::Read
         }
     }
 
     /// Whether a request must wait for the client's earlier reads, so as not to overtake them.
     #[inline]
-    pub(crate) fn holds(&self, way: Way) -> bool {
-        way == Way::Write && self.reads > 0
+    pub(crate) fn blocks(&self, kind: RequestKind) -> bool {
+        kind == RequestKind::Write && self.reads > 0
     }
 
     /// Counts a new request.
     #[inline]
-    pub(crate) fn begin(&mut self, way: Way) {
-        match way {
-            Way::Read => self.reads += 1,
-            Way::Write => self.logged += 1,
-            Way::LoggedRead => {
+    pub(crate) fn begin(&mut self, kind: RequestKind) {
+        match kind {
+            RequestKind::Read => self.reads += 1,
+            RequestKind::Write => self.logged += 1,
+            RequestKind::LoggedRead => {
                 self.logged += 1;
                 self.logged_reads += 1;
             }
@@ -169,11 +169,11 @@ impl OpenRequests {
 
     /// Stops counting a request that was answered or abandoned.
     #[inline]
-    pub(crate) fn settle(&mut self, way: Way) {
-        match way {
-            Way::Read => self.reads = self.reads.saturating_sub(1),
-            Way::Write => self.logged = self.logged.saturating_sub(1),
-            Way::LoggedRead => {
+    pub(crate) fn complete(&mut self, kind: RequestKind) {
+        match kind {
+            RequestKind::Read => self.reads = self.reads.saturating_sub(1),
+            RequestKind::Write => self.logged = self.logged.saturating_sub(1),
+            RequestKind::LoggedRead => {
                 self.logged = self.logged.saturating_sub(1);
                 self.logged_reads = self.logged_reads.saturating_sub(1);
             }
@@ -236,7 +236,7 @@ impl Callers {
 
     /// Visits up to `count` clients with ids below `last`, newest first, and returns the last id
     /// visited. The sweep descends because new connections could keep an ascending one from ending.
-    pub(crate) fn visit_earlier(
+    pub(crate) fn visit_descending(
         &mut self,
         last: ConnId,
         count: usize,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::command::Spec;
 
-use crate::clients::connection::{Counted, Errors};
+use crate::clients::connection::{ErrorCounter, Errors};
 
 /// The statistics of all commands received.
 #[derive(Debug, Default)]
@@ -17,11 +17,11 @@ pub(crate) struct CommandCounts {
     /// The last command received.
     last: Option<&'static Spec>,
     /// The length of the current run of `last` in this turn; not yet included in `counts`.
-    row: u64,
+    run_len: u64,
     /// The number of commands before that run.
-    before: u64,
-    /// The number of commands among `before` that arrived in the current turn.
-    present: u64,
+    total_before_run: u64,
+    /// The number of commands among `total_before_run` that arrived in the current turn.
+    turn_calls: u64,
     /// The number of error replies by code.
     codes: BTreeMap<Vec<u8>, u64>,
     /// The total number of error replies.
@@ -45,7 +45,7 @@ pub struct CommandCount {
     /// The number of calls answered with an error.
     pub failed: u64,
     /// The number of calls in the current turn.
-    present: u64,
+    turn_calls: u64,
 }
 
 impl CommandCounts {
@@ -53,20 +53,20 @@ impl CommandCounts {
     #[inline]
     pub(crate) fn count(&mut self, spec: &'static Spec) {
         if self.last.is_none_or(|last| !std::ptr::eq(last, spec)) {
-            self.end_row();
+            self.end_run();
             self.last = Some(spec);
         }
-        self.row += 1;
+        self.run_len += 1;
     }
 
     /// Adds the current run to `counts`.
     #[inline(never)]
-    fn end_row(&mut self) {
-        let row = std::mem::take(&mut self.row);
-        if let Some(spec) = self.last.filter(|_| row > 0) {
-            self.of(spec).present += row;
-            self.before += row;
-            self.present += row;
+    fn end_run(&mut self) {
+        let run_len = std::mem::take(&mut self.run_len);
+        if let Some(spec) = self.last.filter(|_| run_len > 0) {
+            self.of(spec).turn_calls += run_len;
+            self.total_before_run += run_len;
+            self.turn_calls += run_len;
         }
     }
 
@@ -83,18 +83,18 @@ impl CommandCounts {
     /// Divides a turn's duration among its commands.
     #[inline]
     pub(crate) fn end_turn(&mut self, micros: u64) {
-        if self.row > 0 {
-            self.share_out(micros);
+        if self.run_len > 0 {
+            self.distribute_time(micros);
         }
     }
 
-    fn share_out(&mut self, micros: u64) {
-        self.end_row();
-        let all = std::mem::take(&mut self.present);
-        for count in self.counts.iter_mut().filter(|count| count.present > 0) {
-            let present = std::mem::take(&mut count.present);
-            count.calls += present;
-            count.micros += micros * present / all;
+    fn distribute_time(&mut self, micros: u64) {
+        self.end_run();
+        let all = std::mem::take(&mut self.turn_calls);
+        for count in self.counts.iter_mut().filter(|count| count.turn_calls > 0) {
+            let turn_calls = std::mem::take(&mut count.turn_calls);
+            count.calls += turn_calls;
+            count.micros += micros * turn_calls / all;
         }
     }
 
@@ -102,9 +102,9 @@ impl CommandCounts {
     pub(crate) fn add_errors(&mut self, errors: Errors) {
         for (counted, count) in errors {
             match counted {
-                Counted::Rejected(spec) => self.of(spec).rejected += count,
-                Counted::Failed(spec) => self.of(spec).failed += count,
-                Counted::Code(code) => {
+                ErrorCounter::Rejected(spec) => self.of(spec).rejected += count,
+                ErrorCounter::Failed(spec) => self.of(spec).failed += count,
+                ErrorCounter::Code(code) => {
                     self.errors += count;
                     if self.codes.len() < CODES_MAX || self.codes.contains_key(&code) {
                         *self.codes.entry(code).or_default() += count;
@@ -126,7 +126,7 @@ impl CommandCounts {
 
     /// The total number of commands received.
     pub(crate) fn total(&self) -> u64 {
-        self.before + self.row
+        self.total_before_run + self.run_len
     }
 
     /// The statistics of each command, sorted by name.
@@ -139,7 +139,7 @@ impl CommandCounts {
         }
         for count in &mut counts {
             let is_last = self.last.is_some_and(|last| std::ptr::eq(last, count.spec));
-            count.calls += count.present + if is_last { self.row } else { 0 };
+            count.calls += count.turn_calls + if is_last { self.run_len } else { 0 };
         }
         counts.sort_unstable_by_key(|count| count.spec.name);
         counts
@@ -149,7 +149,7 @@ impl CommandCounts {
 impl CommandCount {
     /// The statistics of an unused command.
     fn new(spec: &'static Spec) -> Self {
-        Self { spec, calls: 0, micros: 0, rejected: 0, failed: 0, present: 0 }
+        Self { spec, calls: 0, micros: 0, rejected: 0, failed: 0, turn_calls: 0 }
     }
 }
 

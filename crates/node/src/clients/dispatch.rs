@@ -12,20 +12,20 @@ use flotilla_shard::{ShardId, slot_of};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
-use crate::clients::access::following::{Early, LOADING};
+use crate::clients::access::replication::{EarlyDecision, LOADING};
 use crate::clients::callers::{Caller, OpenRequests};
 use crate::clients::command_counts::CommandCounts;
 use crate::clients::connection::Next;
+use crate::clients::cross_shard::start::are_cross_shard;
 use crate::clients::gather::Gather;
 use crate::clients::monitors::Monitors;
-use crate::clients::over_shards::start::are_of_several_shards;
 use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
-use crate::clients::requests::stream::{Ask, ReplyTo, Way};
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
 use crate::clients::requests::window::LONG_BYTES;
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::event::{ConnId, Face, Now};
+use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
 
 /// The most bytes of replies to node-local commands in one turn.
@@ -51,7 +51,7 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) {
-        while let Some(spec) = self.start_straight(cx, shards, conn, now) {
+        while let Some(spec) = self.dispatch_fast_path(cx, shards, conn, now) {
             self.answered.insert(conn);
             if let Some(waits) = self.start_command(cx, shards, cluster, conn, spec, now) {
                 if let Some(caller) = self.callers.get_mut(conn) {
@@ -84,9 +84,10 @@ impl Clients {
         now: Now,
     ) -> Option<&'static Spec> {
         if spec.reach == Reach::Node {
-            self.say_after_transaction(cx, conn);
-            let held = self.callers.get_mut(conn).and_then(|caller| caller.client.is_held());
-            if let Some(waits) = held {
+            self.publish_after_transaction(cx, conn);
+            let awaits_transaction =
+                self.callers.get_mut(conn).and_then(|caller| caller.client.awaits_transaction());
+            if let Some(waits) = awaits_transaction {
                 return waits.then_some(spec);
             }
             let may_execute = |caller: &Caller| caller.client.may_execute();
@@ -114,11 +115,11 @@ impl Clients {
             }
             return None;
         }
-        let mut spare = std::mem::take(&mut cx.pool);
+        let mut pool = std::mem::take(&mut cx.pool);
         let client = self.callers.get(conn).map(|caller| &caller.client);
         let plan = client
-            .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut spare));
-        cx.pool = spare;
+            .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool));
+        cx.pool = pool;
         let plan = plan?;
         match plan {
             Plan::Reply(reply) => {
@@ -142,16 +143,16 @@ impl Clients {
                     return (!self.start_blocking(cx, shards, conn, spec, now)).then_some(spec);
                 }
                 // A command that lists or counts all keys reads each shard at a different moment.
-                if (spec.is_write() || spec.has_keys()) && are_of_several_shards(cx, &requests) {
-                    return self.start_over_shards(cx, shards, conn, spec, requests, combine);
+                if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
+                    return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
                 }
-                let is_plain = |caller: &Caller| caller.client.face() == Face::Plain;
+                let is_plain = |caller: &Caller| caller.client.port_kind() == PortKind::Plain;
                 if spec.reach == Reach::Scan
                     && cx.level > 0
                     && cx.data_shards.len() > 1
                     && self.callers.get(conn).is_some_and(is_plain)
                 {
-                    return (!self.start_listing(cx, conn, requests)).then_some(spec);
+                    return (!self.start_scan(cx, conn, requests)).then_some(spec);
                 }
                 self.send_requests(cx, conn, spec, requests, combine, now);
                 None
@@ -167,35 +168,37 @@ impl Clients {
         is_write: bool,
         requests: &[Request],
     ) -> bool {
-        let (commands, bytes) = (cx.options.max_unsettled_commands, cx.options.max_unsettled_bytes);
+        let (commands, bytes) = (cx.options.max_pending_commands, cx.options.max_pending_bytes);
         let full = requests.iter().any(|request| {
-            self.streams.get(request.shard).is_some_and(|stream| stream.is_full(commands, bytes))
+            self.queues.get(request.shard).is_some_and(|queue| queue.is_full(commands, bytes))
         });
         let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
-        let full = full || (bytes >= LONG_BYTES && !self.window.admits(bytes, &self.streams));
+        let full = full || (bytes >= LONG_BYTES && !self.window.admits(bytes, &self.queues));
         if full {
-            self.hold(conn);
+            self.throttle(conn);
         }
         let Some(caller) = self.callers.get_mut(conn) else { return false };
         let has_short_replies = caller.client.expects_short_replies();
         let mut behind_reads = false;
         for shard in requests.iter().map(|request| request.shard).filter(|_| is_write) {
-            if let Some(open) = caller.open.get_mut(&shard).filter(|open| open.holds(Way::Write))
-                && let Some(stream) = self.streams.get_mut(shard)
+            if let Some(open) =
+                caller.open.get_mut(&shard).filter(|open| open.blocks(RequestKind::Write))
+                && let Some(queue) = self.queues.get_mut(shard)
             {
                 let last_seq = &mut self.last_seq;
-                behind_reads |= !has_short_replies || !stream.log_reads(conn, open, last_seq);
+                behind_reads |=
+                    !has_short_replies || !queue.move_reads_to_log(conn, open, last_seq);
             }
         }
         full || behind_reads
     }
 
     /// Throttles a client until a request queue has capacity.
-    pub(crate) fn hold(&mut self, conn: ConnId) {
-        if self.held.is_empty() {
-            self.first_held = conn;
+    pub(crate) fn throttle(&mut self, conn: ConnId) {
+        if self.throttled.is_empty() {
+            self.first_throttled = conn;
         }
-        self.held.insert(conn);
+        self.throttled.insert(conn);
     }
 
     fn send_requests(
@@ -215,16 +218,26 @@ impl Clients {
             return;
         }
         let may_be_logged = spec.reach == Reach::Read && caller.client.expects_short_replies();
-        let place =
-            if combine.is_some() { caller.client.defer_whole() } else { caller.client.defer() };
+        let place = if combine.is_some() {
+            caller.client.defer_with_command()
+        } else {
+            caller.client.defer()
+        };
         let gather = combine
             .map(|combine| Gather::new(place, spec.is_write(), combine, positions_of(&requests)));
-        self.ask_shards(cx, conn, (spec.is_write(), may_be_logged), requests, (place, gather), now);
+        self.submit_to_shards(
+            cx,
+            conn,
+            (spec.is_write(), may_be_logged),
+            requests,
+            (place, gather),
+            now,
+        );
     }
 
     /// Queues one client's requests, and joins the requests for the same shard. The reply goes to
     /// `place`; `gather` combines the replies of several requests.
-    pub(crate) fn ask_shards(
+    pub(crate) fn submit_to_shards(
         &mut self,
         cx: &mut Context,
         conn: ConnId,
@@ -233,7 +246,7 @@ impl Clients {
         (place, gather): (u64, Option<Gather>),
         now: Now,
     ) {
-        let deadline = now.time + cx.options.hold_ms * 1_000;
+        let deadline = now.time + cx.options.request_timeout_ms * 1_000;
         let gather = gather.map(|gather| {
             self.last_gather += 1;
             self.gathers.insert(self.last_gather, gather);
@@ -248,10 +261,15 @@ impl Clients {
             };
             let Some(caller) = self.callers.get_mut(conn) else { return };
             let open = caller.open.get_or_insert(shard, OpenRequests::default);
-            let Some(stream) = self.streams.get_mut(shard) else { continue };
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
             let joined = shards.get(part + 1) == Some(&shard);
-            let ask = Ask { slot, joined, args, reply_to, deadline };
-            stream.ask(open.way_of(is_write, may_be_logged), ask, open, &mut self.last_seq);
+            let submission = Submission { slot, joined, args, reply_to, deadline };
+            queue.submit(
+                open.kind_of(is_write, may_be_logged),
+                submission,
+                open,
+                &mut self.last_seq,
+            );
         }
     }
 }
@@ -259,28 +277,28 @@ impl Clients {
 impl Clients {
     /// Starts a client's commands in order, and returns the first command that cannot take the fast
     /// path. Returns `None` if the client has no more commands or must wait.
-    pub(crate) fn start_straight(
+    pub(crate) fn dispatch_fast_path(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         conn: ConnId,
         now: Now,
     ) -> Option<&'static Spec> {
-        let deadline = now.time + cx.options.hold_ms * 1_000;
+        let deadline = now.time + cx.options.request_timeout_ms * 1_000;
         let (commands_max, bytes_max) =
-            (cx.options.max_unsettled_commands, cx.options.max_unsettled_bytes);
+            (cx.options.max_pending_commands, cx.options.max_pending_bytes);
         let level = cx.level_for_clients();
         let caller = self.callers.get_mut(conn)?;
         loop {
             let news = (&mut self.commands, &mut self.monitors);
             let next = next_command(caller, &cx.options, level, news, now);
             let Some(spec) = next else {
-                if caller.has_news() {
+                if caller.has_pending_output() {
                     self.answered.insert(conn);
                 }
                 return None;
             };
-            if self.pause.is_on() && self.pause.stops(conn, &caller.client, spec) {
+            if self.pause.is_on() && self.pause.delays(conn, &caller.client, spec) {
                 (caller.parked, caller.stalled) = (Some(spec), true);
                 self.answered.insert(conn);
                 return None;
@@ -290,22 +308,27 @@ impl Clients {
                 caller.client.reply(LEAVING);
                 continue;
             }
-            let following = &mut self.access.following;
-            if !following.is_known() && cx.map.is_some() {
-                match following.judge(conn, spec, caller.client.args(), (now.time, deadline)) {
-                    Early::Goes => return Some(spec),
-                    Early::Waits => {
+            let replication = &mut self.access.replication;
+            if !replication.is_known() && cx.map.is_some() {
+                match replication.decide_early(
+                    conn,
+                    spec,
+                    caller.client.args(),
+                    (now.time, deadline),
+                ) {
+                    EarlyDecision::Run => return Some(spec),
+                    EarlyDecision::Wait => {
                         (caller.parked, caller.stalled) = (Some(spec), true);
                         self.answered.insert(conn);
                         return None;
                     }
-                    Early::Refused => {
+                    EarlyDecision::Reject => {
                         caller.client.reply(LOADING);
                         continue;
                     }
                 }
             }
-            let (Some(key), Some(map)) = (lone_key(caller, spec), &cx.map) else {
+            let (Some(key), Some(map)) = (single_key(caller, spec), &cx.map) else {
                 return Some(spec);
             };
             if shards.growth.is_short() && spec.has_flag("denyoom") {
@@ -313,30 +336,30 @@ impl Clients {
             }
             let slot = slot_of(key);
             let bytes = caller.client.args().bytes().len();
-            let must_wait = bytes >= LONG_BYTES && !self.window.admits(bytes, &self.streams);
-            let Some((shard, stream)) =
-                map.owner(slot).and_then(|shard| Some((shard, self.streams.get_mut(shard)?)))
+            let must_wait = bytes >= LONG_BYTES && !self.window.admits(bytes, &self.queues);
+            let Some((shard, queue)) =
+                map.owner(slot).and_then(|shard| Some((shard, self.queues.get_mut(shard)?)))
             else {
                 return Some(spec);
             };
             let open = caller.open.get_or_insert(shard, OpenRequests::default);
-            let full = must_wait || stream.is_full(commands_max, bytes_max);
+            let full = must_wait || queue.is_full(commands_max, bytes_max);
             let has_short_replies = caller.client.expects_short_replies();
-            let way = open.way_of(spec.is_write(), has_short_replies);
-            let may_go = !open.holds(way)
-                || (has_short_replies && stream.log_reads(conn, open, &mut self.last_seq));
+            let kind = open.kind_of(spec.is_write(), has_short_replies);
+            let may_go = !open.blocks(kind)
+                || (has_short_replies && queue.move_reads_to_log(conn, open, &mut self.last_seq));
             if full || !may_go {
                 (caller.parked, caller.stalled) = (Some(spec), true);
                 self.answered.insert(conn);
                 if full {
-                    self.hold(conn);
+                    self.throttle(conn);
                 }
                 return None;
             }
             let args = caller.client.take_args(cx.pool.command());
             let reply_to = ReplyTo::Client { conn, place: caller.client.defer() };
-            let ask = Ask { slot: slot.0, joined: false, args, reply_to, deadline };
-            stream.ask(way, ask, open, &mut self.last_seq);
+            let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
+            queue.submit(kind, submission, open, &mut self.last_seq);
         }
     }
 }
@@ -356,7 +379,7 @@ fn next_command(
         return None;
     }
     if caller.parked.is_some() {
-        caller.stalled = caller.client.waits_alone();
+        caller.stalled = caller.client.is_pipeline_paused();
         return if caller.stalled { None } else { caller.parked.take() };
     }
     if caller.client.unread() == 0 {
@@ -367,7 +390,7 @@ fn next_command(
             commands.count(spec);
             // Monitors see `EXEC` later, together with the transaction's commands.
             if monitors.has_any() && spec.name != "exec" {
-                monitors.tell(&caller.client, spec, caller.client.args(), now);
+                monitors.record(&caller.client, spec, caller.client.args(), now);
             }
             Some(spec)
         }
@@ -380,9 +403,9 @@ fn next_command(
 }
 
 /// Returns the key of a single-key command that is forwarded to its shard, not redirected.
-fn lone_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
-    let is_straight = matches!(spec.reach, Reach::Read | Reach::Write)
+fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
+    let is_fast_path = matches!(spec.reach, Reach::Read | Reach::Write)
         && spec.has_one_key()
-        && caller.client.face() == Face::Plain;
-    if is_straight { caller.client.args().get(1) } else { None }
+        && caller.client.port_kind() == PortKind::Plain;
+    if is_fast_path { caller.client.args().get(1) } else { None }
 }

@@ -16,7 +16,7 @@ pub(crate) struct Gather {
     pub(crate) place: u64,
     /// Whether the command writes.
     write: bool,
-    whole: Whole,
+    whole: GatherKind,
     parts: Vec<Part>,
     missing: usize,
     /// Bytes of the replies so far.
@@ -27,7 +27,7 @@ pub(crate) struct Gather {
 
 /// The kind of request that the parts belong to.
 #[derive(Debug)]
-enum Whole {
+enum GatherKind {
     /// One command.
     Command(Combine),
     /// All commands of a transaction, in their order.
@@ -37,7 +37,7 @@ enum Whole {
         members: Vec<Member>,
     },
     /// A batch of pipelined commands, each with its own reply.
-    Row(Vec<Member>),
+    Batch(Vec<Member>),
 }
 
 /// A command of a transaction.
@@ -60,7 +60,7 @@ impl Gather {
     /// Starts gathering one command. `positions` lists, for each part, the positions of its keys in
     /// the whole command (empty if the order of keys does not matter).
     pub(crate) fn new(place: u64, write: bool, combine: Combine, positions: Vec<Vec<u32>>) -> Self {
-        Self::of(place, write, Whole::Command(combine), positions)
+        Self::of(place, write, GatherKind::Command(combine), positions)
     }
 
     /// Like `new`, for the commands of a transaction.
@@ -70,20 +70,20 @@ impl Gather {
         (is_watched, members): (bool, Vec<Member>),
         positions: Vec<Vec<u32>>,
     ) -> Self {
-        Self::of(place, write, Whole::Transaction { is_watched, members }, positions)
+        Self::of(place, write, GatherKind::Transaction { is_watched, members }, positions)
     }
 
     /// Like `new`, for a batch of commands with one reply each.
-    pub(crate) fn of_row(
+    pub(crate) fn of_batch(
         place: u64,
         write: bool,
         members: Vec<Member>,
         positions: Vec<Vec<u32>>,
     ) -> Self {
-        Self::of(place, write, Whole::Row(members), positions)
+        Self::of(place, write, GatherKind::Batch(members), positions)
     }
 
-    fn of(place: u64, write: bool, whole: Whole, positions: Vec<Vec<u32>>) -> Self {
+    fn of(place: u64, write: bool, whole: GatherKind, positions: Vec<Vec<u32>>) -> Self {
         let missing = positions.len();
         let part = |positions| Part { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
@@ -92,29 +92,31 @@ impl Gather {
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
     /// request.
-    pub(crate) fn cut_only_request(&mut self, count: usize, combine: Combine) {
-        if let Whole::Transaction { members, .. } | Whole::Row(members) = &mut self.whole {
+    pub(crate) fn split_only_request(&mut self, count: usize, combine: Combine) {
+        if let GatherKind::Transaction { members, .. } | GatherKind::Batch(members) =
+            &mut self.whole
+        {
             let asked = members.iter_mut().find(|it| matches!(it, Member::Parts(1.., _)));
             *asked.expect("one command owns the request") = Member::Parts(count, Some(combine));
         }
         self.parts.resize_with(count, || Part { reply: None, positions: Vec::new() });
-        self.begin_anew();
+        self.reset();
     }
 
     /// Discards all replies before a retry.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.parts.iter_mut().for_each(|part| part.reply = None);
         (self.missing, self.bytes) = (self.parts.len(), 0);
     }
 
     /// Whether the first part is a check that decides if the other parts run.
-    pub(crate) fn begins_with_answer(&self) -> bool {
-        matches!(self.whole, Whole::Transaction { is_watched: true, .. })
+    pub(crate) fn begins_with_check(&self) -> bool {
+        matches!(self.whole, GatherKind::Transaction { is_watched: true, .. })
     }
 
     /// Removes that leading check, if present.
-    pub(crate) fn forget_first_answer(&mut self) {
-        if let Whole::Transaction { is_watched, .. } = &mut self.whole
+    pub(crate) fn remove_leading_check(&mut self) {
+        if let GatherKind::Transaction { is_watched, .. } = &mut self.whole
             && std::mem::take(is_watched)
         {
             self.parts.remove(0);
@@ -146,7 +148,8 @@ impl Gather {
 
     /// Whether a read's replies exceed the reply limit. Replies to writes are short.
     fn is_too_long(&self) -> bool {
-        let commands = if let Whole::Row(members) = &self.whole { members.len().min(4) } else { 1 };
+        let commands =
+            if let GatherKind::Batch(members) = &self.whole { members.len().min(4) } else { 1 };
         !self.write && self.bytes > commands * MAX_REPLY_BYTES
     }
 
@@ -160,7 +163,7 @@ impl Gather {
     pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
         let mut answers = Vec::new();
         match &self.whole {
-            Whole::Row(members) if !self.is_too_long() => {
+            GatherKind::Batch(members) if !self.is_too_long() => {
                 answer_each(members, &self.answered(), |member| answers.push(member));
             }
             _ => {
@@ -186,16 +189,16 @@ impl Gather {
         }
         // After a retryable error the client would apply the successful parts twice.
         if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
-            out.extend_from_slice(TORN);
+            out.extend_from_slice(PARTLY_APPLIED);
             return;
         }
         let parts = self.answered();
         match &self.whole {
-            Whole::Row(members) => {
+            GatherKind::Batch(members) => {
                 answer_each(members, &parts, |member| out.extend_from_slice(&member));
             }
-            Whole::Command(combine) => combine.replies(&parts, out),
-            Whole::Transaction { is_watched, members } => {
+            GatherKind::Command(combine) => combine.replies(&parts, out),
+            GatherKind::Transaction { is_watched, members } => {
                 answer_members(*is_watched, members, &parts, out);
             }
         }
@@ -243,7 +246,7 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
 }
 
 /// The reply of a write over several shards of which only some have applied their part.
-const TORN: &[u8] = b"-UNCERTAIN only a part of the command was applied, because a \
+const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, because a \
     shard was unreachable\r\n";
 
 #[cfg(test)]
@@ -263,10 +266,10 @@ mod tests {
     fn a_write_that_half_the_shards_applied_is_not_retried() {
         let down: &[u8] = b"-CLUSTERDOWN shard 2\r\n";
         assert_eq!(combined(true, [b":1\r\n", b":2\r\n"]), b":3\r\n");
-        assert_eq!(combined(true, [b":1\r\n", down]), TORN);
+        assert_eq!(combined(true, [b":1\r\n", down]), PARTLY_APPLIED);
         assert_eq!(combined(true, [down, down]), down);
         let loading: &[u8] = b"-LOADING shard 1\r\n";
-        assert_eq!(combined(true, [b":1\r\n", loading]), TORN);
+        assert_eq!(combined(true, [b":1\r\n", loading]), PARTLY_APPLIED);
         assert_eq!(combined(true, [loading, loading]), loading);
         assert_eq!(combined(false, [b":1\r\n", down]), down);
     }

@@ -16,9 +16,9 @@ use crate::event::ConnId;
 /// A request of at least this many bytes is long.
 const LONG_BYTES: usize = 256 << 10;
 /// The memory budget for long requests that are not in a request queue yet, bytes.
-const ROOM_BYTES: usize = 64 << 20;
+const BUDGET_BYTES: usize = 64 << 20;
 /// The most paused clients that may be resumed at the same time.
-const READ_ON_MAX: usize = 4;
+const RESUMED_MAX: usize = 4;
 
 /// The clients with long requests.
 #[derive(Debug, Default)]
@@ -28,11 +28,11 @@ pub(crate) struct LongRequests {
     /// The number of clients with a long request that are not paused.
     reading: usize,
     /// The number of resumed clients among `reading`; the node reads their requests to the end.
-    reading_on: usize,
+    resumed: usize,
     /// The paused clients, oldest first. May include closed connections.
-    stopped: VecDeque<ConnId>,
+    paused: VecDeque<ConnId>,
     /// Whether a client may have begun a long request since the last accounting.
-    has_news: bool,
+    needs_accounting: bool,
 }
 
 /// One client's long request.
@@ -41,24 +41,24 @@ pub(crate) struct LongRequest {
     /// Bytes received; 0 if the client has no long request.
     bytes: usize,
     /// Whether the node reads from the client.
-    turn: Turn,
+    state: ReadState,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Turn {
+enum ReadState {
     /// The node reads from the client.
     #[default]
-    Reads,
+    Reading,
     /// The client is paused.
-    Stopped,
+    Paused,
     /// The client was resumed, and the node reads until the request is complete.
-    ReadsOn,
+    Resumed,
 }
 
 impl LongRequest {
     /// Whether the client is paused.
-    pub(crate) fn is_stopped(self) -> bool {
-        self.turn == Turn::Stopped
+    pub(crate) fn is_paused(self) -> bool {
+        self.state == ReadState::Paused
     }
 }
 
@@ -66,18 +66,18 @@ impl LongRequests {
     /// Records that a client has `unread` undecoded bytes after a receive.
     #[inline]
     pub(crate) fn note(&mut self, unread: usize) {
-        self.has_news |= unread >= LONG_BYTES;
+        self.needs_accounting |= unread >= LONG_BYTES;
     }
 
     /// Whether any client may have a long request. Usually none has, and accounting is skipped.
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
-        self.has_news || self.bytes > 0
+        self.needs_accounting || self.bytes > 0
     }
 
     /// Records that all clients with new bytes are accounted for.
-    pub(crate) fn forget_news(&mut self) {
-        self.has_news = false;
+    pub(crate) fn mark_accounted(&mut self) {
+        self.needs_accounting = false;
     }
 
     /// Sets the size of a client's long request; 0 means none.
@@ -86,50 +86,50 @@ impl LongRequests {
         match (request.bytes, bytes) {
             (0, 1..) => self.reading += 1,
             (1.., 0) => {
-                self.leave(request.turn);
-                request.turn = Turn::Reads;
+                self.remove_reader(request.state);
+                request.state = ReadState::Reading;
             }
             _ => {}
         }
         request.bytes = bytes;
     }
 
-    /// Removes a client in state `turn` from the counts of reading clients.
-    fn leave(&mut self, turn: Turn) {
-        self.reading -= usize::from(turn != Turn::Stopped);
-        self.reading_on -= usize::from(turn == Turn::ReadsOn);
+    /// Removes a client in state `state` from the counts of reading clients.
+    fn remove_reader(&mut self, state: ReadState) {
+        self.reading -= usize::from(state != ReadState::Paused);
+        self.resumed -= usize::from(state == ReadState::Resumed);
     }
 
     /// Pauses a client if the budget is exceeded. Returns true if the client was paused.
-    fn stop(&mut self, conn: ConnId, request: &mut LongRequest) -> bool {
-        let stops = request.bytes > 0
-            && request.turn == Turn::Reads
-            && self.bytes > ROOM_BYTES
+    fn pause_if_over_budget(&mut self, conn: ConnId, request: &mut LongRequest) -> bool {
+        let must_pause = request.bytes > 0
+            && request.state == ReadState::Reading
+            && self.bytes > BUDGET_BYTES
             && self.reading > 1;
-        if stops {
-            self.leave(request.turn);
-            request.turn = Turn::Stopped;
-            self.stopped.push_back(conn);
+        if must_pause {
+            self.remove_reader(request.state);
+            request.state = ReadState::Paused;
+            self.paused.push_back(conn);
         }
-        stops
+        must_pause
     }
 
     /// The next client that may resume.
     fn next(&mut self) -> Option<ConnId> {
-        let has_room = self.bytes <= ROOM_BYTES && self.reading_on < READ_ON_MAX;
-        if has_room || self.reading == 0 { self.stopped.pop_front() } else { None }
+        let has_budget = self.bytes <= BUDGET_BYTES && self.resumed < RESUMED_MAX;
+        if has_budget || self.reading == 0 { self.paused.pop_front() } else { None }
     }
 
-    fn read_on(&mut self, request: &mut LongRequest) {
-        request.turn = Turn::ReadsOn;
+    fn resume(&mut self, request: &mut LongRequest) {
+        request.state = ReadState::Resumed;
         self.reading += 1;
-        self.reading_on += 1;
+        self.resumed += 1;
     }
 }
 
 impl Clients {
     /// Accounts for a change in a client's buffered requests; may pause or resume clients.
-    pub(crate) fn weigh_requests(&mut self, conn: ConnId) {
+    pub(crate) fn account_long_request(&mut self, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let waiting = caller.waiting_bytes();
         let bytes = if waiting >= LONG_BYTES { waiting } else { 0 };
@@ -137,24 +137,24 @@ impl Clients {
             return;
         }
         self.long_requests.count(&mut caller.long_request, bytes);
-        if self.long_requests.stop(conn, &mut caller.long_request) {
+        if self.long_requests.pause_if_over_budget(conn, &mut caller.long_request) {
             self.answered.insert(conn);
         }
-        self.let_read_on();
+        self.resume_paused();
     }
 
     /// Releases the budget of a client that has disconnected.
-    pub(crate) fn forget_requests(&mut self, caller: &mut Caller) {
+    pub(crate) fn release_long_request(&mut self, caller: &mut Caller) {
         self.long_requests.count(&mut caller.long_request, 0);
-        self.let_read_on();
+        self.resume_paused();
     }
 
-    fn let_read_on(&mut self) {
+    fn resume_paused(&mut self) {
         while let Some(next) = self.long_requests.next() {
             if let Some(caller) = self.callers.get_mut(next)
-                && caller.long_request.is_stopped()
+                && caller.long_request.is_paused()
             {
-                self.long_requests.read_on(&mut caller.long_request);
+                self.long_requests.resume(&mut caller.long_request);
                 self.answered.insert(next);
             }
         }
@@ -166,7 +166,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::event::{Event, Face, Output};
+    use crate::event::{Event, Output, PortKind};
     use crate::single_node::Host;
 
     const VALUE: usize = 8 << 20;
@@ -188,7 +188,7 @@ mod tests {
         for number in 10..10 + CLIENTS {
             let conn = ConnId(number);
             let (remote, local) = ("127.0.0.1:5".to_owned(), "127.0.0.1:7001".to_owned());
-            host.tell(Event::Accepted { conn, face: Face::Plain, remote, local });
+            host.tell(Event::Accepted { conn, port_kind: PortKind::Plain, remote, local });
             host.tell(Event::Received { conn, bytes: head.as_bytes() });
             senders.push(Sender { conn, left: VALUE + 2, paused: false });
         }
@@ -223,10 +223,10 @@ mod tests {
             }
         }
         assert!(senders.iter().all(|sender| sender.left == 0), "every client finishes sending");
-        assert!(most <= 2 * ROOM_BYTES, "{most}");
+        assert!(most <= 2 * BUDGET_BYTES, "{most}");
         host.wait(1_000_000);
         assert_eq!(host.sent.len(), CLIENTS as usize, "every client is answered");
         let requests = &host.node.clients.long_requests;
-        assert_eq!((requests.bytes, requests.reading, requests.reading_on), (0, 0, 0));
+        assert_eq!((requests.bytes, requests.reading, requests.resumed), (0, 0, 0));
     }
 }

@@ -8,12 +8,12 @@ pub(crate) mod answers;
 pub(crate) mod blocking;
 pub(crate) mod callers;
 pub(crate) mod command_counts;
+pub(crate) mod cross_shard;
 pub(crate) mod dispatch;
 pub(crate) mod gather;
 pub(crate) mod long_requests;
 pub(crate) mod monitors;
-pub(crate) mod orders;
-pub(crate) mod over_shards;
+pub(crate) mod node_actions;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod pubsub;
@@ -34,20 +34,20 @@ use flotilla_shard::{META, NodeId, ShardId};
 use crate::Process;
 use crate::clients::access::Access;
 use crate::clients::activity::Activity;
-use crate::clients::blocking::Sleepers;
+use crate::clients::blocking::BlockedClients;
 use crate::clients::callers::{Caller, Callers};
 use crate::clients::command_counts::CommandCounts;
 use crate::clients::connection::{Client, Connected, Settings};
+use crate::clients::cross_shard::Transactions;
 use crate::clients::gather::Gather;
 use crate::clients::long_requests::LongRequests;
 use crate::clients::monitors::Monitors;
-use crate::clients::orders::Order;
-use crate::clients::over_shards::Transactions;
+use crate::clients::node_actions::NodeAction;
 use crate::clients::pause::Pause;
 use crate::clients::pubsub::Channels;
 use crate::clients::ready_queue::ReadyQueue;
-use crate::clients::requests::stream::Stream;
-use crate::clients::requests::streams::Streams;
+use crate::clients::requests::queue::RequestQueue;
+use crate::clients::requests::queues::RequestQueues;
 use crate::clients::requests::window::Window;
 use crate::clients::scripts::Scripts;
 use crate::clients::timing::Timing;
@@ -66,21 +66,21 @@ pub(crate) struct Clients {
     pub(crate) answered: ReadyQueue,
     pub(crate) long_requests: LongRequests,
     /// The throttled clients, which wait for capacity in a request queue.
-    pub(crate) held: BTreeSet<ConnId>,
+    pub(crate) throttled: BTreeSet<ConnId>,
     /// The client that was throttled first, and so resumes first.
-    pub(crate) first_held: ConnId,
+    pub(crate) first_throttled: ConnId,
     /// The client that was last checked for unused memory, and the time of that check.
-    pub(crate) rested: ConnId,
-    pub(crate) rested_at: Time,
+    pub(crate) last_trimmed: ConnId,
+    pub(crate) trimmed_at: Time,
 
-    pub(crate) streams: Streams,
+    pub(crate) queues: RequestQueues,
     /// The number of the last request that went into a log, or of a transaction.
     pub(crate) last_seq: u64,
     pub(crate) window: Window,
     pub(crate) gathers: BTreeMap<u64, Gather>,
     pub(crate) last_gather: u64,
     pub(crate) transactions: Transactions,
-    pub(crate) sleepers: Sleepers,
+    pub(crate) blocked: BlockedClients,
     pub(crate) channels: Channels,
     pub(crate) scripts: Scripts,
     pub(crate) monitors: Monitors,
@@ -109,17 +109,17 @@ impl Clients {
             ready: ReadyQueue::default(),
             answered: ReadyQueue::default(),
             long_requests: LongRequests::default(),
-            held: BTreeSet::new(),
-            first_held: ConnId(0),
-            rested: ConnId(0),
-            rested_at: now,
-            streams: Streams::default(),
+            throttled: BTreeSet::new(),
+            first_throttled: ConnId(0),
+            last_trimmed: ConnId(0),
+            trimmed_at: now,
+            queues: RequestQueues::default(),
             last_seq: 0,
             window: Window::default(),
             gathers: BTreeMap::new(),
             last_gather: 0,
             transactions: Transactions::default(),
-            sleepers: Sleepers::default(),
+            blocked: BlockedClients::default(),
             channels: Channels::default(),
             scripts: Scripts::default(),
             monitors: Monitors::default(),
@@ -137,9 +137,9 @@ impl Clients {
     }
 
     /// Creates a request queue for each shard, once the shards are known.
-    pub(crate) fn open_streams(&mut self, cx: &Context) {
-        let stream = |shard: &ShardId| (*shard, Stream::new(cx.options.max_chunk_bytes));
-        self.streams = [META].iter().chain(&cx.data_shards).map(stream).collect();
+    pub(crate) fn open_queues(&mut self, cx: &Context) {
+        let queue = |shard: &ShardId| (*shard, RequestQueue::new(cx.options.max_batch_bytes));
+        self.queues = [META].iter().chain(&cx.data_shards).map(queue).collect();
     }
 
     /// Registers a new client connection.
@@ -163,35 +163,35 @@ impl Clients {
     /// Releases the state of a client whose connection has closed.
     pub(crate) fn on_closed(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if let Some(mut caller) = self.callers.remove(conn) {
-            if let Some(number) = caller.sleeps {
-                self.forget_sleeper(cx, shards, number);
+            if let Some(number) = caller.blocked_id {
+                self.remove_blocked(cx, shards, number);
             }
-            self.held.remove(&conn);
-            self.forget_requests(&mut caller);
+            self.throttled.remove(&conn);
+            self.release_long_request(&mut caller);
             self.forget_watches(cx, &mut caller);
-            self.stop_listening(conn, &caller.listened);
+            self.remove_subscriptions(conn, &caller.subscriptions);
             self.monitors.remove(conn);
         }
     }
 
     /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
-        for stream in self.streams.values_mut() {
-            if stream.target().is_some_and(|(_, target)| target == node) {
-                stream.set_target(None, now);
+        for queue in self.queues.values_mut() {
+            if queue.target().is_some_and(|(_, target)| target == node) {
+                queue.set_target(None, now);
             }
         }
-        self.sleepers.forget_bells_at(node);
+        self.blocked.forget_wakeups_at(node);
     }
 
     /// Whether a client waits for a reply, or a transaction of this node has yet to end.
-    pub(crate) fn owes_answers(&self) -> bool {
+    pub(crate) fn has_pending_requests(&self) -> bool {
         self.callers.iter().any(|caller| self.waits(caller)) || self.transactions.lowest().is_some()
     }
 
     /// Whether a client waits for a reply. A client that is blocked on a key does not count.
     fn waits(&self, caller: &Caller) -> bool {
-        let is_blocked = caller.sleeps.is_some_and(|number| self.sleepers.is_asleep(number));
+        let is_blocked = caller.blocked_id.is_some_and(|number| self.blocked.is_waiting(number));
         (caller.client.pending() > 0 && !is_blocked) || caller.stalled || caller.parked.is_some()
     }
 
@@ -199,33 +199,34 @@ impl Clients {
     /// key, or are subscribers, once they have their replies. Their clients try another node.
     #[cold]
     pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
-        let is_over = |caller: &&Caller| match caller.sleeps {
-            Some(number) => self.sleepers.is_asleep(number),
+        let should_close = |caller: &&Caller| match caller.blocked_id {
+            Some(number) => self.blocked.is_waiting(number),
             None => {
-                (caller.is_refused || caller.listened.names().next().is_some())
+                (caller.is_refused || caller.subscriptions.names().next().is_some())
                     && !self.waits(caller)
             }
         };
-        let conns = self.callers.iter().filter(is_over).map(|it| ConnId(it.client.id())).collect();
-        self.carry_out(cx, shards, Order::Close(conns));
+        let conns =
+            self.callers.iter().filter(should_close).map(|it| ConnId(it.client.id())).collect();
+        self.run_action(cx, shards, NodeAction::Close(conns));
     }
 
     /// Lets the throttled clients try again.
-    pub(crate) fn release_held(&mut self) {
-        for conn in std::mem::take(&mut self.held) {
+    pub(crate) fn release_throttled(&mut self) {
+        for conn in std::mem::take(&mut self.throttled) {
             self.ready.insert(conn);
         }
     }
 
     /// Emits the clients' replies and closes finished connections.
     pub(crate) fn flush(&mut self, cx: &mut Context) {
-        let most = cx.options.max_unread_bytes;
-        self.tell_monitors();
+        let unread_max = cx.options.max_unread_bytes;
+        self.flush_monitors();
         while let Some(conn) = self.answered.next(ConnId(0)) {
             let Some(caller) = self.callers.get_mut(conn) else { continue };
-            let speaks = caller.client.has_output();
-            let mut bytes = if speaks { cx.pool.short() } else { Vec::new() };
-            let close = caller.client.take_output(&mut bytes) || caller.is_over();
+            let must_send = caller.client.has_output();
+            let mut bytes = if must_send { cx.pool.short() } else { Vec::new() };
+            let close = caller.client.take_output(&mut bytes) || caller.should_close();
             if caller.client.has_denials() {
                 self.log_denials(conn, cx.last_now);
             }
@@ -233,14 +234,14 @@ impl Clients {
             if caller.client.has_errors() {
                 self.commands.add_errors(caller.client.take_errors());
             }
-            let waits = caller.long_request.is_stopped()
-                || (caller.stalled && caller.client.unread() >= most);
+            let waits = caller.long_request.is_paused()
+                || (caller.stalled && caller.client.unread() >= unread_max);
             if waits != caller.paused {
                 caller.paused = waits;
                 let output = if waits { Output::Pause { conn } } else { Output::Resume { conn } };
                 cx.outputs.push(output);
             }
-            if speaks {
+            if must_send {
                 if caller.stalled {
                     // The client's reply buffer was full and has capacity again.
                     self.ready.insert(conn);
@@ -250,9 +251,9 @@ impl Clients {
             }
             if close {
                 if let Some(mut caller) = self.callers.remove(conn) {
-                    self.forget_requests(&mut caller);
+                    self.release_long_request(&mut caller);
                     self.forget_watches(cx, &mut caller);
-                    self.stop_listening(conn, &caller.listened);
+                    self.remove_subscriptions(conn, &caller.subscriptions);
                     self.monitors.remove(conn);
                 }
                 cx.outputs.push(Output::Close { conn });

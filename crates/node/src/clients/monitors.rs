@@ -11,7 +11,7 @@ use flotilla_kv::command::Spec;
 
 use crate::clients::Clients;
 use crate::clients::connection::Client;
-use crate::clients::timing::secrets_left_out;
+use crate::clients::timing::redacted_args;
 use crate::event::{ConnId, Now};
 
 /// Longer arguments are truncated to this many bytes.
@@ -41,14 +41,14 @@ impl Monitors {
 
     /// Records the start of a command. As in Redis, admin commands are not shown.
     #[cold]
-    pub(crate) fn tell(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
+    pub(crate) fn record(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
         if spec.has_flag("admin") {
             return;
         }
         let (seconds, micros) = (now.wall_ms / 1_000, now.wall_ms % 1_000 * 1_000);
         let (database, remote) = (args.database(), client.remote());
-        write!(self.lines, "+{seconds}.{micros:06} [{database} {remote}]").expect(NEVER_FULL);
-        for word in secrets_left_out(args) {
+        write!(self.lines, "+{seconds}.{micros:06} [{database} {remote}]").expect(INFALLIBLE_WRITE);
+        for word in redacted_args(args) {
             self.lines.push(' ');
             quote(word, &mut self.lines);
         }
@@ -56,7 +56,7 @@ impl Monitors {
     }
 }
 
-const NEVER_FULL: &str = "writing to a String cannot fail";
+const INFALLIBLE_WRITE: &str = "writing to a String cannot fail";
 
 /// Quotes an argument as Redis does.
 fn quote(word: &[u8], out: &mut String) {
@@ -70,11 +70,11 @@ fn quote(word: &[u8], out: &mut String) {
             7 => out.push_str("\\a"),
             8 => out.push_str("\\b"),
             b' '..=b'~' => out.push(*byte as char),
-            _ => write!(out, "\\x{byte:02x}").expect(NEVER_FULL),
+            _ => write!(out, "\\x{byte:02x}").expect(INFALLIBLE_WRITE),
         }
     }
     if word.len() > SHOWN_MAX {
-        write!(out, "... ({} more bytes)", word.len() - SHOWN_MAX).expect(NEVER_FULL);
+        write!(out, "... ({} more bytes)", word.len() - SHOWN_MAX).expect(INFALLIBLE_WRITE);
     }
     out.push('"');
 }
@@ -93,7 +93,7 @@ impl Clients {
     }
 
     /// Sends this turn's lines to the monitors.
-    pub(crate) fn tell_monitors(&mut self) {
+    pub(crate) fn flush_monitors(&mut self) {
         if self.monitors.lines.is_empty() {
             return;
         }
@@ -119,39 +119,46 @@ mod tests {
     const MONITOR: ConnId = ConnId(2);
 
     /// Sends these commands and returns the monitor's lines, without time and address.
-    fn told(host: &mut Host, lines: &str) -> Vec<String> {
+    fn monitor_lines(host: &mut Host, lines: &str) -> Vec<String> {
         host.take_answer_of(MONITOR);
         host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
         // A command may wait until the shards have learned the previous one's outcome.
         host.wait(100_000);
-        let told = host.take_answer_of(MONITOR);
+        let monitor_lines = host.take_answer_of(MONITOR);
         let words = |line: &str| {
             let (time, line) = line.strip_prefix("+17000000")?.split_once(" [")?;
             let (client, words) = line.split_once("] ")?;
             assert!(time.len() == 9 && time.ends_with("000"), "milliseconds of {time}");
             Some(format!("{} {words}", client.strip_suffix(" 127.0.0.1:5")?))
         };
-        told.lines().map(|line| words(line).expect("time and address come first")).collect()
+        monitor_lines
+            .lines()
+            .map(|line| words(line).expect("time and address come first"))
+            .collect()
     }
 
     /// The lines of Redis 7.0 for the same commands.
     #[test]
-    fn a_monitor_is_told_what_others_begin() {
+    fn a_monitor_receives_the_commands_of_other_clients() {
         for shards in [1, 3] {
             let mut host = Host::with_shards(shards, None, BTreeMap::new());
             host.ask_as(MONITOR, "MONITOR");
             assert_eq!(host.take_answer_of(MONITOR), "+OK\r\n");
             let odd = r#"SET a "b\x00\xffz\"\n\t""#;
-            assert_eq!(told(&mut host, odd), [r#"0 "SET" "a" "b\x00\xffz\"\n\t""#]);
-            let secret = told(&mut host, "AUTH foo\nHELLO 2 AUTH default pw");
+            assert_eq!(monitor_lines(&mut host, odd), [r#"0 "SET" "a" "b\x00\xffz\"\n\t""#]);
+            let secret = monitor_lines(&mut host, "AUTH foo\nHELLO 2 AUTH default pw");
             let redacted = r#""(redacted)""#;
             let hello = format!(r#"0 "HELLO" "2" "AUTH" {redacted} {redacted}"#);
             assert_eq!(secret, [format!(r#"0 "AUTH" {redacted}"#), hello]);
-            let transaction = told(&mut host, "MULTI\nSET a 1\nGET b\nEXEC");
+            let transaction = monitor_lines(&mut host, "MULTI\nSET a 1\nGET b\nEXEC");
             let expected = [r#"0 "MULTI""#, r#"0 "SET" "a" "1""#, r#"0 "GET" "b""#, r#"0 "EXEC""#];
             assert_eq!(transaction, expected);
-            assert_eq!(told(&mut host, "CONFIG GET port\nCLIENT LIST\nNOSUCH a\nGET"), [""; 0]);
-            let many = told(&mut host, "MSET a 1 b 2 c 3\nDEL a b c\nSCAN 0\nSELECT 3\nGET q");
+            assert_eq!(
+                monitor_lines(&mut host, "CONFIG GET port\nCLIENT LIST\nNOSUCH a\nGET"),
+                [""; 0]
+            );
+            let many =
+                monitor_lines(&mut host, "MSET a 1 b 2 c 3\nDEL a b c\nSCAN 0\nSELECT 3\nGET q");
             let expected = [
                 r#"0 "MSET" "a" "1" "b" "2" "c" "3""#,
                 r#"0 "DEL" "a" "b" "c""#,
@@ -162,7 +169,7 @@ mod tests {
             assert_eq!(many, expected);
             host.ask_as(MONITOR, "RESET");
             assert!(host.take_answer_of(MONITOR).ends_with("+RESET\r\n"));
-            assert_eq!(told(&mut host, "GET a"), [""; 0]);
+            assert_eq!(monitor_lines(&mut host, "GET a"), [""; 0]);
             assert!(!host.node.clients.monitors.has_any());
         }
     }

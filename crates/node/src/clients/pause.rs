@@ -52,16 +52,16 @@ impl Pause {
     }
 
     /// Whether a client's command must wait. If so, records the client.
-    pub(crate) fn stops(&mut self, conn: ConnId, client: &Client, spec: &Spec) -> bool {
-        let stops = match self.paused {
+    pub(crate) fn delays(&mut self, conn: ConnId, client: &Client, spec: &Spec) -> bool {
+        let delays = match self.paused {
             Paused::Writes => may_write(client, spec),
             Paused::Data => may_write(client, spec) || spec.has_keys() || spec.name == "exec",
             Paused::All => spec.name != "client|unpause",
         };
-        if stops {
+        if delays {
             self.waiting.insert(conn);
         }
-        stops
+        delays
     }
 }
 

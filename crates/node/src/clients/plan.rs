@@ -17,7 +17,7 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::connection::Client;
 use crate::clients::requests::forward::NOT_SERVED;
 use crate::context::Context;
-use crate::event::Face;
+use crate::event::PortKind;
 use crate::shards::Shards;
 
 /// One request to one shard.
@@ -28,7 +28,7 @@ pub(crate) struct Request {
     args: ArgsBuf,
     pub(crate) positions: Vec<u32>,
     /// Whether the command also has keys in other shards and cannot be split.
-    pub(crate) is_spread: bool,
+    pub(crate) spans_shards: bool,
 }
 
 /// The requests of one command.
@@ -37,7 +37,7 @@ pub(crate) type Requests = SmallVec<[Request; 1]>;
 impl Request {
     /// A request for an unsplit command.
     pub(crate) fn whole(shard: ShardId, slot: u16, args: ArgsBuf) -> Self {
-        Self { shard, slot, args, positions: Vec::new(), is_spread: false }
+        Self { shard, slot, args, positions: Vec::new(), spans_shards: false }
     }
 
     /// The command.
@@ -94,32 +94,34 @@ impl<'a> Planner<'a> {
         client: &Client,
         spec: &'static Spec,
         args: Args<'_>,
-        spare: &mut BufferPool,
+        pool: &mut BufferPool,
     ) -> Plan {
-        let face = client.face();
+        let port_kind = client.port_kind();
         let Some(map) = &self.cx.map else {
             return Plan::Reply(NOT_FOUNDED.to_vec());
         };
         match spec.reach {
             Reach::Node => Plan::Reply(Vec::new()),
-            Reach::EveryShardRead(combine) => self.plan_every_shard(args, face, combine),
+            Reach::EveryShardRead(combine) => self.plan_every_shard(args, port_kind, combine),
             // Leaders change without notice to clients, so send to every shard: flushing a shard
             // twice is harmless, but missing one is not.
-            Reach::EveryShardWrite(combine) => self.plan_every_shard(args, Face::Plain, combine),
-            Reach::Scan => self.plan_scan(args, face, map),
+            Reach::EveryShardWrite(combine) => {
+                self.plan_every_shard(args, PortKind::Plain, combine)
+            }
+            Reach::Scan => self.plan_scan(args, port_kind, map),
             Reach::MetaRead | Reach::MetaWrite => {
-                let request = Request::whole(META, WHOLE_SHARD, spare.copy(args));
+                let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(smallvec![request], None)
             }
-            Reach::Read | Reach::Write => self.plan_keyed(spec, client, args, map, spare),
+            Reach::Read | Reach::Write => self.plan_keyed(spec, client, args, map, pool),
         }
     }
 
     /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
-    fn plan_every_shard(self, args: Args<'_>, face: Face, combine: Combine) -> Plan {
-        let shards = match face {
-            Face::Plain => self.cx.data_shards.clone(),
-            Face::Cluster => self.shards.shards_led_here(),
+    fn plan_every_shard(self, args: Args<'_>, port_kind: PortKind, combine: Combine) -> Plan {
+        let shards = match port_kind {
+            PortKind::Plain => self.cx.data_shards.clone(),
+            PortKind::Cluster => self.shards.shards_led_here(),
         };
         let copy = || ArgsBuf::from(args);
         let requests = shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, copy()));
@@ -128,17 +130,17 @@ impl<'a> Planner<'a> {
 
     /// Plans the next `SCAN` page for a client of the plain port.
     pub(crate) fn plan_next_page(self, args: Args<'_>) -> Option<Plan> {
-        Some(self.plan_scan(args, Face::Plain, self.cx.map.as_ref()?))
+        Some(self.plan_scan(args, PortKind::Plain, self.cx.map.as_ref()?))
     }
 
     /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
-    fn plan_scan(self, args: Args<'_>, face: Face, map: &SlotMap) -> Plan {
+    fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
         let cursor = args.get(1).and_then(parse_cursor);
         let from = cursor.and_then(cursor_slot).unwrap_or(Slot(0));
         let led = self.shards.shards_led_here();
         let owner = |slot: u16| {
             let shard = map.owner(Slot(slot))?;
-            (face == Face::Plain || led.contains(&shard)).then_some((Slot(slot), shard))
+            (port_kind == PortKind::Plain || led.contains(&shard)).then_some((Slot(slot), shard))
         };
         let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
             return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
@@ -161,9 +163,9 @@ impl<'a> Planner<'a> {
         client: &Client,
         args: Args<'_>,
         map: &SlotMap,
-        spare: &mut BufferPool,
+        pool: &mut BufferPool,
     ) -> Plan {
-        let face = client.face();
+        let port_kind = client.port_kind();
         let one_slot = match spec.one_slot(args) {
             Ok(one_slot) => one_slot,
             Err(error) => return Plan::Reply(format!("-{error}\r\n").into_bytes()),
@@ -174,16 +176,16 @@ impl<'a> Planner<'a> {
             let may_stay = spec.reach == Reach::Read
                 && client.is_read_only()
                 && self.shards.replicas.get(shard).is_some();
-            if face == Face::Cluster
+            if port_kind == PortKind::Cluster
                 && !may_stay
                 && let Some(moved) = self.moved(client, slot, shard)
             {
                 return Plan::Reply(moved);
             }
-            let request = Request::whole(shard, slot.0, spare.copy(args));
+            let request = Request::whole(shard, slot.0, pool.copy(args));
             return Plan::Requests(smallvec![request], None);
         }
-        if face == Face::Cluster {
+        if port_kind == PortKind::Cluster {
             let refusal = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
             return Plan::Reply(refusal.to_vec());
         }
@@ -194,11 +196,14 @@ impl<'a> Planner<'a> {
             if !is_common && self.cx.level == 0 {
                 return Plan::Reply(SEVERAL_SHARDS.to_vec());
             }
-            if !is_common && spec.reads_others(args) {
+            if !is_common && spec.reads_pattern_keys(args) {
                 return Plan::Reply(PATTERNS.to_vec());
             }
-            let request = Request::whole(shard, slot.0, spare.copy(args));
-            return Plan::Requests(smallvec![Request { is_spread: !is_common, ..request }], None);
+            let request = Request::whole(shard, slot.0, pool.copy(args));
+            return Plan::Requests(
+                smallvec![Request { spans_shards: !is_common, ..request }],
+                None,
+            );
         };
         let parts = split(spec, args).unwrap_or_default();
         let request = |part: Part| {
@@ -206,7 +211,7 @@ impl<'a> Planner<'a> {
             let positions = if spec.is_write() { Vec::new() } else { part.positions };
             let (slot, args) = (part.slot.0, part.args);
             let shard = map.owner(part.slot)?;
-            Some(Request { shard, slot, args, positions, is_spread: false })
+            Some(Request { shard, slot, args, positions, spans_shards: false })
         };
         let Some(mut requests) = parts.into_iter().map(request).collect::<Option<Requests>>()
         else {
@@ -232,7 +237,7 @@ impl<'a> Planner<'a> {
 pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Option<Request> {
     let (shard, slot, is_common) = shard_of(spec, args.as_args(), map)?;
     let request = Request::whole(shard, slot.0, args.clone());
-    Some(Request { is_spread: !is_common, ..request })
+    Some(Request { spans_shards: !is_common, ..request })
 }
 
 /// The shard and the slot of a command's first key, and whether that shard has all its keys.

@@ -23,37 +23,37 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
-    ChannelItem, ChannelItems, ChannelNews, LinkError, PacketKind, Topic, put_channel,
+    ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Topic, put_channel,
 };
 
 /// The most subscriptions per client.
-const NAMES_MAX: usize = 1 << 20;
+const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
 
 /// A channel or a pattern.
 type Name = (Topic, Vec<u8>);
 
 /// A message: kind of channel, channel, payload.
-pub(crate) type Said = (Topic, Vec<u8>, Vec<u8>);
+pub(crate) type Publication = (Topic, Vec<u8>, Vec<u8>);
 
 /// A client's subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Listened {
+pub(crate) struct Subscriptions {
     names: BTreeSet<Name>,
     /// The number of channels, patterns and shard channels.
     counts: [usize; 3],
 }
 
-impl Listened {
+impl Subscriptions {
     fn insert(&mut self, name: &Name) -> bool {
         let is_new = self.names.insert(name.clone());
-        self.counts[place_of(name.0)] += usize::from(is_new);
+        self.counts[index_of(name.0)] += usize::from(is_new);
         is_new
     }
 
     fn remove(&mut self, name: &Name) -> bool {
         let was_there = self.names.remove(name);
-        self.counts[place_of(name.0)] -= usize::from(was_there);
+        self.counts[index_of(name.0)] -= usize::from(was_there);
         was_there
     }
 
@@ -70,7 +70,7 @@ impl Listened {
 }
 
 /// A topic's index in the arrays of counts.
-fn place_of(topic: Topic) -> usize {
+fn index_of(topic: Topic) -> usize {
     match topic {
         Topic::Channel => 0,
         Topic::Pattern => 1,
@@ -80,46 +80,46 @@ fn place_of(topic: Topic) -> usize {
 
 /// The subscriptions of another node's clients.
 #[derive(Debug, Default)]
-struct Elsewhere {
+struct PeerSubscriptions {
     /// The subscriber count of each channel and pattern.
     names: BTreeMap<Name, u64>,
     /// Whether that node has sent all its counts on the current link.
-    is_told: bool,
+    has_counts: bool,
     /// When this node last requested the counts.
-    asked_at: Option<Time>,
+    requested_at: Option<Time>,
 }
 
 /// All subscriptions, local and remote.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    here: BTreeMap<Name, BTreeSet<ConnId>>,
+    local: BTreeMap<Name, BTreeSet<ConnId>>,
     /// The local patterns, compiled.
     patterns: BTreeMap<Vec<u8>, Option<Glob>>,
-    elsewhere: SmallMap<NodeId, Elsewhere>,
+    remote: SmallMap<NodeId, PeerSubscriptions>,
     /// The names whose changed counts have not been sent to peers yet.
     changed: BTreeSet<Name>,
     /// Whether any subscription is for keyspace notifications.
     want_key_events: bool,
     /// The messages received from peers in this turn.
-    arrived: Vec<Said>,
+    arrived: Vec<Publication>,
 }
 
 impl Channels {
     /// The number of subscribers to `name` on all nodes.
     fn count(&self, name: &Name) -> u64 {
-        let here = self.here.get(name).map_or(0, |conns| conns.len() as u64);
-        here + self.elsewhere.values().filter_map(|node| node.names.get(name)).sum::<u64>()
+        let local = self.local.get(name).map_or(0, |conns| conns.len() as u64);
+        local + self.remote.values().filter_map(|node| node.names.get(name)).sum::<u64>()
     }
 
     /// The names of one kind that have a subscriber on any node.
     fn names(&self, topic: Topic) -> BTreeSet<&[u8]> {
-        let elsewhere = self.elsewhere.values().flat_map(|node| node.names.keys());
-        let all = self.here.keys().chain(elsewhere);
+        let remote = self.remote.values().flat_map(|node| node.names.keys());
+        let all = self.local.keys().chain(remote);
         all.filter(|(of, _)| *of == topic).map(|(_, name)| name.as_slice()).collect()
     }
 
     /// The number of receivers of a message, on all nodes.
-    pub(crate) fn listeners(&self, topic: Topic, name: &[u8]) -> u64 {
+    pub(crate) fn receiver_count(&self, topic: Topic, name: &[u8]) -> u64 {
         let exact = self.count(&(topic, name.to_vec()));
         if topic != Topic::Channel {
             return exact;
@@ -135,16 +135,16 @@ impl Channels {
     }
 
     /// Recomputes `want_key_events`.
-    fn look_for_key_events(&mut self) {
-        let of_others = self.elsewhere.values();
-        self.want_key_events =
-            has_key_events(&self.here) || of_others.into_iter().any(|it| has_key_events(&it.names));
+    fn update_want_key_events(&mut self) {
+        let of_others = self.remote.values();
+        self.want_key_events = has_key_events(&self.local)
+            || of_others.into_iter().any(|it| has_key_events(&it.names));
     }
 
     /// The number of channels, patterns and shard channels with a local subscriber.
-    pub(crate) fn counts_here(&self) -> [usize; 3] {
+    pub(crate) fn local_counts(&self) -> [usize; 3] {
         let mut counts = [0; 3];
-        self.here.keys().for_each(|(topic, _)| counts[place_of(*topic)] += 1);
+        self.local.keys().for_each(|(topic, _)| counts[index_of(*topic)] += 1);
         counts
     }
 
@@ -152,15 +152,15 @@ impl Channels {
         if name.0 == Topic::Pattern && !self.patterns.contains_key(&name.1) {
             self.patterns.insert(name.1.clone(), Glob::new(&name.1, usize::MAX));
         }
-        self.here.entry(name.clone()).or_default().insert(conn);
+        self.local.entry(name.clone()).or_default().insert(conn);
         self.changed.insert(name.clone());
     }
 
     fn remove(&mut self, name: &Name, conn: ConnId) {
-        let Some(conns) = self.here.get_mut(name) else { return };
+        let Some(conns) = self.local.get_mut(name) else { return };
         conns.remove(&conn);
         if conns.is_empty() {
-            self.here.remove(name);
+            self.local.remove(name);
             if name.0 == Topic::Pattern {
                 self.patterns.remove(&name.1);
             }
@@ -197,7 +197,7 @@ fn key_of_event<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Sends an item to all connected peers, if the feature level supports pub/sub.
-fn tell_peers(cx: &mut Context, item: ChannelItem<'_>) {
+fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {
     let nodes = if cx.level > 0 { cx.linked_nodes() } else { Vec::new() };
     for node in nodes {
         if let Some(outbox) = cx.peers.outbox(node) {
@@ -211,7 +211,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 }
 
 /// A topic's command prefix and message type.
-fn word_of(topic: Topic) -> (&'static str, &'static [u8]) {
+fn names_of(topic: Topic) -> (&'static str, &'static [u8]) {
     match topic {
         Topic::Channel => ("", b"message"),
         Topic::Pattern => ("p", b"pmessage"),
@@ -233,27 +233,33 @@ impl Clients {
         match verb {
             "publish" => self.publish(cx, Topic::Channel, &words, out),
             "spublish" => self.publish(cx, Topic::ShardChannel, &words, out),
-            "subscribe" => self.listen(conn, Topic::Channel, words, out),
-            "psubscribe" => self.listen(conn, Topic::Pattern, words, out),
-            "ssubscribe" => self.listen(conn, Topic::ShardChannel, words, out),
-            "unsubscribe" => self.leave(conn, Topic::Channel, words, out),
-            "punsubscribe" => self.leave(conn, Topic::Pattern, words, out),
-            "sunsubscribe" => self.leave(conn, Topic::ShardChannel, words, out),
-            _ => self.tell_of_channels(verb, args, out)?,
+            "subscribe" => self.subscribe(conn, Topic::Channel, words, out),
+            "psubscribe" => self.subscribe(conn, Topic::Pattern, words, out),
+            "ssubscribe" => self.subscribe(conn, Topic::ShardChannel, words, out),
+            "unsubscribe" => self.unsubscribe(conn, Topic::Channel, words, out),
+            "punsubscribe" => self.unsubscribe(conn, Topic::Pattern, words, out),
+            "sunsubscribe" => self.unsubscribe(conn, Topic::ShardChannel, words, out),
+            _ => self.answer_introspection(verb, args, out)?,
         }
         Some(())
     }
 
     fn publish(&mut self, cx: &mut Context, topic: Topic, words: &[Vec<u8>], out: &mut Vec<u8>) {
         let [name, message] = words else { unreachable!("the command table fixes the arity") };
-        encode::integer(out, self.channels.listeners(topic, name) as i64);
-        self.say(cx, topic, name, message);
+        encode::integer(out, self.channels.receiver_count(topic, name) as i64);
+        self.broadcast(cx, topic, name, message);
     }
 
     /// Publishes a message to the subscribers on all nodes.
-    pub(crate) fn say(&mut self, cx: &mut Context, topic: Topic, name: &[u8], message: &[u8]) {
-        self.hear(topic, name, message);
-        tell_peers(cx, (topic, name, ChannelNews::Message(message)));
+    pub(crate) fn broadcast(
+        &mut self,
+        cx: &mut Context,
+        topic: Topic,
+        name: &[u8],
+        message: &[u8],
+    ) {
+        self.deliver_message(topic, name, message);
+        send_to_peers(cx, (topic, name, ChannelUpdate::Message(message)));
     }
 
     /// Queues a message to publish when the client's transaction commits. Returns the reply.
@@ -262,72 +268,73 @@ impl Clients {
         let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
         let [name, message] = [1, 2].map(|at| args.get(at).unwrap_or_default().to_vec());
         let mut reply = Vec::new();
-        encode::integer(&mut reply, self.channels.listeners(topic, &name) as i64);
+        encode::integer(&mut reply, self.channels.receiver_count(topic, &name) as i64);
         if let Some(caller) = self.callers.get_mut(conn) {
-            caller.unsaid.push((topic, name, message));
+            caller.pending_publishes.push((topic, name, message));
         }
         reply
     }
 
     /// Publishes a finished transaction's messages if it committed, and drops them otherwise.
-    pub(crate) fn say_after_transaction(&mut self, cx: &mut Context, conn: ConnId) {
+    pub(crate) fn publish_after_transaction(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        if caller.unsaid.is_empty() {
+        if caller.pending_publishes.is_empty() {
             return;
         }
-        match caller.client.has_executed() {
-            Some(true) => self.say_unsaid(cx, conn),
-            Some(false) => caller.unsaid.clear(),
+        match caller.client.has_committed() {
+            Some(true) => self.publish_queued(cx, conn),
+            Some(false) => caller.pending_publishes.clear(),
             None => {}
         }
     }
 
     /// Publishes the messages that a transaction has queued.
-    pub(crate) fn say_unsaid(&mut self, cx: &mut Context, conn: ConnId) {
-        let unsaid = self.callers.get_mut(conn).map(|caller| std::mem::take(&mut caller.unsaid));
-        self.say_all(cx, unsaid.unwrap_or_default());
+    pub(crate) fn publish_queued(&mut self, cx: &mut Context, conn: ConnId) {
+        let pending_publishes =
+            self.callers.get_mut(conn).map(|caller| std::mem::take(&mut caller.pending_publishes));
+        self.broadcast_all(cx, pending_publishes.unwrap_or_default());
     }
 
-    pub(crate) fn say_all(&mut self, cx: &mut Context, said: Vec<Said>) {
-        for (topic, name, message) in said {
-            self.say(cx, topic, &name, &message);
+    pub(crate) fn broadcast_all(&mut self, cx: &mut Context, to_publish: Vec<Publication>) {
+        for (topic, name, message) in to_publish {
+            self.broadcast(cx, topic, &name, &message);
         }
     }
 
     /// Publishes the messages of a script.
-    pub(crate) fn publish_all(&mut self, cx: &mut Context, said: Vec<Message>) {
-        for Message { is_sharded, channel, message } in said {
+    pub(crate) fn publish_all(&mut self, cx: &mut Context, to_publish: Vec<Message>) {
+        for Message { is_sharded, channel, message } in to_publish {
             let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
-            self.say(cx, topic, &channel, &message);
+            self.broadcast(cx, topic, &channel, &message);
         }
     }
 
     /// Delivers a message to the local subscribers; a keyspace notification only to those whose
     /// user has a right to the key.
-    fn hear(&mut self, topic: Topic, name: &[u8], message: &[u8]) {
+    fn deliver_message(&mut self, topic: Topic, name: &[u8], message: &[u8]) {
         let exact = (topic, name.to_vec());
-        let mut told: Vec<(Vec<ConnId>, Vec<u8>)> = Vec::new();
+        let mut pushes: Vec<(Vec<ConnId>, Vec<u8>)> = Vec::new();
         let mut tell = |conns: &BTreeSet<ConnId>, topic, pattern: Option<&[u8]>| {
             let mut push = Vec::with_capacity(name.len() + message.len() + 64);
             encode::push_header(&mut push, 3 + usize::from(pattern.is_some()));
-            encode::bulk(&mut push, word_of(topic).1);
+            encode::bulk(&mut push, names_of(topic).1);
             let words = pattern.into_iter().chain([name, message]);
             words.for_each(|word| encode::bulk(&mut push, word));
-            told.push((conns.iter().copied().collect(), push));
+            pushes.push((conns.iter().copied().collect(), push));
         };
-        if let Some(conns) = self.channels.here.get(&exact) {
+        if let Some(conns) = self.channels.local.get(&exact) {
             tell(conns, topic, None);
         }
         let patterns = self.channels.patterns.iter().filter(|_| topic == Topic::Channel);
         for (pattern, _) in
             patterns.filter(|(_, it)| it.as_ref().is_some_and(|it| it.matches(name)))
         {
-            if let Some(conns) = self.channels.here.get(&(Topic::Pattern, pattern.clone())) {
+            if let Some(conns) = self.channels.local.get(&(Topic::Pattern, pattern.clone())) {
                 tell(conns, Topic::Pattern, Some(pattern));
             }
         }
         let key = key_of_event(name, message).filter(|_| topic == Topic::Channel);
-        for (conns, push) in told {
+        for (conns, push) in pushes {
             for conn in conns {
                 if let Some(caller) = self.callers.get_mut(conn)
                     && key.is_none_or(|key| caller.client.user().may_know_of(key))
@@ -339,30 +346,30 @@ impl Clients {
         }
     }
 
-    fn listen(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
+    fn subscribe(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
         for name in names {
             let Some(caller) = self.callers.get_mut(conn) else { return };
-            if caller.listened.names.len() >= NAMES_MAX {
+            if caller.subscriptions.names.len() >= SUBSCRIPTIONS_MAX {
                 return encode::error(out, TOO_MANY);
             }
             let name = (topic, name);
-            if caller.listened.insert(&name) {
+            if caller.subscriptions.insert(&name) {
                 self.channels.add(&name, conn);
             }
             self.confirm(conn, topic, "subscribe", Some(&name.1), out);
         }
     }
 
-    fn leave(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
+    fn unsubscribe(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
         let Some(caller) = self.callers.get(conn) else { return };
-        let all = caller.listened.names.iter().filter(|(of, _)| *of == topic);
+        let all = caller.subscriptions.names.iter().filter(|(of, _)| *of == topic);
         let names = if names.is_empty() { all.map(|it| it.1.clone()).collect() } else { names };
         if names.is_empty() {
             self.confirm(conn, topic, "unsubscribe", None, out);
         }
         for name in names {
             let name = (topic, name);
-            if self.callers.get_mut(conn).is_some_and(|caller| caller.listened.remove(&name)) {
+            if self.callers.get_mut(conn).is_some_and(|caller| caller.subscriptions.remove(&name)) {
                 self.channels.remove(&name, conn);
             }
             self.confirm(conn, topic, "unsubscribe", Some(&name.1), out);
@@ -379,10 +386,10 @@ impl Clients {
         out: &mut Vec<u8>,
     ) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        let count = caller.listened.count(topic);
-        caller.client.set_listening(caller.listened.counts);
+        let count = caller.subscriptions.count(topic);
+        caller.client.set_subscription_counts(caller.subscriptions.counts);
         encode::push_header(out, 3);
-        encode::bulk(out, format!("{}{verb}", word_of(topic).0));
+        encode::bulk(out, format!("{}{verb}", names_of(topic).0));
         match name {
             Some(name) => encode::bulk(out, name),
             None => encode::null(out),
@@ -391,21 +398,21 @@ impl Clients {
     }
 
     /// Removes a client's subscriptions from the node's tables.
-    pub(crate) fn stop_listening(&mut self, conn: ConnId, listened: &Listened) {
-        listened.names.iter().for_each(|name| self.channels.remove(name, conn));
+    pub(crate) fn remove_subscriptions(&mut self, conn: ConnId, subscriptions: &Subscriptions) {
+        subscriptions.names.iter().for_each(|name| self.channels.remove(name, conn));
     }
 
     /// Cancels all subscriptions of a client after `RESET`.
-    pub(crate) fn listen_no_more(&mut self, conn: ConnId) {
+    pub(crate) fn unsubscribe_all(&mut self, conn: ConnId) {
         if let Some(caller) = self.callers.get_mut(conn) {
-            caller.client.set_listening([0; 3]);
-            let listened = std::mem::take(&mut caller.listened);
-            self.stop_listening(conn, &listened);
+            caller.client.set_subscription_counts([0; 3]);
+            let subscriptions = std::mem::take(&mut caller.subscriptions);
+            self.remove_subscriptions(conn, &subscriptions);
         }
     }
 
     /// Answers `PUBSUB`.
-    fn tell_of_channels(&self, verb: &str, args: Args<'_>, out: &mut Vec<u8>) -> Option<()> {
+    fn answer_introspection(&self, verb: &str, args: Args<'_>, out: &mut Vec<u8>) -> Option<()> {
         let topic = if verb.contains("shard") { Topic::ShardChannel } else { Topic::Channel };
         match verb.strip_prefix("pubsub|")? {
             "channels" | "shardchannels" => {
@@ -437,97 +444,98 @@ impl Clients {
         node: NodeId,
         body: &[u8],
     ) -> Result<(), LinkError> {
-        let mut are_others = false;
+        let mut counts_changed = false;
         for item in ChannelItems::new(body) {
             let (topic, name, news) = item?;
-            are_others |= !matches!(news, ChannelNews::Message(_));
-            let elsewhere = self.channels.elsewhere.get_or_insert(node, Elsewhere::default);
+            counts_changed |= !matches!(news, ChannelUpdate::Message(_));
+            let remote = self.channels.remote.get_or_insert(node, PeerSubscriptions::default);
             match news {
-                ChannelNews::Message(message) => {
+                ChannelUpdate::Message(message) => {
                     self.channels.arrived.push((topic, name.to_vec(), message.to_vec()));
                 }
-                ChannelNews::Listeners(0) => {
-                    elsewhere.names.remove(&(topic, name.to_vec()));
+                ChannelUpdate::Subscribers(0) => {
+                    remote.names.remove(&(topic, name.to_vec()));
                 }
-                ChannelNews::Listeners(count) => {
-                    elsewhere.names.insert((topic, name.to_vec()), count);
+                ChannelUpdate::Subscribers(count) => {
+                    remote.names.insert((topic, name.to_vec()), count);
                 }
-                ChannelNews::Anew => {
-                    elsewhere.names.clear();
-                    elsewhere.is_told = true;
+                ChannelUpdate::Reset => {
+                    remote.names.clear();
+                    remote.has_counts = true;
                 }
-                ChannelNews::Wish => self.tell_all_listeners(cx, node),
+                ChannelUpdate::RequestCounts => self.send_all_counts(cx, node),
             }
         }
-        if are_others {
-            self.channels.look_for_key_events();
+        if counts_changed {
+            self.channels.update_want_key_events();
         }
         Ok(())
     }
 
     /// Publishes keyspace notifications: the event on the key's channel, and the key on the event's
     /// channel.
-    pub(crate) fn tell_key_events(&mut self, cx: &mut Context) {
-        for KeyEvent { database, key, event } in std::mem::take(&mut cx.news.key_events) {
+    pub(crate) fn publish_key_events(&mut self, cx: &mut Context) {
+        for KeyEvent { database, key, event } in std::mem::take(&mut cx.notifications.key_events) {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), &key].concat();
-            self.say(cx, Topic::Channel, &of_key, event.as_bytes());
+            self.broadcast(cx, Topic::Channel, &of_key, event.as_bytes());
             let of_event = format!("__keyevent@{database}__:{event}");
-            self.say(cx, Topic::Channel, of_event.as_bytes(), &key);
+            self.broadcast(cx, Topic::Channel, of_event.as_bytes(), &key);
         }
     }
 
     /// Delivers this turn's messages from peers. Local requests run first, because a client may
     /// subscribe and have another client publish without waiting for the confirmation.
-    pub(crate) fn hear_peers(&mut self) {
+    pub(crate) fn deliver_peer_messages(&mut self) {
         for (topic, name, message) in std::mem::take(&mut self.channels.arrived) {
-            self.hear(topic, &name, &message);
+            self.deliver_message(topic, &name, &message);
         }
     }
 
     /// Drops the subscriber counts of a node whose link has closed.
-    pub(crate) fn forget_listeners(&mut self, node: NodeId) {
-        self.channels.elsewhere.remove(&node);
-        self.channels.look_for_key_events();
+    pub(crate) fn forget_subscribers(&mut self, node: NodeId) {
+        self.channels.remote.remove(&node);
+        self.channels.update_want_key_events();
     }
 
     /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
-    pub(crate) fn ask_for_listeners(&mut self, cx: &mut Context, node: NodeId, now: Time) {
-        let elsewhere = self.channels.elsewhere.get_or_insert(node, Elsewhere::default);
+    pub(crate) fn request_subscriber_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
+        let remote = self.channels.remote.get_or_insert(node, PeerSubscriptions::default);
         let pause = cx.options.election_timeout_ms * 1_000;
         if cx.level == 0
-            || elsewhere.is_told
-            || elsewhere.asked_at.is_some_and(|at| now.since(at) < pause)
+            || remote.has_counts
+            || remote.requested_at.is_some_and(|at| now.since(at) < pause)
         {
             return;
         }
-        elsewhere.asked_at = Some(now);
+        remote.requested_at = Some(now);
         if let Some(outbox) = cx.peers.outbox(node) {
-            let item = (Topic::Channel, &b""[..], ChannelNews::Wish);
+            let item = (Topic::Channel, &b""[..], ChannelUpdate::RequestCounts);
             outbox.add(PacketKind::Channels, |out| put_channel(out, item));
         }
     }
 
-    fn tell_all_listeners(&self, cx: &mut Context, node: NodeId) {
+    fn send_all_counts(&self, cx: &mut Context, node: NodeId) {
         let Some(outbox) = cx.peers.outbox(node) else { return };
-        let anew: ChannelItem<'_> = (Topic::Channel, b"", ChannelNews::Anew);
+        let anew: ChannelItem<'_> = (Topic::Channel, b"", ChannelUpdate::Reset);
         outbox.add(PacketKind::Channels, |out| put_channel(out, anew));
-        for ((topic, name), conns) in &self.channels.here {
-            let item: ChannelItem<'_> = (*topic, name, ChannelNews::Listeners(conns.len() as u64));
+        for ((topic, name), conns) in &self.channels.local {
+            let item: ChannelItem<'_> =
+                (*topic, name, ChannelUpdate::Subscribers(conns.len() as u64));
             outbox.add(PacketKind::Channels, |out| put_channel(out, item));
         }
     }
 
     /// Sends the changed subscriber counts to all peers.
-    pub(crate) fn tell_listeners(&mut self, cx: &mut Context) {
+    pub(crate) fn send_changed_counts(&mut self, cx: &mut Context) {
         if self.channels.changed.is_empty() || cx.level == 0 {
             // Keep the changes: a peer may learn the feature level first and have asked already.
             return;
         }
         let changed = std::mem::take(&mut self.channels.changed);
-        self.channels.look_for_key_events();
+        self.channels.update_want_key_events();
         for name in changed {
-            let count = self.channels.here.get(&name).map_or(0, |conns| conns.len() as u64);
-            tell_peers(cx, (name.0, &name.1, ChannelNews::Listeners(count)));
+            let count = self.channels.local.get(&name).map_or(0, |conns| conns.len() as u64);
+            send_to_peers(cx, (name.0, &name.1, ChannelUpdate::Subscribers(count)));
         }
     }
 }
@@ -571,7 +579,7 @@ mod tests {
         host.tell(Event::Closed { conn: LISTENER });
         host.ask("PUBLISH news e");
         assert_eq!(host.take_answer(), ":0\r\n");
-        assert!(host.node.clients.channels.here.is_empty());
+        assert!(host.node.clients.channels.local.is_empty());
     }
 
     #[test]
@@ -581,8 +589,8 @@ mod tests {
         host.take_answer_of(LISTENER);
         let mut heard = |lines: &str| {
             host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
-            let told = host.take_answer_of(LISTENER);
-            (host.take_answer().replace("\r\n", " "), told.matches("message").count())
+            let pushes = host.take_answer_of(LISTENER);
+            (host.take_answer().replace("\r\n", " "), pushes.matches("message").count())
         };
         assert_eq!(heard("SET a 1\nPUBLISH news x\nGET a\n"), ("+OK :1 $1 1 ".to_owned(), 1));
         let done = heard("MULTI\nSET a 2\nPUBLISH news x\nEXEC\nGET a\n");
@@ -603,7 +611,7 @@ mod tests {
         }
         host.take_answer();
         let mut evaluate = |script: &str| {
-            host.ask_words(&["EVAL", script, "0"]);
+            host.ask_args(&["EVAL", script, "0"]);
             host.wait(50_000);
             (host.take_answer(), host.take_answer_of(LISTENER))
         };
@@ -617,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_to_keys_is_told_to_who_listens() {
+    fn subscribers_receive_keyspace_notifications() {
         let mut host = Host::start(None, BTreeMap::new());
         host.ask("SET a x");
         host.ask_as(LISTENER, "PSUBSCRIBE __keyevent@0__:*");
@@ -626,8 +634,8 @@ mod tests {
         host.take_answer_of(LISTENER);
         host.ask("SET a x PX 20");
         host.wait(100_000);
-        let told = host.take_answer_of(LISTENER);
-        let words = told.split("\r\n").filter(|word| !word.starts_with(['*', '$']));
+        let pushes = host.take_answer_of(LISTENER);
+        let words = pushes.split("\r\n").filter(|word| !word.starts_with(['*', '$']));
         let both = |event: &str| {
             format!(
                 "message __keyspace@0__:a {event} \
@@ -662,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_hears_only_of_its_own_keys() {
+    fn a_user_is_notified_only_of_its_own_keys() {
         let mut host = Host::start(None, BTreeMap::new());
         host.ask("ACL SETUSER ann on nopass ~own* &* +@all");
         host.ask_as(LISTENER, "AUTH ann x");
@@ -671,8 +679,8 @@ mod tests {
         for command in ["SET own:1 x", "SET other:own x", "PUBLISH news hello"] {
             host.ask(command);
         }
-        let told = host.take_answer_of(LISTENER);
-        assert_eq!(["own:1", "other", "hello"].map(|it| told.matches(it).count()), [2, 0, 1]);
+        let pushes = host.take_answer_of(LISTENER);
+        assert_eq!(["own:1", "other", "hello"].map(|it| pushes.matches(it).count()), [2, 0, 1]);
     }
 
     #[test]

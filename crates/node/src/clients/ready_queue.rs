@@ -12,11 +12,11 @@ pub(crate) struct ReadyQueue {
     /// The connections for the next pass, in insertion order.
     waiting: Vec<ConnId>,
     /// Whether `waiting` is unsorted.
-    mixed: bool,
+    is_unsorted: bool,
     /// The current pass.
     pass: Vec<ConnId>,
     /// The number of connections of the current pass that have had their turn.
-    had: usize,
+    served: usize,
 }
 
 impl ReadyQueue {
@@ -24,7 +24,7 @@ impl ReadyQueue {
     pub(crate) fn insert(&mut self, conn: ConnId) {
         match self.waiting.last() {
             Some(last) if *last == conn => return,
-            Some(last) => self.mixed |= *last > conn,
+            Some(last) => self.is_unsorted |= *last > conn,
             None => {}
         }
         self.waiting.push(conn);
@@ -32,28 +32,28 @@ impl ReadyQueue {
 
     /// Whether no connection waits.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.had == self.pass.len()
+        self.waiting.is_empty() && self.served == self.pass.len()
     }
 
     /// The next connection. A new pass starts at `first` or the next higher id, and wraps around.
     #[inline]
     pub(crate) fn next(&mut self, first: ConnId) -> Option<ConnId> {
-        if self.had == self.pass.len() {
+        if self.served == self.pass.len() {
             if self.waiting.is_empty() {
                 return None;
             }
             self.begin_pass(first);
         }
-        self.had += 1;
-        Some(self.pass[self.had - 1])
+        self.served += 1;
+        Some(self.pass[self.served - 1])
     }
 
     #[inline(never)]
     fn begin_pass(&mut self, first: ConnId) {
         std::mem::swap(&mut self.pass, &mut self.waiting);
         self.waiting.clear();
-        self.had = 0;
-        if std::mem::take(&mut self.mixed) {
+        self.served = 0;
+        if std::mem::take(&mut self.is_unsorted) {
             self.pass.sort_unstable();
             self.pass.dedup();
         }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_goes_round_once_from_the_first_one_on() {
+    fn a_pass_starts_at_the_given_id_and_wraps_around() {
         let mut turns = ReadyQueue::default();
         for conn in [5, 2, 2, 9, 5, 7] {
             turns.insert(ConnId(conn));

@@ -7,10 +7,10 @@
 //! `UNAVAILABLE`, which no library retries automatically.
 
 use crate::clients::callers::Caller;
-use crate::clients::timing::Asked;
+use crate::clients::timing::TimedCommand;
 
 /// The error codes on which client libraries resend the whole pipeline.
-const REPEATED: [&[u8]; 2] = [b"-CLUSTERDOWN ", b"-LOADING "];
+const RETRYABLE: [&[u8]; 2] = [b"-CLUSTERDOWN ", b"-LOADING "];
 /// The other error codes that mean "not applied".
 const FINAL: [&[u8]; 2] = [b"-MISCONF ", UNAVAILABLE];
 const UNAVAILABLE: &[u8] = b"-UNAVAILABLE ";
@@ -18,18 +18,18 @@ const UNAVAILABLE: &[u8] = b"-UNAVAILABLE ";
 /// Whether a reply says that its command was not applied and will not be.
 pub(crate) fn is_refusal(reply: &[u8]) -> bool {
     reply.first() == Some(&b'-')
-        && REPEATED.iter().chain(&FINAL).any(|code| reply.starts_with(code))
+        && RETRYABLE.iter().chain(&FINAL).any(|code| reply.starts_with(code))
 }
 
 /// Whether a reply says that a shard was unreachable, so that a retry may succeed.
-pub(crate) fn is_out_of_reach(reply: &[u8]) -> bool {
-    REPEATED.iter().any(|code| reply.starts_with(code))
+pub(crate) fn is_unreachable(reply: &[u8]) -> bool {
+    RETRYABLE.iter().any(|code| reply.starts_with(code))
 }
 
 impl Caller {
     /// Sets the reply at `place` and returns the command that it belongs to.
     #[inline(always)]
-    pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> Asked {
+    pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> TimedCommand {
         if reply.first() == Some(&b'-') {
             return self.fill_error(place, reply);
         }
@@ -37,10 +37,10 @@ impl Caller {
     }
 
     #[cold]
-    fn fill_error(&mut self, place: u64, error: &[u8]) -> Asked {
-        let code = REPEATED.iter().find(|code| error.starts_with(code));
+    fn fill_error(&mut self, place: u64, error: &[u8]) -> TimedCommand {
+        let code = RETRYABLE.iter().find(|code| error.starts_with(code));
         match code {
-            Some(code) if !self.may_repeat() => {
+            Some(code) if !self.may_retry() => {
                 self.client.answer(place, &[UNAVAILABLE, &error[code.len()..]].concat())
             }
             _ => self.client.answer(place, error),
@@ -48,7 +48,7 @@ impl Caller {
     }
 
     /// Whether the client can safely repeat everything it has sent since it was last idle.
-    fn may_repeat(&self) -> bool {
+    fn may_retry(&self) -> bool {
         let writes_open = self.open.values().any(|open| open.logged > open.logged_reads);
         // Undecoded requests will still be executed.
         !self.has_written && !writes_open && self.client.unread() == 0
@@ -82,7 +82,7 @@ mod tests {
     /// The code of each reply, after the requests have timed out.
     fn answers(host: &mut Host, lines: &str) -> Vec<String> {
         host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
-        host.wait((Options::default().hold_ms + 100) * 1_000);
+        host.wait((Options::default().request_timeout_ms + 100) * 1_000);
         let code = |line: &str| line.split(' ').next().unwrap_or_default().to_owned();
         host.take_answer().lines().map(code).collect()
     }

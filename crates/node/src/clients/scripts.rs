@@ -2,7 +2,7 @@
 //!
 //! A script whose keys are all in one shard runs on every replica of that shard, as one command of
 //! the log (P16). A cross-shard script runs on this node, on values borrowed from the shards
-//! ([`super::over_shards`]). So does every script of a user with ACL restrictions, because shards
+//! ([`super::cross_shard`]). So does every script of a user with ACL restrictions, because shards
 //! do not know users. If the shard finds that a script lacks something, the script has no effect
 //! and this node restarts it:
 //!
@@ -32,26 +32,26 @@ use flotilla_shard::{META, ShardId, slot_of};
 use crate::clients::Clients;
 use crate::clients::callers::{Caller, OpenRequests};
 use crate::clients::connection::Client;
+use crate::clients::cross_shard::WaitingClient;
 use crate::clients::gather::{Gather, Member};
-use crate::clients::over_shards::Waiting;
 use crate::clients::plan::{NOT_FOUNDED, Request, Requests};
 use crate::clients::refusals::is_refusal;
-use crate::clients::requests::stream::{Ask, ReplyTo, Way};
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
 use crate::context::Context;
-use crate::event::{ConnId, Face, Now};
+use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
 
 /// The size of the node's script cache, bytes. The oldest scripts are evicted first.
-const KNOWN_BYTES_MAX: usize = 64 << 20;
+const CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// A script up to this many bytes is always sent with its text.
 const SHORT_TEXT_BYTES: usize = 256;
 
 /// A shard certainly still caches a script this long after its last use; it keeps one a minute.
-const KNOWN_MICROS: u64 = 30_000_000;
+const CACHED_MICROS: u64 = 30_000_000;
 
 /// A script is pipelined after this many runs without a restart.
-const RUNS_WAITED_FOR: u32 = 16;
+const RUNS_BEFORE_PIPELINING: u32 = 16;
 
 /// The most scripts whose run history the node keeps.
 const RUNS_MAX: usize = 10_000;
@@ -75,38 +75,38 @@ pub(crate) struct Scripts {
     /// The cluster's count of script flushes; a change clears the cache.
     flushes: u64,
     functions: Functions,
-    runs: BTreeMap<[u8; 20], Runs>,
+    runs: BTreeMap<[u8; 20], RunHistory>,
     /// Clients that called a script which this node lacks but the cluster may have.
-    missing: BTreeMap<ConnId, Missing>,
+    missing: BTreeMap<ConnId, ScriptLookup>,
     /// The version requests sent to the meta shard for these clients, by number.
     asked: BTreeMap<u64, ConnId>,
 }
 
 /// The run history of a script.
 #[derive(Clone, Debug, Default)]
-struct Runs {
+struct RunHistory {
     /// The number of runs without a restart.
-    good: u32,
+    clean_runs: u32,
     /// Whether the script has ever used undeclared keys.
-    is_wild: bool,
+    uses_undeclared_keys: bool,
     /// When each shard last ran the script, and whether it did so from its cache.
     used: BTreeMap<ShardId, (Time, bool)>,
 }
 
 /// The state of the lookup of a script that this node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Missing {
+enum ScriptLookup {
     /// The node has asked the meta shard for the versions of functions and scripts.
-    Asked,
+    Requested,
     /// The meta shard's versions. A script still missing at these versions does not exist.
-    Told(u64, u64),
+    Known(u64, u64),
 }
 
 /// Commands with scripts that were sent to their shard.
 #[derive(Debug)]
 pub(crate) struct ScriptJob {
     /// The client, unless the script is pipelined.
-    client: Option<Waiting>,
+    client: Option<WaitingClient>,
     /// The commands as the client sent them.
     requests: Requests,
     /// The shards in which the client watches keys.
@@ -114,16 +114,16 @@ pub(crate) struct ScriptJob {
     /// The input that a script lacked.
     needs: ScriptNeeds,
     /// Messages that the scripts publish.
-    said: Vec<Message>,
+    to_publish: Vec<Message>,
     /// Whether a script has used undeclared keys.
-    used_others: bool,
+    used_undeclared_keys: bool,
     /// Each script's SHA-1, and whether its text was sent.
     scripts: Vec<([u8; 20], bool)>,
     sent_at: Time,
 }
 
 /// Why a script cannot start.
-pub(crate) enum Unplanned {
+pub(crate) enum ScriptPlanError {
     /// The script is rejected with this reply.
     Refused(Vec<u8>),
     /// This node lacks the script. The text is the error if the cluster lacks it too.
@@ -138,7 +138,7 @@ impl Scripts {
             self.order.push_back(name);
             self.bytes += text.len();
         }
-        while self.bytes > KNOWN_BYTES_MAX
+        while self.bytes > CACHE_BYTES_MAX
             && self.order.len() > 1
             && let Some(oldest) = self.order.pop_front()
         {
@@ -147,9 +147,9 @@ impl Scripts {
     }
 
     /// Applies the meta shard's function libraries and script flushes.
-    fn follow(&mut self, documents: Option<&Documents>) {
+    fn refresh(&mut self, documents: Option<&Documents>) {
         let Some(documents) = documents else { return };
-        self.functions.follow(documents);
+        self.functions.refresh(documents);
         let flushes = script_flushes(documents);
         if self.flushes != flushes {
             self.flushes = flushes;
@@ -167,14 +167,15 @@ impl Scripts {
         &'a self,
         documents: Option<&'a Documents>,
         args: Args<'a>,
-    ) -> Result<(ScriptCall<'a>, Flags), Unplanned> {
+    ) -> Result<(ScriptCall<'a>, Flags), ScriptPlanError> {
         let mut words = args.iter();
         let name = words.next().unwrap_or_default().to_ascii_lowercase();
         let first = words.next().unwrap_or_default();
         let is_read_only = name.ends_with(b"_ro");
         let (mut call, flags);
         if name.starts_with(b"fcall") {
-            let function = self.functions.get(first).ok_or(Unplanned::Unknown(NO_FUNCTION))?;
+            let function =
+                self.functions.get(first).ok_or(ScriptPlanError::Unknown(NO_FUNCTION))?;
             let code = documents.and_then(|it| library_code(it, &function.library));
             let (sha1, function_name) = (function.sha1, Some(function.name.as_str()));
             flags = function.flags;
@@ -183,18 +184,18 @@ impl Scripts {
         } else {
             let text = if name.starts_with(b"evalsha") {
                 let digits = String::from_utf8_lossy(first).to_ascii_lowercase();
-                self.text(documents, &digits).ok_or(Unplanned::Unknown(NO_SCRIPT))?
+                self.text(documents, &digits).ok_or(ScriptPlanError::Unknown(NO_SCRIPT))?
             } else {
                 first
             };
             let found = Flags::of(text);
-            let found = found.map_err(|text| Unplanned::refused(&text))?;
+            let found = found.map_err(|text| ScriptPlanError::refused(&text))?;
             let writes = found.is_some_and(|flags| !flags.no_writes);
             flags = Flags { no_writes: !writes, ..found.unwrap_or_default() };
             call = ScriptCall { sha1: sha1(text), text: Some(text), ..ScriptCall::default() };
         }
         if is_read_only && !flags.no_writes {
-            return Err(Unplanned::refused(
+            return Err(ScriptPlanError::refused(
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
@@ -209,21 +210,22 @@ impl Scripts {
     fn expects(&self, call: &ScriptCall<'_>, shard: ShardId, now: Time) -> (bool, bool) {
         let is_short = call.text.is_none_or(|text| text.len() <= SHORT_TEXT_BYTES);
         let Some(runs) = self.runs.get(&call.sha1) else { return (false, false) };
-        let used = runs.used.get(&shard).filter(|(at, _)| now.since(*at) < KNOWN_MICROS);
+        let used = runs.used.get(&shard).filter(|(at, _)| now.since(*at) < CACHED_MICROS);
         let is_proven = is_short || used.is_some_and(|(_, by_name)| *by_name);
-        let goes_through = !runs.is_wild && runs.good >= RUNS_WAITED_FOR && is_proven;
-        (goes_through, !is_short && used.is_some())
+        let may_pipeline =
+            !runs.uses_undeclared_keys && runs.clean_runs >= RUNS_BEFORE_PIPELINING && is_proven;
+        (may_pipeline, !is_short && used.is_some())
     }
 
     /// Records a run without a restart or, if `sent` is `None`, a run that lacked something.
-    fn note(&mut self, name: [u8; 20], shard: ShardId, sent: Option<(Time, bool)>) {
+    fn record_run(&mut self, name: [u8; 20], shard: ShardId, sent: Option<(Time, bool)>) {
         if self.runs.len() >= RUNS_MAX && !self.runs.contains_key(&name) {
             self.runs.clear();
         }
         let runs = self.runs.entry(name).or_default();
         match sent {
             Some((at, had_text)) => {
-                runs.good = runs.good.saturating_add(1);
+                runs.clean_runs = runs.clean_runs.saturating_add(1);
                 runs.used.insert(shard, (at, !had_text));
             }
             None => _ = runs.used.remove(&shard),
@@ -231,9 +233,9 @@ impl Scripts {
     }
 
     /// Records that a script uses undeclared keys, which may be in other shards next time.
-    fn note_wild(&mut self, name: [u8; 20]) {
+    fn record_undeclared_keys(&mut self, name: [u8; 20]) {
         if let Some(runs) = self.runs.get_mut(&name) {
-            runs.is_wild = true;
+            runs.uses_undeclared_keys = true;
         }
     }
 
@@ -249,7 +251,7 @@ impl Scripts {
             return encode::error(out, b"NOTBUSY No scripts in execution right now.");
         }
         let documents = documents(shards);
-        self.follow(documents);
+        self.refresh(documents);
         encode::array_header(out, args.len() - 2);
         for name in args.iter().skip(2) {
             let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -258,7 +260,7 @@ impl Scripts {
     }
 }
 
-impl Unplanned {
+impl ScriptPlanError {
     fn refused(text: &str) -> Self {
         let mut reply = Vec::new();
         encode::error(&mut reply, text);
@@ -293,12 +295,12 @@ impl Clients {
         shards: &Shards,
         client: &Client,
         args: Args<'_>,
-    ) -> Result<Request, Unplanned> {
-        let Some(map) = &cx.map else { return Err(Unplanned::Refused(NOT_FOUNDED.to_vec())) };
+    ) -> Result<Request, ScriptPlanError> {
+        let Some(map) = &cx.map else { return Err(ScriptPlanError::Refused(NOT_FOUNDED.to_vec())) };
         let (call, flags) = self.scripts.call(documents(shards), args)?;
-        if flags.no_cluster && client.face() == Face::Cluster {
+        if flags.no_cluster && client.port_kind() == PortKind::Cluster {
             let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-            return Err(Unplanned::refused(text));
+            return Err(ScriptPlanError::refused(text));
         }
         let owner = |key: &&[u8]| map.owner(slot_of(key));
         let first = call.keys.first().and_then(owner);
@@ -307,17 +309,17 @@ impl Clients {
         let concerned = shard.map_or(cx.data_shards.clone(), |shard| vec![shard]);
         let refusal = restore.and_then(|it| shards.growth.refusal(it, concerned.into_iter()));
         if let Some(refusal) = refusal {
-            return Err(Unplanned::Refused(refusal));
+            return Err(ScriptPlanError::Refused(refusal));
         }
         // Only this node can check the permissions of a restricted user.
         let shard = shard.filter(|_| client.user().may_everything());
         let mut request = Request::whole(shard.unwrap_or(META), WHOLE_SHARD, args.into());
-        request.is_spread = shard.is_none();
+        request.spans_shards = shard.is_none();
         Ok(request)
     }
 
     /// Rewrites scripts, with their texts, for execution on this node.
-    pub(crate) fn spread_scripts(
+    pub(crate) fn localize_scripts(
         &self,
         shards: &Shards,
         requests: Requests,
@@ -328,10 +330,10 @@ impl Clients {
                 return Ok(request);
             }
             let found = self.scripts.call(documents(shards), request.args());
-            let (call, _) = found.map_err(Unplanned::into_reply)?;
+            let (call, _) = found.map_err(ScriptPlanError::into_reply)?;
             let args = call.to_args().with_context_of(request.args());
             let mut request = Request::whole(META, WHOLE_SHARD, args);
-            request.is_spread = true;
+            request.spans_shards = true;
             Ok(request)
         };
         requests.into_iter().map(spread).collect()
@@ -346,7 +348,7 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Option<&'static Spec> {
-        self.scripts.follow(documents(shards));
+        self.scripts.refresh(documents(shards));
         let caller = self.callers.get(conn)?;
         let args = caller.client.args();
         if spec.name == "eval" || spec.name == "eval_ro" {
@@ -356,7 +358,7 @@ impl Clients {
         let caller = self.callers.get(conn)?;
         let request = match self.plan_script(cx, shards, &caller.client, caller.client.args()) {
             Ok(request) => request,
-            Err(Unplanned::Unknown(_)) if self.waits_for_meta(cx, shards, conn) => {
+            Err(ScriptPlanError::Unknown(_)) if self.waits_for_meta(cx, shards, conn) => {
                 return Some(spec);
             }
             Err(why) => {
@@ -369,54 +371,54 @@ impl Clients {
         }
         let caller = self.callers.get(conn)?;
         let requests = Requests::from_iter([request]);
-        if requests[0].is_spread {
+        if requests[0].spans_shards {
             if caller.client.pending() > 0 {
                 return Some(spec);
             }
-            match self.spread_scripts(shards, requests) {
+            match self.localize_scripts(shards, requests) {
                 Ok(requests) => {
-                    let _ = self.start_over_shards(cx, shards, conn, spec, requests, None);
+                    let _ = self.start_cross_shard(cx, shards, conn, spec, requests, None);
                 }
                 Err(reply) => self.callers.get_mut(conn)?.client.reply(&reply),
             }
             return None;
         }
-        let goes_through = self.goes_through(shards, &requests[0], now.time);
-        if !goes_through && caller.client.pending() > 0 {
+        let may_pipeline = self.may_pipeline(shards, &requests[0], now.time);
+        if !may_pipeline && caller.client.pending() > 0 {
             return Some(spec);
         }
         if self.must_wait(cx, conn, true, &requests) {
             return Some(spec);
         }
         let caller = self.callers.get_mut(conn)?;
-        let place = caller.client.defer_whole();
-        let client = (!goes_through).then(|| waiting(caller, conn, place));
-        let gather = Gather::of_row(place, true, vec![Member::Parts(1, None)], vec![Vec::new()]);
-        self.ask_with_scripts(cx, shards, conn, (client, requests, Vec::new()), gather, now);
+        let place = caller.client.defer_with_command();
+        let client = (!may_pipeline).then(|| waiting(caller, conn, place));
+        let gather = Gather::of_batch(place, true, vec![Member::Parts(1, None)], vec![Vec::new()]);
+        self.submit_with_scripts(cx, shards, conn, (client, requests, Vec::new()), gather, now);
         None
     }
 
-    fn goes_through(&self, shards: &Shards, request: &Request, now: Time) -> bool {
+    fn may_pipeline(&self, shards: &Shards, request: &Request, now: Time) -> bool {
         let call = self.scripts.call(documents(shards), request.args());
         call.is_ok_and(|(call, _)| self.scripts.expects(&call, request.shard, now).0)
     }
 
     /// Sends commands with scripts to the one shard that has all their keys. For a transaction, the
     /// first part of the gathered reply says whether the commands ran.
-    pub(crate) fn ask_with_scripts(
+    pub(crate) fn submit_with_scripts(
         &mut self,
         cx: &mut Context,
         shards: &Shards,
         conn: ConnId,
-        (client, requests, watched): (Option<Waiting>, Requests, Vec<ShardId>),
+        (client, requests, watched): (Option<WaitingClient>, Requests, Vec<ShardId>),
         mut gather: Gather,
         now: Now,
     ) {
         let (shard, mut scripts, mut asked) = (requests[0].shard, Vec::new(), Requests::new());
-        if gather.begins_with_answer() {
+        if gather.begins_with_check() {
             let watcher = client.as_ref().filter(|_| !watched.is_empty());
             let watcher = watcher.map_or(0, |client| client.number);
-            let args = super::transaction::about_watch(cx, b"ATTEMPT", watcher, &[]);
+            let args = super::transaction::watch_command(cx, b"ATTEMPT", watcher, &[]);
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
         for request in &requests {
@@ -434,13 +436,21 @@ impl Clients {
             let args = call.to_args().with_context_of(args);
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
-        let (needs, said, sent_at) = (ScriptNeeds::default(), Vec::new(), now.time);
+        let (needs, to_publish, sent_at) = (ScriptNeeds::default(), Vec::new(), now.time);
         let place = gather.place;
-        let used_others = false;
-        let job =
-            ScriptJob { client, requests, watched, needs, said, used_others, scripts, sent_at };
+        let used_undeclared_keys = false;
+        let job = ScriptJob {
+            client,
+            requests,
+            watched,
+            needs,
+            to_publish,
+            used_undeclared_keys,
+            scripts,
+            sent_at,
+        };
         gather.scripts = Some(Box::new(job));
-        self.ask_shards(cx, conn, (true, false), asked, (place, Some(gather)), now);
+        self.submit_to_shards(cx, conn, (true, false), asked, (place, Some(gather)), now);
     }
 
     /// Completes or restarts commands with scripts once all their replies have arrived.
@@ -455,28 +465,28 @@ impl Clients {
         let shard = job.requests[0].shard;
         if !job.needs.is_empty() {
             for (name, _) in &job.scripts {
-                self.scripts.note(*name, shard, None);
+                self.scripts.record_run(*name, shard, None);
             }
-            return self.begin_scripts_anew(cx, shards, conn, gather, *job);
+            return self.restart_scripts(cx, shards, conn, gather, *job);
         }
         let replies = gather.answers();
         if !is_refusal(&replies[0]) && !replies[0].starts_with(b"-UNCERTAIN ") {
             for (name, had_text) in job.scripts {
-                self.scripts.note(name, shard, Some((job.sent_at, had_text)));
-                if job.used_others {
-                    self.scripts.note_wild(name);
+                self.scripts.record_run(name, shard, Some((job.sent_at, had_text)));
+                if job.used_undeclared_keys {
+                    self.scripts.record_undeclared_keys(name);
                 }
             }
         }
-        self.publish_all(cx, job.said);
+        self.publish_all(cx, job.to_publish);
         if let Some(client) = job.client {
             return self.answer_waiting(cx, &client, &job.watched, &replies);
         }
-        self.answer_whole(conn, gather.place, &replies[0]);
+        self.answer_combined(conn, gather.place, &replies[0]);
     }
 
     /// Restarts a script that lacked its text or some keys, and so had no effect.
-    fn begin_scripts_anew(
+    fn restart_scripts(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -490,20 +500,20 @@ impl Clients {
         let client = client.or_else(|| is_last.then(|| waiting(caller, conn, gather.place)));
         if !needs.text {
             for (name, _) in scripts {
-                self.scripts.note_wild(name);
+                self.scripts.record_undeclared_keys(name);
             }
         }
         let Some(client) = client else {
-            return self.answer_whole(conn, gather.place, BEHIND_OTHERS);
+            return self.answer_combined(conn, gather.place, BEHIND_OTHERS);
         };
         if needs.text {
-            gather.begin_anew();
+            gather.reset();
             let (now, asked) = (cx.last_now, (Some(client), requests, watched));
-            return self.ask_with_scripts(cx, shards, conn, asked, gather, now);
+            return self.submit_with_scripts(cx, shards, conn, asked, gather, now);
         }
-        match self.spread_scripts(shards, requests) {
+        match self.localize_scripts(shards, requests) {
             Ok(requests) => {
-                gather.forget_first_answer();
+                gather.remove_leading_check();
                 let asked = (requests, watched.as_slice());
                 self.begin_computation_with(cx, client, asked, gather, needs.keys);
             }
@@ -516,7 +526,7 @@ impl Clients {
     fn waits_for_meta(&mut self, cx: &mut Context, shards: &Shards, conn: ConnId) -> bool {
         let versions = versions(documents(shards));
         match self.scripts.missing.get(&conn) {
-            Some(Missing::Told(functions, scripts))
+            Some(ScriptLookup::Known(functions, scripts))
                 if versions.0 >= *functions && versions.1 >= *scripts =>
             {
                 self.scripts.missing.remove(&conn);
@@ -525,16 +535,22 @@ impl Clients {
             Some(_) => return true,
             None => {}
         }
-        self.scripts.missing.insert(conn, Missing::Asked);
+        self.scripts.missing.insert(conn, ScriptLookup::Requested);
         self.last_seq += 1;
         let (number, shard) = (self.last_seq, META);
         self.scripts.asked.insert(number, conn);
-        if let Some(stream) = self.streams.get_mut(META) {
+        if let Some(queue) = self.queues.get_mut(META) {
             let args = ArgsBuf::from_slices(&[b"FLOTILLA", b"VERSIONS"]);
             let reply_to = ReplyTo::Transaction { number, shard, part: 0 };
-            let deadline = cx.hold_until();
-            let ask = Ask { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-            stream.ask(Way::Read, ask, &mut OpenRequests::default(), &mut self.last_seq);
+            let deadline = cx.request_deadline();
+            let submission =
+                Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
+            queue.submit(
+                RequestKind::Read,
+                submission,
+                &mut OpenRequests::default(),
+                &mut self.last_seq,
+            );
         }
         true
     }
@@ -543,12 +559,12 @@ impl Clients {
     /// no such request.
     pub(crate) fn take_versions(&mut self, number: u64, reply: &[u8]) -> bool {
         let Some(conn) = self.scripts.asked.remove(&number) else { return false };
-        let told =
-            versions_in(reply).map(|[functions, scripts, _]| Missing::Told(functions, scripts));
+        let known = versions_in(reply)
+            .map(|[functions, scripts, _]| ScriptLookup::Known(functions, scripts));
         // If the meta shard is unreachable, the node uses its local state.
-        let told = told.unwrap_or(Missing::Told(0, 0));
+        let known = known.unwrap_or(ScriptLookup::Known(0, 0));
         if let Some(missing) = self.scripts.missing.get_mut(&conn) {
-            *missing = told;
+            *missing = known;
         }
         self.ready.insert(conn);
         true
@@ -563,7 +579,7 @@ impl Clients {
         let callers = &self.callers;
         self.scripts.missing.retain(|conn, _| callers.get(*conn).is_some());
         for (conn, missing) in &self.scripts.missing {
-            if let Missing::Told(wanted, others) = missing
+            if let ScriptLookup::Known(wanted, others) = missing
                 && functions >= *wanted
                 && scripts >= *others
             {
@@ -587,20 +603,20 @@ pub(crate) fn versions_in(reply: &[u8]) -> Option<[u64; 3]> {
 }
 
 /// Makes the client wait for the reply to its last command.
-pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> Waiting {
-    let (number, usual_bytes) = (caller.client.id(), caller.client.wait_alone());
+pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> WaitingClient {
+    let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
     let user = Arc::clone(caller.client.user());
-    Waiting { conn, places: vec![place], number, usual_bytes, is_write: true, user }
+    WaitingClient { conn, places: vec![place], number, usual_bytes, is_write: true, user }
 }
 
 impl Gather {
     /// Unwraps a script's reply from the shard and returns the part meant for the client.
-    pub(crate) fn open_script_reply(&mut self, reply: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn unwrap_script_reply(&mut self, reply: &[u8]) -> Option<Vec<u8>> {
         let job = self.scripts.as_mut().filter(|_| reply.first() == Some(&b'>'))?;
         match ScriptReply::read(reply) {
             ScriptReply::Done(mut done) => {
-                job.said.append(&mut done.said);
-                job.used_others |= done.used_others;
+                job.to_publish.append(&mut done.to_publish);
+                job.used_undeclared_keys |= done.used_undeclared_keys;
                 Some(done.reply)
             }
             ScriptReply::Needs(needs) => {

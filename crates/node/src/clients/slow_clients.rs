@@ -8,9 +8,9 @@ use crate::shards::Shards;
 /// A client's buffers are freed after this long without input, microseconds.
 const IDLE_MICROS: u64 = 1_000_000;
 /// The least interval between sweeps for idle clients, microseconds.
-const LOOK_EVERY_MICROS: u64 = 50_000;
+const SWEEP_INTERVAL_MICROS: u64 = 50_000;
 /// The number of connections per sweep.
-const LOOKED_AT: usize = 256;
+const SWEEP_CONNECTIONS: usize = 256;
 
 /// The error for a client that is closed for too many unread replies.
 const OVERRUN: &str = "ERR this connection is closed, and later commands were not executed: too \
@@ -19,7 +19,7 @@ const OVERRUN: &str = "ERR this connection is closed, and later commands were no
 impl Clients {
     /// Handles the end of a client's input: drops a partial request and answers the complete ones.
     pub(crate) fn on_ended(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
-        if self.close_asleep(cx, shards, conn) {
+        if self.close_if_blocked(cx, shards, conn) {
             return;
         }
         if let Some(caller) = self.callers.get_mut(conn) {
@@ -44,23 +44,24 @@ impl Clients {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         caller.parked = None;
         caller.stalled = false;
-        caller.client.end(OVERRUN);
+        caller.client.close_with_error(OVERRUN);
         self.answered.insert(conn);
     }
 
     /// Frees the buffers of idle clients, a few connections at a time. Otherwise one burst would
     /// hold memory for the life of the connection.
-    pub(crate) fn rest_idle_clients(&mut self, now: Now) {
-        if now.time.since(self.rested_at) < LOOK_EVERY_MICROS {
+    pub(crate) fn release_idle_buffers(&mut self, now: Now) {
+        if now.time.since(self.trimmed_at) < SWEEP_INTERVAL_MICROS {
             return;
         }
-        self.rested_at = now.time;
-        let reached = self.callers.visit_earlier(self.rested, LOOKED_AT, |caller| {
-            if now.time.since(caller.client.heard()) >= IDLE_MICROS {
-                caller.rest();
-            }
-        });
-        self.rested = reached.unwrap_or(ConnId(u64::MAX));
+        self.trimmed_at = now.time;
+        let reached =
+            self.callers.visit_descending(self.last_trimmed, SWEEP_CONNECTIONS, |caller| {
+                if now.time.since(caller.client.last_input_at()) >= IDLE_MICROS {
+                    caller.release_buffers();
+                }
+            });
+        self.last_trimmed = reached.unwrap_or(ConnId(u64::MAX));
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_reads_is_told_why_it_is_closed() {
+    fn a_client_that_never_reads_is_closed_with_an_error() {
         let mut host = Host::start(None, BTreeMap::new());
         host.ask("PING");
         host.take_answer();

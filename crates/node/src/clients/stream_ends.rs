@@ -4,21 +4,21 @@
 //! find a new end, and the client would miss the entries added between two attempts.
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{stream_ends, with_words};
+use flotilla_kv::command::{stream_ends, with_args_replaced};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
-use crate::clients::requests::stream::{Ask, ReplyTo, Way};
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
 use crate::context::Context;
 
 /// The `$` ids of a command, resolved or not.
 #[derive(Debug, Default)]
-pub(crate) struct Ends(Vec<End>);
+pub(crate) struct StreamEnds(Vec<StreamEnd>);
 
 #[derive(Debug)]
-struct End {
+struct StreamEnd {
     shard: ShardId,
     key: Vec<u8>,
     /// The argument index of the id.
@@ -26,18 +26,18 @@ struct End {
     id: Option<Vec<u8>>,
 }
 
-impl Ends {
+impl StreamEnds {
     /// Finds the `$` ids of a command.
     pub(crate) fn of(cx: &Context, args: &ArgsBuf) -> Self {
         let ends = stream_ends(args.as_args()).into_iter().filter_map(|end| {
             let shard = cx.map.as_ref()?.owner(slot_of(end.key))?;
-            Some(End { shard, key: end.key.to_vec(), id_at: end.id_at, id: None })
+            Some(StreamEnd { shard, key: end.key.to_vec(), id_at: end.id_at, id: None })
         });
         Self(ends.collect())
     }
 
     /// Whether all ids are resolved.
-    pub(crate) fn are_known(&self) -> bool {
+    pub(crate) fn are_resolved(&self) -> bool {
         self.0.iter().all(|end| end.id.is_some())
     }
 
@@ -50,22 +50,34 @@ impl Ends {
         }
         let ids = self.0.iter().map(|end| Some((end.id_at, end.id.as_deref()?)));
         let ids = ids.collect::<Option<Vec<_>>>()?;
-        Some(with_words(args.as_args(), &ids))
+        Some(with_args_replaced(args.as_args(), &ids))
     }
 }
 
 impl Clients {
     /// Requests the ids. The reads need the usual deadline, because a shard's reads time out in
     /// their order: a read without a deadline would keep all later reads waiting.
-    pub(crate) fn ask_for_ends(&mut self, cx: &Context, number: u64, ends: &Ends, database: u8) {
+    pub(crate) fn request_last_ids(
+        &mut self,
+        cx: &Context,
+        number: u64,
+        ends: &StreamEnds,
+        database: u8,
+    ) {
         for (end, part) in ends.0.iter().zip(0..) {
-            let Some(stream) = self.streams.get_mut(end.shard) else { continue };
+            let Some(queue) = self.queues.get_mut(end.shard) else { continue };
             let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", b"LASTID", &end.key]);
             args.set_database(database);
             let reply_to = ReplyTo::Transaction { number, shard: end.shard, part };
             let slot = slot_of(&end.key).0;
-            let ask = Ask { slot, joined: false, args, reply_to, deadline: cx.hold_until() };
-            stream.ask(Way::Read, ask, &mut OpenRequests::default(), &mut self.last_seq);
+            let submission =
+                Submission { slot, joined: false, args, reply_to, deadline: cx.request_deadline() };
+            queue.submit(
+                RequestKind::Read,
+                submission,
+                &mut OpenRequests::default(),
+                &mut self.last_seq,
+            );
         }
     }
 }

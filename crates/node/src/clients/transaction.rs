@@ -2,7 +2,7 @@
 //!
 //! The node plans each command as if it stood alone and joins the requests. Within one shard, a
 //! read-only transaction is served at one read index; any other becomes one part of one log entry,
-//! including its reads (P8). Transactions over several shards go to `over_shards`. The node answers
+//! including its reads (P8). Transactions over several shards go to `cross_shard`. The node answers
 //! node-local commands when it submits the transaction.
 //!
 //! `WATCH` is a write that registers the client and its keys in the shard (see `kv`). That client's
@@ -21,15 +21,15 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
 use crate::clients::connection::Queued;
+use crate::clients::cross_shard::{WaitingClient, shards_of};
 use crate::clients::gather::{Gather, Member};
-use crate::clients::over_shards::{Waiting, shards_of};
 use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::forward::NOT_SERVED;
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::event::{ConnId, Face, Now};
+use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
 
 /// The error for a cross-shard transaction at feature level 0.
@@ -37,22 +37,23 @@ const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
 /// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
-const WHOLE_TWICE: &[u8] = b"-EXECABORT Transaction discarded because of: a cross-shard \
+const MIXED_KEYSPACE_COMMANDS: &[u8] =
+    b"-EXECABORT Transaction discarded because of: a cross-shard \
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";
 const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
-const NOT_DONE: &[u8] = b"_\r\n";
+const WATCH_FAILED: &[u8] = b"_\r\n";
 /// The prefix of the error for a transaction that is rejected for lack of space.
 const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
 /// The plan of a transaction.
-struct Planned {
+struct TransactionPlan {
     requests: Requests,
     /// One member for each command.
     members: Vec<Member>,
     /// Whether the transaction spans several shards.
-    is_over_shards: bool,
+    is_cross_shard: bool,
     /// Whether the shards must lock keys even if all commands only read.
     is_locking: bool,
     /// Whether the commands include scripts.
@@ -69,14 +70,14 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) -> bool {
-        self.learn_queued_scripts(conn);
+        self.cache_queued_scripts(conn);
         if let Some(caller) = self.callers.get_mut(conn) {
             caller.client.check_queued();
         }
-        let mut spare = std::mem::take(&mut cx.pool);
-        let planned = self.plan_transaction(cx, shards, conn, &mut spare, now);
-        cx.pool = spare;
-        let Planned { requests, mut members, is_over_shards, is_locking, has_scripts } =
+        let mut pool = std::mem::take(&mut cx.pool);
+        let planned = self.plan_transaction(cx, shards, conn, &mut pool, now);
+        cx.pool = pool;
+        let TransactionPlan { requests, mut members, is_cross_shard, is_locking, has_scripts } =
             match planned {
                 Ok(planned) => planned,
                 Err(refusal) => {
@@ -98,24 +99,24 @@ impl Clients {
             return false;
         }
         let Some(caller) = self.callers.get_mut(conn) else { return true };
-        if (is_over_shards || has_scripts) && caller.client.pending() > 0 {
+        if (is_cross_shard || has_scripts) && caller.client.pending() > 0 {
             return false;
         }
         if self.monitors.has_any() {
             let client = &caller.client;
             for queued in client.queued().unwrap_or_default() {
-                self.monitors.tell(client, queued.spec, queued.args.as_args(), now);
+                self.monitors.record(client, queued.spec, queued.args.as_args(), now);
             }
             client
-                .asked()
+                .timed_command()
                 .spec
-                .inspect(|exec| self.monitors.tell(client, exec, client.args(), now));
+                .inspect(|exec| self.monitors.record(client, exec, client.args(), now));
         }
-        let place = caller.client.defer_whole();
+        let place = caller.client.defer_with_command();
         let watched = caller.client.take_watched();
         let publishes = caller.client.queued().unwrap_or_default().iter();
-        let publishes = publishes.filter(|queued| is_message(queued.spec)).count() > 0;
-        let before = (is_watched || publishes).then(|| caller.client.spoken());
+        let publishes = publishes.filter(|queued| is_publish(queued.spec)).count() > 0;
+        let before = (is_watched || publishes).then(|| caller.client.save_session());
         let mut is_held = false;
         for (queued, member) in caller.client.take_queued().into_iter().zip(&mut members) {
             self.commands.count(queued.spec);
@@ -123,7 +124,7 @@ impl Clients {
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 continue;
             }
-            if is_message(queued.spec) {
+            if is_publish(queued.spec) {
                 is_held = !requests.is_empty();
                 *member = Member::Answered(self.publish_later(conn, queued.args.as_args()));
                 continue;
@@ -135,47 +136,55 @@ impl Clients {
             }
         }
         let is_done = requests.is_empty();
-        let asks_first = (is_watched || has_scripts) && !is_over_shards;
+        let starts_with_check = (is_watched || has_scripts) && !is_cross_shard;
         let mut positions = positions_of(&requests);
-        if has_scripts && !is_over_shards {
+        if has_scripts && !is_cross_shard {
             positions.insert(0, Vec::new());
         }
-        let gather = Gather::of_transaction(place, is_write, (asks_first, members), positions);
-        if is_over_shards || has_scripts {
+        let gather =
+            Gather::of_transaction(place, is_write, (starts_with_check, members), positions);
+        if is_cross_shard || has_scripts {
             let Some(caller) = self.callers.get_mut(conn) else { return true };
             if let Some(before) = before.filter(|_| is_held) {
-                caller.client.hold(place, before);
+                caller.client.defer_session_change(place, before);
             }
-            let (number, usual_bytes) = (caller.client.id(), caller.client.wait_alone());
+            let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
             let places = vec![place];
             let user = Arc::clone(caller.client.user());
-            let client = Waiting { conn, places, number, usual_bytes, is_write, user };
-            if !is_over_shards {
+            let client = WaitingClient { conn, places, number, usual_bytes, is_write, user };
+            if !is_cross_shard {
                 let asked = (Some(client), requests, watched);
-                self.ask_with_scripts(cx, shards, conn, asked, gather, now);
+                self.submit_with_scripts(cx, shards, conn, asked, gather, now);
             } else if is_write || is_locking {
-                self.begin_over_shards(cx, client, requests, &watched, gather);
+                self.begin_cross_shard(cx, client, requests, &watched, gather);
             } else {
-                self.begin_reading(cx, client, requests, gather);
+                self.begin_optimistic_read(cx, client, requests, gather);
             }
         } else if is_done {
             let mut reply = Vec::new();
             gather.combined(&mut reply);
-            self.answer_whole(conn, place, &reply);
-            self.say_unsaid(cx, conn);
+            self.answer_combined(conn, place, &reply);
+            self.publish_queued(cx, conn);
         } else {
             if let Some(caller) = self.callers.get_mut(conn)
                 && let Some(before) = before.filter(|_| is_held)
             {
-                caller.client.hold(place, before);
+                caller.client.defer_session_change(place, before);
             }
-            self.ask_shards(cx, conn, (is_write, false), requests, (place, Some(gather)), now);
+            self.submit_to_shards(
+                cx,
+                conn,
+                (is_write, false),
+                requests,
+                (place, Some(gather)),
+                now,
+            );
         }
         !is_held
     }
 
     /// Caches the queued scripts, since a later command may call one by its SHA-1.
-    fn learn_queued_scripts(&mut self, conn: ConnId) {
+    fn cache_queued_scripts(&mut self, conn: ConnId) {
         let queued = self.callers.get(conn).and_then(|caller| caller.client.queued());
         for Queued { spec, args, .. } in queued.unwrap_or_default() {
             let at = match spec.name {
@@ -193,24 +202,24 @@ impl Clients {
         cx: &Context,
         shards: &Shards,
         conn: ConnId,
-        spare: &mut BufferPool,
+        pool: &mut BufferPool,
         now: Now,
-    ) -> Result<Planned, Vec<u8>> {
+    ) -> Result<TransactionPlan, Vec<u8>> {
         let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
         let client = &caller.client;
         if client.has_watched_too_long(now.time) {
-            return Err(NOT_DONE.to_vec());
+            return Err(WATCH_FAILED.to_vec());
         }
-        let mut planned = Planned {
+        let mut planned = TransactionPlan {
             requests: Requests::new(),
             members: Vec::new(),
-            is_over_shards: false,
+            is_cross_shard: false,
             is_locking: false,
             has_scripts: false,
         };
-        let (mut lists, mut empties) = (false, false);
+        let (mut lists, mut flushes) = (false, false);
         for Queued { spec, args, denied } in client.queued().unwrap_or_default() {
-            let error = denied.clone().or_else(|| spec.flaw(args.as_args()));
+            let error = denied.clone().or_else(|| spec.argument_error(args.as_args()));
             let member = if let Some(error) = error {
                 let mut reply = Vec::new();
                 encode::error(&mut reply, error);
@@ -227,14 +236,14 @@ impl Clients {
             } else if spec.is_of_node() {
                 Member::Answered(Vec::new())
             } else {
-                match Planner::of(cx, shards).plan(client, spec, args.as_args(), spare) {
-                    Plan::Reply(reply) if is_of_all(&reply) => return Err(reply),
+                match Planner::of(cx, shards).plan(client, spec, args.as_args(), pool) {
+                    Plan::Reply(reply) if fails_transaction(&reply) => return Err(reply),
                     Plan::Reply(reply) => Member::Answered(reply),
                     Plan::Requests(requests, combine) => {
                         may_grow(shards, spec, requests.iter().map(|request| request.shard))?;
                         let is_of_meta = matches!(spec.reach, Reach::MetaRead | Reach::MetaWrite);
                         lists |= !spec.has_keys() && !spec.is_write() && !is_of_meta;
-                        empties |= !spec.has_keys() && spec.is_write() && !is_of_meta;
+                        flushes |= !spec.has_keys() && spec.is_write() && !is_of_meta;
                         let member = Member::Parts(requests.len(), combine);
                         planned.requests.extend(requests);
                         member
@@ -244,25 +253,25 @@ impl Clients {
             planned.members.push(member);
         }
         let same_slot = |pair: &[Request]| pair[0].slot == pair[1].slot;
-        if client.face() == Face::Cluster && !planned.requests.windows(2).all(same_slot) {
+        if client.port_kind() == PortKind::Cluster && !planned.requests.windows(2).all(same_slot) {
             return Err(SEVERAL_SLOTS.to_vec());
         }
-        let is_spread = planned.requests.iter().any(|request| request.is_spread);
-        planned.is_locking = is_spread || lists;
-        planned.is_over_shards =
-            is_spread || shards_of(&planned.requests, client.watched_shards()).len() > 1;
-        if planned.is_over_shards {
+        let spans_shards = planned.requests.iter().any(|request| request.spans_shards);
+        planned.is_locking = spans_shards || lists;
+        planned.is_cross_shard =
+            spans_shards || shards_of(&planned.requests, client.watched_shards()).len() > 1;
+        if planned.is_cross_shard {
             if cx.level == 0 {
                 return Err(SEVERAL_SHARDS.to_vec());
             }
-            if (lists && empties) || (is_spread && (lists || empties)) {
-                return Err(WHOLE_TWICE.to_vec());
+            if (lists && flushes) || (spans_shards && (lists || flushes)) {
+                return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
-            planned.requests = self.spread_scripts(shards, planned.requests)?;
+            planned.requests = self.localize_scripts(shards, planned.requests)?;
         } else if planned.has_scripts {
-            // `ask_with_scripts` adds its own leading check.
+            // `submit_with_scripts` adds its own leading check.
         } else if let Some(&shard) = client.watched_shards().first() {
-            let args = about_watch(cx, b"UNTOUCHED", client.id(), &[]);
+            let args = watch_command(cx, b"UNTOUCHED", client.id(), &[]);
             planned.requests.insert(0, Request::whole(shard, WHOLE_SHARD, args));
         }
         Ok(planned)
@@ -292,9 +301,9 @@ impl Clients {
         for request in &requests {
             caller.client.note_watch(request.shard, request.positions.len());
         }
-        let place = caller.client.defer_whole();
+        let place = caller.client.defer_with_command();
         let gather = Gather::new(place, true, Combine::AllOk, positions_of(&requests));
-        self.ask_shards(cx, conn, (true, false), requests, (place, Some(gather)), now);
+        self.submit_to_shards(cx, conn, (true, false), requests, (place, Some(gather)), now);
         true
     }
 
@@ -307,7 +316,7 @@ impl Clients {
         for key in args.iter().skip(1) {
             let slot = slot_of(key);
             let shard = map.owner(slot).ok_or_else(|| NOT_SERVED.to_vec())?;
-            if client.face() == Face::Cluster
+            if client.port_kind() == PortKind::Cluster
                 && let Some(moved) = Planner::of(cx, shards).moved(client, slot, shard)
             {
                 return Err(moved);
@@ -315,7 +324,7 @@ impl Clients {
             by_shard.entry(shard).or_default().push(key);
         }
         let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
-            let args = about_watch(cx, b"WATCH", client.id(), &keys).with_context_of(args);
+            let args = watch_command(cx, b"WATCH", client.id(), &keys).with_context_of(args);
             let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
             request.positions = (0..keys.len() as u32).collect();
             request
@@ -358,7 +367,7 @@ impl Clients {
                 .into();
         }
         if let Some(caller) = self.callers.get_mut(conn) {
-            caller.client.take_change(change, &reply);
+            caller.client.apply_change(change, &reply);
         }
         reply
     }
@@ -371,12 +380,12 @@ impl Context {
     }
 }
 
-fn is_message(spec: &Spec) -> bool {
+fn is_publish(spec: &Spec) -> bool {
     matches!(spec.name, "publish" | "spublish")
 }
 
 /// Builds an internal command about the watches of one of this node's clients.
-pub(super) fn about_watch(cx: &Context, verb: &[u8], client: u64, keys: &[&[u8]]) -> ArgsBuf {
+pub(super) fn watch_command(cx: &Context, verb: &[u8], client: u64, keys: &[&[u8]]) -> ArgsBuf {
     let Origin { node, incarnation, .. } = cx.origin;
     let numbers = [node.into(), incarnation, client].map(|number: u64| number.to_string());
     let mut words: Vec<&[u8]> = vec![b"FLOTILLA", verb];
@@ -398,7 +407,7 @@ fn may_grow(
 }
 
 /// Whether one command's reply rejects or redirects the whole transaction.
-fn is_of_all(reply: &[u8]) -> bool {
+fn fails_transaction(reply: &[u8]) -> bool {
     is_refusal(reply) || reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CROSSSLOT ")
 }
 
@@ -533,7 +542,7 @@ mod tests {
             let failed = answers(&mut host, "RENAME nosuch a\nLPUSH b x\nSMOVE s l x\nGET b");
             assert!(failed.starts_with("-ERR no such key -WRONGTYPE "), "{failed}");
             assert!(
-                failed.ends_with(" $1 2 ") && host.node.clients.transactions.are_over(),
+                failed.ends_with(" $1 2 ") && host.node.clients.transactions.is_idle(),
                 "{failed}"
             );
         }
@@ -627,7 +636,7 @@ mod tests {
                             can't be negative -ERR Number of keys can't be greater than number of \
                             args ";
             assert_eq!(unknown, expected);
-            assert!(host.node.clients.transactions.are_over());
+            assert!(host.node.clients.transactions.is_idle());
         }
     }
 }

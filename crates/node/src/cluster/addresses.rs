@@ -31,7 +31,7 @@ const INTRODUCE_EVERY: u64 = 1_000_000;
 const INTRODUCTION_MICROS: u64 = 5_000_000;
 /// The time that a copy of a running node's disk stays passive after a peer last reported the
 /// duplicate, microseconds: longer than the time between two introductions.
-const TWIN_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
+const DUPLICATE_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 
 /// The introductions of this node.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl Cluster {
             open.extract_if(.., |_, (conn, until)| *until <= now || cx.links.get(*conn).is_none());
         let late = ended.map(|(_, (conn, _))| conn).filter(|it| cx.links.get(*it).is_some());
         let late = late.collect();
-        for address in self.unexplored(cx) {
+        for address in self.unlinked_addresses(cx) {
             let open = self.introductions.open.entry(address.clone());
             open.or_insert_with(|| (cx.introduce_at(address), now + INTRODUCTION_MICROS));
         }
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Returns the addresses at which this node has no link and wants one.
-    fn unexplored(&self, cx: &Context) -> BTreeSet<String> {
+    fn unlinked_addresses(&self, cx: &Context) -> BTreeSet<String> {
         let missing = || cx.peers.map.values().filter(|peer| peer.link.is_none());
         let mut addresses: BTreeSet<String> = self.introductions.seeds.iter().cloned().collect();
         if cx.record.is_none() {
@@ -114,7 +114,7 @@ impl Cluster {
             return Ok(());
         }
         if hello.cluster.is_none() {
-            self.tell_founding(cx, conn, now);
+            self.send_founding(cx, conn, now);
             return Ok(());
         }
         self.note_address(cx, hello, now.time);
@@ -123,7 +123,7 @@ impl Cluster {
             // The newer map follows, and the next hello is checked against that map.
             return Ok(());
         }
-        self.hear_of_own_disk(cx, shards, hello, now)
+        self.check_own_disk(cx, shards, hello, now)
     }
 
     /// Returns the map and the addresses, for a node without a link.
@@ -163,22 +163,22 @@ impl Cluster {
             cx.notice(Notice::Info(format!("node {node} is at {} now", announced.address)));
         }
         self.founding.store_address(node, announced);
-        cx.linked_nodes().into_iter().for_each(|node| self.tell_addresses(cx, node));
+        cx.linked_nodes().into_iter().for_each(|node| self.send_addresses(cx, node));
     }
 
     /// Sends the announced addresses to a peer, if there are any.
-    pub(crate) fn tell_addresses(&self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn send_addresses(&self, cx: &mut Context, node: NodeId) {
         let addresses = self.founding.addresses();
         if !addresses.is_empty() {
             let directory = Directory { map: None, addresses: addresses.clone() };
-            cx.tell(node, &Control::Directory(directory));
+            cx.queue_control(node, &Control::Directory(directory));
         }
     }
 
     /// Returns the address at which another process runs with the disk that this hello names.
-    pub(crate) fn twin_of(&self, cx: &Context, hello: &Hello) -> Option<String> {
+    pub(crate) fn duplicate_of(&self, cx: &Context, hello: &Hello) -> Option<String> {
         if hello.storage_id == self.founding.own_disk().1 {
-            let is_first = self.has_begun() && !cx.is_isolated();
+            let is_first = self.has_started() && !cx.is_isolated();
             return (is_first && hello.nonce != cx.origin.nonce).then(|| cx.address.clone());
         }
         let peer = cx.peers.map.get(&hello.from).filter(|peer| peer.link.is_some())?;
@@ -188,15 +188,20 @@ impl Cluster {
 
     /// Keeps this node passive, since an earlier process runs with the same disk. Returns the
     /// reason.
-    pub(crate) fn wait_for_twin(&mut self, cx: &mut Context, address: &str, now: Now) -> String {
+    pub(crate) fn wait_for_duplicate(
+        &mut self,
+        cx: &mut Context,
+        address: &str,
+        now: Now,
+    ) -> String {
         let reason = format!(
             "this directory is a copy of node {}'s, which runs at {address}: this node waits; \
              empty the directory to join as a new node",
             cx.me
         );
-        if !self.has_begun() {
-            self.unsure_until = Some(now.time + TWIN_WAIT_MICROS);
-            self.waits_because = Some(reason.clone());
+        if !self.has_started() {
+            self.votes_allowed_at = Some(now.time + DUPLICATE_WAIT_MICROS);
+            self.wait_reason = Some(reason.clone());
         } else if cx.is_isolated() {
             cx.notice(Notice::Restart(reason.clone()));
         }

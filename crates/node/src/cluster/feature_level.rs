@@ -26,28 +26,32 @@ use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::transport::codec::{MapNews, PacketKind};
+use crate::transport::codec::{MapUpdate, PacketKind};
 use crate::transport::peers::Peer;
 
 /// The lifetime of an operator's upgrade request, microseconds: the level does not rise long after
 /// the operator has gone.
-const WISHED_MICROS: u64 = 2_000_000;
+const REQUEST_MICROS: u64 = 2_000_000;
 
 /// A node's state of a feature level upgrade.
 #[derive(Debug, Default)]
-pub(crate) struct Raising {
+pub(crate) struct LevelUpgrade {
     /// The time at which the operator's request expires.
-    wished_until: Option<Time>,
+    requested_until: Option<Time>,
     /// The update last sent to peers.
-    said: MapNews,
+    last_sent: MapUpdate,
     /// The term and version of the last map that this node proposed.
     proposed: Option<(Term, u64)>,
 }
 
-impl Raising {
+impl LevelUpgrade {
     /// Returns the time of the next step.
     pub(crate) fn deadline(&self, cx: &Context) -> Time {
-        if cx.news.map_may_change { Time(0) } else { self.wished_until.unwrap_or(Time::NEVER) }
+        if cx.notifications.map_may_change {
+            Time(0)
+        } else {
+            self.requested_until.unwrap_or(Time::NEVER)
+        }
     }
 }
 
@@ -57,21 +61,21 @@ impl Cluster {
         cx.cluster_map = self.founding.cluster_map();
         cx.level = cx.cluster_map.as_ref().map_or(0, |map| map.level);
         cx.members = self.founding.members().unwrap_or_default();
-        cx.is_draining = cx.is_emptied();
-        cx.news.map_may_change = true;
+        cx.is_draining = cx.has_no_voters_left();
+        cx.notifications.map_may_change = true;
     }
 
     /// Records an operator's request for the next level. The request lasts two seconds, and must be
     /// repeated until the level has risen.
-    pub(crate) fn wish_next_level(&mut self, cx: &mut Context, now: Now) {
-        self.raising.wished_until = Some(now.time + WISHED_MICROS);
-        cx.news.map_may_change = true;
+    pub(crate) fn request_next_level(&mut self, cx: &mut Context, now: Now) {
+        self.upgrade.requested_until = Some(now.time + REQUEST_MICROS);
+        cx.notifications.map_may_change = true;
     }
 
     /// Adopts the map of the local meta replica, and takes the next step of an upgrade.
     pub(crate) fn raise_level(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        let wished_until = self.raising.wished_until.take_if(|until| *until <= now.time);
-        if !std::mem::take(&mut cx.news.map_may_change) && wished_until.is_none() {
+        let requested_until = self.upgrade.requested_until.take_if(|until| *until <= now.time);
+        if !std::mem::take(&mut cx.notifications.map_may_change) && requested_until.is_none() {
             return;
         }
         let meta = shards.replicas.get(META).and_then(Replica::machine);
@@ -82,40 +86,43 @@ impl Cluster {
         let Some(map) = &cx.cluster_map else { return };
         let version = map.version;
         let next = map.raised();
-        let wishes = self.raising.wished_until.is_some();
-        let is_wished =
-            wishes || cx.peers.map.values().any(|peer| peer.map_news.wished == next.level);
+        let is_requested_here = self.upgrade.requested_until.is_some();
+        let is_requested = is_requested_here
+            || cx.peers.map.values().any(|peer| peer.map_update.requested == next.level);
         let leads = shards.replicas.get(META).is_some_and(Replica::is_open);
-        let (asked, waits_for) =
-            if leads && is_wished { self.lead_to(cx, shards, &next, now) } else { (0, None) };
-        let news = MapNews {
+        let (required, waits_for) = if leads && is_requested {
+            self.drive_upgrade(cx, shards, &next, now)
+        } else {
+            (0, None)
+        };
+        let news = MapUpdate {
             version,
             least: self.founding.levels().least,
-            wished: if wishes { next.level } else { 0 },
-            asked,
+            requested: if is_requested_here { next.level } else { 0 },
+            required,
             waits_for: waits_for.map_or(0, |node| node.0),
             map: None,
         };
-        if news != self.raising.said {
-            self.raising.said = news;
-            cx.linked_nodes().into_iter().for_each(|node| self.tell_map(cx, node));
+        if news != self.upgrade.last_sent {
+            self.upgrade.last_sent = news;
+            cx.linked_nodes().into_iter().for_each(|node| self.send_map(cx, node));
         }
     }
 
     /// Advances an upgrade as meta's leader. Returns the level required of all nodes, and the node
     /// that blocks the upgrade.
-    fn lead_to(
+    fn drive_upgrade(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         next: &ClusterMap,
         now: Now,
     ) -> (u8, Option<NodeId>) {
-        if let Some(node) = self.hinders_level(cx, next.level) {
+        if let Some(node) = self.node_blocking_level(cx, next.level) {
             return (0, Some(node));
         }
-        self.take_no_less_than(cx, next.level);
-        let waits_for = self.lacks_word(cx, next.level);
+        self.require_level(cx, next.level);
+        let waits_for = self.unconfirmed_node(cx, next.level);
         if waits_for.is_none() {
             self.propose_map(cx, shards, next, now);
         }
@@ -126,15 +133,16 @@ impl Cluster {
     /// no obstacle is known.
     pub(crate) fn level_waits_for(&self, cx: &Context) -> String {
         let next = cx.level + 1;
-        let told = || cx.peers.map.values().map(|peer| peer.map_news.waits_for);
-        let by_leader = || told().chain([self.raising.said.waits_for]).find(|node| *node != 0);
+        let told = || cx.peers.map.values().map(|peer| peer.map_update.waits_for);
+        let by_leader = || told().chain([self.upgrade.last_sent.waits_for]).find(|node| *node != 0);
         let Some(map) = &cx.cluster_map else {
             return "the cluster is not founded yet".to_owned();
         };
         if map.level >= cx.options.known_level {
             return String::new();
         }
-        let Some(node) = self.hinders_level(cx, next).or_else(|| by_leader().map(NodeId)) else {
+        let Some(node) = self.node_blocking_level(cx, next).or_else(|| by_leader().map(NodeId))
+        else {
             return String::new();
         };
         let name = format!("node {node} ({})", cx.address_of(node));
@@ -151,7 +159,7 @@ impl Cluster {
     }
 
     /// Returns the first node that is down, or whose binary does not support `level`.
-    pub(crate) fn hinders_level(&self, cx: &Context, level: u8) -> Option<NodeId> {
+    pub(crate) fn node_blocking_level(&self, cx: &Context, level: u8) -> Option<NodeId> {
         let knows = |node: &NodeId| match cx.peers.map.get(node) {
             None => cx.options.known_level >= level,
             Some(peer) => peer.hello.as_ref().is_some_and(|hello| {
@@ -162,24 +170,24 @@ impl Cluster {
     }
 
     /// Returns the first node whose disk may still accept a binary without `level`.
-    fn lacks_word(&self, cx: &Context, level: u8) -> Option<NodeId> {
+    fn unconfirmed_node(&self, cx: &Context, level: u8) -> Option<NodeId> {
         let least = |node: &NodeId| match cx.peers.map.get(node) {
             None => self.founding.levels().least,
-            Some(peer) => peer.map_news.least,
+            Some(peer) => peer.map_update.least,
         };
         cx.node_ids().find(|node| least(node) < level)
     }
 
     /// Makes this disk reject binaries below `level` from now on, and closes links with such
     /// binaries.
-    fn take_no_less_than(&mut self, cx: &mut Context, level: u8) {
+    fn require_level(&mut self, cx: &mut Context, level: u8) {
         if self.founding.least_level() >= level {
             return;
         }
-        self.founding.take_no_less_than(level);
+        self.founding.require_level(level);
         for conn in cx.links.links_below(level) {
             let reason = "the other node's program does not know the cluster's next level";
-            cx.news.refused_links.push((conn, reason));
+            cx.notifications.refused_links.push((conn, reason));
         }
     }
 
@@ -196,15 +204,15 @@ impl Cluster {
         let before = replica.raft.last_index();
         let Some(lead) = &mut replica.lead else { return false };
         let proposal = Some((lead.term, map.version));
-        if self.raising.proposed == proposal {
+        if self.upgrade.proposed == proposal {
             return false;
         }
         let (id, payload) = (lead.next_id(), Payload::new(map_entry(map)));
         shards.step(cx, META, Input::Propose { id, payload }, now);
         if shards.replicas.get(META).is_some_and(|replica| replica.raft.last_index() > before) {
-            self.raising.proposed = proposal;
+            self.upgrade.proposed = proposal;
         }
-        self.raising.proposed == proposal
+        self.upgrade.proposed == proposal
     }
 
     /// Adopts and stores a committed map if it is newer than the known map.
@@ -228,44 +236,44 @@ impl Cluster {
             self.adopt_members(cx, members);
         }
         cx.cluster_map = Some(map);
-        cx.news.map_may_change = true;
+        cx.notifications.map_may_change = true;
     }
 
     /// Sends a peer this node's map version and levels, and the map if the peer is behind.
-    pub(crate) fn tell_map(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn send_map(&mut self, cx: &mut Context, node: NodeId) {
         let Some(map) = &cx.cluster_map else { return };
         let Some(peer) = cx.peers.map.get_mut(&node).filter(|peer| peer.link.is_some()) else {
             return;
         };
-        let mut news = MapNews { version: map.version, ..self.raising.said.clone() };
-        news.map = (peer.map_news.version < map.version).then(|| map.clone());
+        let mut news = MapUpdate { version: map.version, ..self.upgrade.last_sent.clone() };
+        news.map = (peer.map_update.version < map.version).then(|| map.clone());
         let mut body = Vec::new();
         news.encode(&mut body);
         peer.outbox.first.push((PacketKind::Map, body));
     }
 
     /// Handles a peer's update on the map and the feature level.
-    pub(crate) fn on_map_news(
+    pub(crate) fn on_map_update(
         &mut self,
         cx: &mut Context,
         node: NodeId,
-        mut news: MapNews,
+        mut news: MapUpdate,
         _now: Now,
     ) {
         if let Some(map) = news.map.take() {
             self.learn_map(cx, map);
         }
-        if news.asked <= cx.options.known_level {
-            self.take_no_less_than(cx, news.asked);
+        if news.required <= cx.options.known_level {
+            self.require_level(cx, news.required);
         }
         let is_behind = cx.cluster_map.as_ref().is_some_and(|map| news.version < map.version);
         if let Some(peer) = cx.peers.map.get_mut(&node) {
-            peer.map_news = news;
+            peer.map_update = news;
         }
         if is_behind {
-            self.tell_map(cx, node);
+            self.send_map(cx, node);
         }
-        cx.news.map_may_change = true;
+        cx.notifications.map_may_change = true;
     }
 }
 
@@ -287,7 +295,7 @@ mod tests {
         let host = Host::knowing(0);
         assert_eq!(host.node.level(), 0);
         let mut host = host.restart_knowing(1);
-        host.wait(10 * WISHED_MICROS);
+        host.wait(10 * REQUEST_MICROS);
         let (state, forms) = written(&host);
         assert!(state.starts_with(r#"{"format":2,"#) && !state.contains("level"), "{state}");
         assert!(host.node.level() == 0 && !forms.contains(&2));
@@ -302,7 +310,7 @@ mod tests {
         assert_eq!(forms.into_iter().filter(|form| *form == 2).count(), 1);
 
         host.ask("FLOTILLA UPGRADE");
-        host.wait(WISHED_MICROS);
+        host.wait(REQUEST_MICROS);
         assert_eq!(
             host.node.cx.cluster_map.as_ref().map(|map| map.version),
             Some(2),

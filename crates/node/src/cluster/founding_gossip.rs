@@ -21,7 +21,7 @@ use crate::transport::codec::{Control, PacketKind};
 #[derive(Debug)]
 pub(crate) struct UnknownDisk {
     /// The time from which this node knows which shards have a leader.
-    sure_at: Time,
+    confirmed_at: Time,
     /// The leaderless shards that were last sent to the disk, with the record.
     told: Option<Vec<ShardId>>,
 }
@@ -31,33 +31,33 @@ impl Cluster {
     pub(crate) fn announce(&mut self, cx: &mut Context, now: Now) {
         let links: Vec<ConnId> = cx.peers.map.values().filter_map(|peer| peer.link).collect();
         for conn in links {
-            self.tell_founding(cx, conn, now);
+            self.send_founding(cx, conn, now);
         }
     }
 
     /// Sends the founding phase over a link, or defers that if the other end is an unknown disk.
-    pub(crate) fn tell_founding(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
+    pub(crate) fn send_founding(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
         let Some(message) = self.founding.message() else { return };
         let hello = cx.links.get(conn).and_then(|link| link.hello.as_ref());
         if let (FoundingMessage::Founded(record, _), Some(hello)) = (&message, hello)
             && hello.cluster.is_none()
             && record.node_of(hello.storage_id).is_none()
         {
-            let sure_at = now.time + cx.asking_micros();
-            self.unknown_disks.insert(conn, UnknownDisk { sure_at, told: None });
+            let confirmed_at = now.time + cx.peer_wait_micros();
+            self.unknown_disks.insert(conn, UnknownDisk { confirmed_at, told: None });
             return;
         }
         cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
     }
 
     /// Sends the record to unknown disks, and again whenever the leaderless shards change.
-    pub(crate) fn tell_unknown_disks(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn notify_unknown_disks(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if self.unknown_disks.is_empty() {
             return;
         }
         let Some(leaderless) = leaderless(cx, shards, now) else { return };
         let is_due = |disk: &UnknownDisk| {
-            disk.sure_at <= now.time && disk.told.as_ref() != Some(&leaderless)
+            disk.confirmed_at <= now.time && disk.told.as_ref() != Some(&leaderless)
         };
         let unknown = self.unknown_disks.iter();
         let due: Vec<ConnId> = unknown.filter(|(_, disk)| is_due(disk)).map(|(&c, _)| c).collect();
@@ -65,7 +65,7 @@ impl Cluster {
             if let Some(reason) = name_is_taken(cx, conn) {
                 cx.send_control(conn, &Control::Refused(reason), now);
                 if let Some(disk) = self.unknown_disks.get_mut(&conn) {
-                    disk.sure_at = now.time + cx.asking_micros();
+                    disk.confirmed_at = now.time + cx.peer_wait_micros();
                 }
                 continue;
             }
@@ -106,17 +106,18 @@ fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
 /// Returns the shards without a known leader; `None` right after a pause of this node.
 pub(crate) fn leaderless(cx: &Context, shards: &Shards, now: Now) -> Option<Vec<ShardId>> {
     let is_late = |replica: &Replica| !replica.is_halted() && replica.raft.deadline() <= now.time;
-    let has_slept = shards.replicas.values().any(is_late);
-    let record = cx.record.as_ref().filter(|_| !has_slept)?;
+    let was_paused = shards.replicas.values().any(is_late);
+    let record = cx.record.as_ref().filter(|_| !was_paused)?;
     // Leadership that a peer has not announced on its current link may be long over.
-    let has_claimed = |node| cx.peers.map.get(&node).is_some_and(|it| it.claims_heard > 0);
+    let has_announced =
+        |node| cx.peers.map.get(&node).is_some_and(|it| it.announcement_received > 0);
     // A leader may stall while its link stays up: its followers notice first.
     let is_followed = |shard: &ShardId| {
         shards.replicas.get(*shard).is_none_or(|replica| replica.raft.leader().is_some())
     };
     let is_led = |shard: &ShardId| {
         let leader = shards.target_of(cx, *shard).filter(|_| is_followed(shard));
-        leader.is_some_and(|(_, node)| node == cx.me || has_claimed(node))
+        leader.is_some_and(|(_, node)| node == cx.me || has_announced(node))
     };
     Some(record.shard_ids().filter(|shard| !is_led(shard)).collect())
 }

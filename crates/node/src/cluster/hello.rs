@@ -4,7 +4,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{NodeId, StorageId};
 
 use crate::cluster::Cluster;
-use crate::cluster::founding::{FoundingMessage, Standing, Witness};
+use crate::cluster::founding::{FoundingMessage, PeerRole, Witness};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -18,7 +18,7 @@ const STRANGER_BYTES_MAX: usize = 1 << 20;
 
 impl Cluster {
     /// Whether a link that is not admitted has sent too much of one packet.
-    pub(crate) fn is_long_stranger(&self, cx: &Context, conn: ConnId) -> bool {
+    pub(crate) fn is_oversized_from_stranger(&self, cx: &Context, conn: ConnId) -> bool {
         cx.links.get(conn).is_some_and(|link| {
             link.reader.unfinished() > STRANGER_BYTES_MAX
                 && (link.stranger
@@ -88,7 +88,7 @@ impl Cluster {
             disk,
             known: self.known_disk(cx, shards, to, now),
             address: cx.address.clone(),
-            twin: String::new(),
+            duplicate: String::new(),
         }
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
             Err(error @ LinkError::Format { .. }) => {
                 // Nothing else of such a hello can be read, and the peer checks the format of the
                 // answer first.
-                let to = (NodeId::at(0), Purpose::Turns);
+                let to = (NodeId::at(0), Purpose::Main);
                 self.answer_hello(cx, shards, conn, to, now);
                 return Err(error.to_string());
             }
@@ -139,12 +139,13 @@ impl Cluster {
             self.answer_hello(cx, shards, conn, to, now);
             return Err(reason);
         }
-        if !hello.twin.is_empty() && hello.cluster == self.founding.cluster() {
-            return Err(self.wait_for_twin(cx, &hello.twin, now));
+        if !hello.duplicate.is_empty() && hello.cluster == self.founding.cluster() {
+            return Err(self.wait_for_duplicate(cx, &hello.duplicate, now));
         }
-        if let Some(twin) = self.twin_of(cx, &hello) {
-            let reason = format!("{} has a copy of the disk that runs at {twin}", hello.address);
-            let answer = Hello { twin, ..self.hello(cx, shards, to, now) };
+        if let Some(duplicate) = self.duplicate_of(cx, &hello) {
+            let reason =
+                format!("{} has a copy of the disk that runs at {duplicate}", hello.address);
+            let answer = Hello { duplicate, ..self.hello(cx, shards, to, now) };
             if !link.dialed {
                 cx.send_hello(conn, &answer, now);
             }
@@ -154,8 +155,8 @@ impl Cluster {
             self.postpone_founding(cx, now.time);
         }
         let is_introduction = hello.purpose == Purpose::Introduction;
-        let standing = self.founding.on_hello(&hello)?;
-        let stranger = standing == Standing::Stranger;
+        let role = self.founding.on_hello(&hello)?;
+        let stranger = role == PeerRole::Stranger;
         let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
         link.stranger = stranger;
         link.purpose = hello.purpose;
@@ -169,11 +170,11 @@ impl Cluster {
             return self.on_introduction(cx, shards, conn, &hello, now).map(|()| None);
         }
         self.note_address(cx, &hello, now.time);
-        self.hear_of_own_disk(cx, shards, &hello, now)?;
+        self.check_own_disk(cx, shards, &hello, now)?;
         if !stranger {
-            self.founding.see_boot(&hello);
+            self.founding.record_boot(&hello);
         }
-        self.tell_founding(cx, conn, now);
+        self.send_founding(cx, conn, now);
         Ok((!stranger).then_some(hello))
     }
 
@@ -188,7 +189,7 @@ impl Cluster {
         let Some(link) = cx.links.get(conn) else { return Ok(()) };
         let Some(hello) = &link.hello else { return Ok(()) };
         let from = hello.from;
-        if self.founding.listens() {
+        if self.founding.accepts_messages() {
             let mut message = FoundingMessage::decode(body)?;
             // A disk that is lost for good can't help to elect a leader.
             if let FoundingMessage::Founded(_, leaderless) = &mut message
@@ -204,8 +205,8 @@ impl Cluster {
             && peer.link == Some(conn)
         {
             // Resend the announcement, which the peer ignored before it was founded.
-            peer.claims_sent = 0;
-            self.tell_map(cx, from);
+            peer.announcement_sent = 0;
+            self.send_map(cx, from);
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Cluster {
             return;
         }
         let request = Request::Join(applicant.clone());
-        let refusal = if !link.is_local && !cx.options.takes_remote_joins {
+        let refusal = if !link.is_local && !cx.options.accepts_remote_joins {
             Some("without a secret or TLS nodes join from this machine only".to_owned())
         } else if cx.level == 0 {
             Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
@@ -83,7 +83,7 @@ impl Cluster {
             if leader == cx.me {
                 self.planning.take_request(request);
             } else {
-                cx.tell(leader, &Control::Join(applicant));
+                cx.queue_control(leader, &Control::Join(applicant));
             }
         }
     }
@@ -103,20 +103,20 @@ impl Cluster {
             };
             cx.notice(Notice::Info(format!("node {node} {news}")));
         }
-        let was_serving = !cx.is_draining || !self.has_begun();
-        cx.is_draining = cx.is_emptied();
+        let was_serving = !cx.is_draining || !self.has_started();
+        cx.is_draining = cx.has_no_voters_left();
         if cx.members.state_of(cx.me) == MemberState::Left && was_serving {
             self.founding.restart(format!("node {} was removed while it was down", cx.me));
         }
-        cx.news.members_before.get_or_insert(before);
-        self.admissions.ask_at_once();
+        cx.notifications.members_before.get_or_insert(before);
+        self.assignments.request_at_once();
         self.planning.report_at_once();
     }
 }
 
 impl Context {
     /// Whether this node is leaving or has left, and votes in no shard.
-    pub(crate) fn is_emptied(&self) -> bool {
+    pub(crate) fn has_no_voters_left(&self) -> bool {
         self.members.state_of(self.me) != MemberState::Active
             && self.members.votes_of(self.me).next().is_none()
     }

@@ -22,12 +22,12 @@ use flotilla_shard::StorageId;
 
 use crate::Boot;
 use crate::cluster::addresses::Introductions;
-use crate::cluster::feature_level::Raising;
+use crate::cluster::feature_level::LevelUpgrade;
 use crate::cluster::founding::Founding;
 use crate::cluster::founding_gossip::UnknownDisk;
 use crate::cluster::objections::Objections;
 use crate::cluster::planning::Planning;
-use crate::cluster::replace_replica::Admissions;
+use crate::cluster::replace_replica::Assignments;
 use crate::cluster::stopping::Stopping;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
@@ -46,23 +46,23 @@ pub(crate) struct Cluster {
     pub(crate) founding: Founding,
     pub(crate) objections: Objections,
     /// The time of the last notice of the nodes that the founding waits for.
-    waiting_told: Time,
+    waiting_reported_at: Time,
     /// Links to disks that the cluster does not know.
     pub(crate) unknown_disks: BTreeMap<ConnId, UnknownDisk>,
 
     /// The id that this disk gets if it must be renewed.
     pub(crate) fresh_id: StorageId,
     /// No votes or acks before this time, unless all peers have confirmed this disk's position.
-    pub(crate) unsure_until: Option<Time>,
+    pub(crate) votes_allowed_at: Option<Time>,
     /// The reason for that wait, if a peer has reported one.
-    pub(crate) waits_because: Option<String>,
+    pub(crate) wait_reason: Option<String>,
     /// The time at which this node's replicas started.
-    pub(crate) revived_at: Option<Time>,
+    pub(crate) started_at: Option<Time>,
     /// The time at which the observed disk positions of peers were last persisted.
-    pub(crate) remembered_at: Time,
+    pub(crate) persisted_at: Time,
 
-    pub(crate) admissions: Admissions,
-    pub(crate) raising: Raising,
+    pub(crate) assignments: Assignments,
+    pub(crate) upgrade: LevelUpgrade,
     introductions: Introductions,
     /// The time from which a blank seed may found a cluster.
     found_at: Time,
@@ -83,15 +83,15 @@ impl Cluster {
         Self {
             founding,
             objections: Objections::default(),
-            waiting_told: Time(0),
+            waiting_reported_at: Time(0),
             unknown_disks: BTreeMap::new(),
             fresh_id: StorageId(boot.storage_id),
-            unsure_until: None,
-            waits_because: None,
-            revived_at: None,
-            remembered_at: now,
-            admissions: Admissions::default(),
-            raising: Raising::default(),
+            votes_allowed_at: None,
+            wait_reason: None,
+            started_at: None,
+            persisted_at: now,
+            assignments: Assignments::default(),
+            upgrade: LevelUpgrade::default(),
             introductions: Introductions::new(seeds, now + waits),
             found_at: seed.map_or(Time::NEVER, |seed| now + seed.founding_delay_ms * 1_000),
             join_at: now,
@@ -101,21 +101,22 @@ impl Cluster {
     }
 
     /// Starts the live replicas on this disk.
-    pub(crate) fn revive(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        self.unsure_until = None;
-        for (shard, id) in self.founding.living_replicas() {
-            shards.revive_replica(cx, shard, id, now);
+    pub(crate) fn start_replicas(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        self.votes_allowed_at = None;
+        for (shard, id) in self.founding.live_replicas() {
+            shards.start_replica(cx, shard, id, now);
         }
-        self.ask_admission(cx, shards, now);
+        self.request_replicas(cx, shards, now);
     }
 
     /// Periodically reports to the operator which nodes the founding waits for.
-    pub(crate) fn tell_waiting(&mut self, cx: &mut Context, now: Now) {
-        let is_due = now.time >= self.next_telling_at(cx) || self.waiting_told == Time(0);
+    pub(crate) fn report_waiting(&mut self, cx: &mut Context, now: Now) {
+        let is_due =
+            now.time >= self.next_waiting_notice_at(cx) || self.waiting_reported_at == Time(0);
         if cx.map.is_some() || !cx.booted || !is_due {
             return;
         }
-        self.waiting_told = now.time;
+        self.waiting_reported_at = now.time;
         let addresses = self.missing_addresses(cx);
         if let Some(obstacle) = self.founding.obstacle() {
             cx.notice(Notice::Warning(obstacle));
@@ -137,9 +138,9 @@ impl Cluster {
     }
 
     /// Returns the time of the next such report.
-    pub(crate) fn next_telling_at(&self, cx: &Context) -> Time {
+    pub(crate) fn next_waiting_notice_at(&self, cx: &Context) -> Time {
         if cx.map.is_none() && cx.booted {
-            self.waiting_told + WAITING_NOTICE_MICROS
+            self.waiting_reported_at + WAITING_NOTICE_MICROS
         } else {
             Time::NEVER
         }

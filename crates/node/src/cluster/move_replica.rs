@@ -29,14 +29,14 @@ impl Cluster {
         shards: &mut Shards,
         (shard, id): (ShardId, ReplicaId),
     ) {
-        if self.founding.living(shard) != Some(id) || !self.has_begun() {
+        if self.founding.living(shard) != Some(id) || !self.has_started() {
             return;
         }
         cx.notice(Notice::Info(format!("shard {shard}: the replica here is deleted")));
-        self.admissions.deleted.insert(shard, id);
+        self.assignments.deleted.insert(shard, id);
         self.founding.set_replica(shard, None);
         shards.retire(cx, shard);
-        self.admissions.ask_at_once();
+        self.assignments.request_at_once();
     }
 
     /// Removes from the disk the data of replicas that are durably dead and have no successor.
@@ -94,7 +94,7 @@ impl Shards {
         let mut learners = configuration.members();
         learners.retain(|id| !voters.contains(id) && is_wanted(id));
         let goes = !voters.contains(&replica.id);
-        if !goes || !self.hand_over(cx, shard, |id| voters.contains(&id), now) {
+        if !goes || !self.transfer_leadership(cx, shard, |id| voters.contains(&id), now) {
             self.change_members(cx, shard, (voters, learners), now);
         }
     }

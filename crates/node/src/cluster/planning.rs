@@ -125,7 +125,7 @@ impl Cluster {
         let Some(term) = meta.map(|replica| replica.raft.term()) else {
             self.planning = Planning { due: self.planning.due, ..Planning::default() };
             if let Some((_, leader)) = shards.target_of(cx, META) {
-                cx.tell(leader, &Control::Report(report));
+                cx.queue_control(leader, &Control::Report(report));
             }
             return;
         };
@@ -245,7 +245,7 @@ fn report(cx: &Context, shards: &Shards, is_drained: bool, now: Time) -> Report 
     };
     Report {
         hears: heard.map(|(node, _)| *node).collect(),
-        room_bytes: shards.room_for_replicas(),
+        room_bytes: shards.capacity_for_replicas(),
         is_stopping: cx.is_stopping,
         is_drained,
         site: cx.options.site.clone(),

@@ -22,33 +22,35 @@ use flotilla_raft::{Input, ReplicaId, Term, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::cluster::Cluster;
-use crate::cluster::founding::Here;
+use crate::cluster::founding::LocalReplica;
 use crate::cluster::move_replica::is_surplus;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, later_id, node_in};
-use crate::transport::codec::{Admitted, Asked, Asking, Control, PacketKind, Room};
+use crate::transport::codec::{
+    AssignmentRequest, Capacity, Control, PacketKind, ReplicaAssignment, ReplicaRequest,
+};
 
 /// The interval between a node's replica requests, microseconds.
-const ASK_EVERY: u64 = 200_000;
+const REQUEST_EVERY: u64 = 200_000;
 
 /// The state of replica requests and assignments.
 #[derive(Debug, Default)]
-pub(crate) struct Admissions {
+pub(crate) struct Assignments {
     /// The time of this node's next request.
     due: Time,
     /// The last replica of each shard that this node has deleted in this boot.
     pub(crate) deleted: BTreeMap<ShardId, ReplicaId>,
     /// The ids that this node has assigned as leader, by shard and node.
-    given: BTreeMap<(ShardId, NodeId), Given>,
+    assigned: BTreeMap<(ShardId, NodeId), Assigned>,
     /// The term and time of the first request to replace a replica that is itself a replacement.
-    doubted: BTreeMap<(ShardId, NodeId), (Term, Time)>,
+    first_requested: BTreeMap<(ShardId, NodeId), (Term, Time)>,
 }
 
 /// An assigned replica id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Given {
+struct Assigned {
     replica: ReplicaId,
     /// The term of the assignment.
     term: Term,
@@ -60,7 +62,7 @@ struct Given {
 impl Cluster {
     /// Returns the shards that need a replica on this node, where that replica is dead or not yet a
     /// member in its role.
-    pub(crate) fn unsettled(
+    pub(crate) fn pending_replicas(
         &self,
         cx: &Context,
         shards: &Shards,
@@ -70,59 +72,61 @@ impl Cluster {
         };
         let here = cx.members.placements().map(|(shard, _)| shard).filter(counts);
         here.filter_map(|shard| match self.founding.replica(shard) {
-            Here::Founder(_) => None,
-            Here::Dead => Some((shard, None)),
-            Here::Later(id) => {
+            LocalReplica::Founder(_) => None,
+            LocalReplica::Dead => Some((shard, None)),
+            LocalReplica::Later(id) => {
                 (!is_member(shards, shard, id, votes_here(cx, shard))).then_some((shard, Some(id)))
             }
         })
     }
 
     /// Whether every replica that a shard needs on this node is a member in its role.
-    pub(crate) fn has_settled(&self, cx: &Context, shards: &Shards) -> bool {
-        !self.may_ask(cx) || self.unsettled(cx, shards).next().is_none()
+    pub(crate) fn has_no_pending_replicas(&self, cx: &Context, shards: &Shards) -> bool {
+        !self.may_request(cx) || self.pending_replicas(cx, shards).next().is_none()
     }
 
     /// Whether replicas or the map have changed since the founding, so that requests may be needed.
-    fn may_ask(&self, cx: &Context) -> bool {
+    fn may_request(&self, cx: &Context) -> bool {
         self.founding.has_replaced() || cx.map_version() > 1
     }
 
     /// Returns the time of the next request.
-    pub(crate) fn next_asking_at(&self, cx: &Context) -> Time {
-        if self.has_begun() && self.may_ask(cx) { self.admissions.due } else { Time::NEVER }
+    pub(crate) fn next_request_at(&self, cx: &Context) -> Time {
+        if self.has_started() && self.may_request(cx) { self.assignments.due } else { Time::NEVER }
     }
 
     /// Sends this node's replica requests, if any are due, to all peers and to the local leaders.
-    pub(crate) fn ask_admission(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        if now.time < self.next_asking_at(cx) {
+    pub(crate) fn request_replicas(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        if now.time < self.next_request_at(cx) {
             return;
         }
-        self.admissions.due = now.time + ASK_EVERY;
-        self.delete_unwanted_newborns(cx, shards);
+        self.assignments.due = now.time + REQUEST_EVERY;
+        self.delete_unwanted_nonmembers(cx, shards);
         self.remove_leftovers(cx, shards);
         let all = cx.members.placements().map(|(shard, _)| shard);
-        let asking = Asking { shards: all.filter_map(|it| self.asked(cx, shards, it)).collect() };
-        if asking.shards.is_empty() {
+        let requests = AssignmentRequest {
+            shards: all.filter_map(|it| self.request(cx, shards, it)).collect(),
+        };
+        if requests.shards.is_empty() {
             return;
         }
         let mut body = Vec::new();
-        asking.encode(&mut body);
+        requests.encode(&mut body);
         for node in cx.linked_nodes() {
             if let Some(outbox) = cx.peers.outbox(node) {
-                outbox.first.push((PacketKind::Asking, body.clone()));
+                outbox.first.push((PacketKind::AssignmentRequest, body.clone()));
             }
         }
         let boot = (cx.origin.incarnation, cx.origin.nonce);
-        for asked in asking.shards {
-            if shards.replicas.get(asked.shard).is_some_and(|it| it.raft.is_voter()) {
-                self.answer(cx, shards, (cx.me, boot), asked, now);
+        for request in requests.shards {
+            if shards.replicas.get(request.shard).is_some_and(|it| it.raft.is_voter()) {
+                self.answer(cx, shards, (cx.me, boot), request, now);
             }
         }
     }
 
     /// Returns this node's request for one shard, if there is one.
-    fn asked(&self, cx: &Context, shards: &Shards, shard: ShardId) -> Option<Asked> {
+    fn request(&self, cx: &Context, shards: &Shards, shard: ShardId) -> Option<ReplicaRequest> {
         let (living, is_wanted) = (self.founding.living(shard), cx.members.wants(shard, cx.me));
         let replica = shards.replicas.get(shard);
         let has_surplus = |replica: &Replica| {
@@ -130,42 +134,44 @@ impl Cluster {
             replica.raft.is_leader() && learners.any(|id| is_surplus(cx, replica, *id))
         };
         let asks = match self.founding.replica(shard) {
-            Here::Dead => is_wanted && !shards.is_retired(shard) && !cx.writing.is_removing(shard),
-            Here::Later(id) if !is_member(shards, shard, id, votes_here(cx, shard)) => true,
-            Here::Founder(_) | Here::Later(_) => {
+            LocalReplica::Dead => {
+                is_wanted && !shards.is_retired(shard) && !cx.log_writes.is_removing(shard)
+            }
+            LocalReplica::Later(id) if !is_member(shards, shard, id, votes_here(cx, shard)) => true,
+            LocalReplica::Founder(_) | LocalReplica::Later(_) => {
                 !is_wanted
                     || cx.members.placement(shard).is_some_and(|it| it.goal.is_some())
                     || replica.is_some_and(has_surplus)
             }
         };
-        let has_room = !shards.lacks_room && shards.growth.own.disk != Room::Full;
+        let has_room = !shards.is_disk_full && shards.growth.own.disk != Capacity::Full;
         let is_ready = has_room && replica.is_some_and(Replica::could_vote);
-        let deleted = self.admissions.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
-        asks.then_some(Asked { shard, living, deleted, is_ready })
+        let deleted = self.assignments.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
+        asks.then_some(ReplicaRequest { shard, living, deleted, is_ready })
     }
 
     /// Deletes the replicas that the map does not want and that never became members: no leader
     /// knows whether it may confirm their removal.
-    fn delete_unwanted_newborns(&mut self, cx: &mut Context, shards: &mut Shards) {
-        let newborns = shards.replicas.values().filter(|replica| {
+    fn delete_unwanted_nonmembers(&mut self, cx: &mut Context, shards: &mut Shards) {
+        let nonmembers = shards.replicas.values().filter(|replica| {
             !cx.members.wants(replica.shard, cx.me)
                 && !votes_here(cx, replica.shard)
                 && replica.id > replica.raft.configuration().highest_id()
         });
-        for newborn in newborns.map(|replica| (replica.shard, replica.id)).collect::<Vec<_>>() {
-            self.delete_replica(cx, shards, newborn);
+        for nonmember in nonmembers.map(|replica| (replica.shard, replica.id)).collect::<Vec<_>>() {
+            self.delete_replica(cx, shards, nonmember);
         }
     }
 
     /// Handles a leader's assignment of a new replica to this node.
-    pub(crate) fn on_admitted(
+    pub(crate) fn on_replica_assignment(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
-        admitted: Admitted,
+        admitted: ReplicaAssignment,
         now: Now,
     ) {
-        let Admitted { shard, replica } = admitted;
+        let ReplicaAssignment { shard, replica } = admitted;
         // Accept all ids that arrive before the restart: a leader whose id is ignored would wait
         // ten election timeouts before it assigns another.
         if node_in(replica) != Some(cx.me)
@@ -173,10 +179,12 @@ impl Cluster {
         {
             return;
         }
-        let is_new = self.admissions.deleted.get(&shard).is_none_or(|deleted| *deleted < replica);
-        let is_asked = is_new && self.asked(cx, shards, shard).is_some();
+        let is_new = self.assignments.deleted.get(&shard).is_none_or(|deleted| *deleted < replica);
+        let is_asked = is_new && self.request(cx, shards, shard).is_some();
         match self.founding.replica(shard) {
-            Here::Dead if is_asked && self.has_begun() && !self.founding.is_renewing() => {
+            LocalReplica::Dead
+                if is_asked && self.has_started() && !self.founding.is_renewing() =>
+            {
                 cx.notice(if votes_here(cx, shard) {
                     Notice::Warning(format!(
                         "shard {shard}: a new replica, {replica}, takes the place of the one that \
@@ -186,15 +194,15 @@ impl Cluster {
                     Notice::Info(format!("shard {shard}: this node gets a replica"))
                 });
                 self.founding.set_replica(shard, Some(replica.0));
-                shards.revive_replica(cx, shard, replica, now);
+                shards.start_replica(cx, shard, replica, now);
             }
             // The current id arrived too late to be used: the same log continues under a new id.
-            Here::Later(id) if replica > id => {
+            LocalReplica::Later(id) if replica > id => {
                 shards.replicas.remove(shard);
                 let reason = format!("shard {shard}: its replica here is {replica} from now on");
                 self.founding.rename_replica(shard, replica.0, reason);
             }
-            Here::Founder(_) | Here::Dead | Here::Later(_) => {}
+            LocalReplica::Founder(_) | LocalReplica::Dead | LocalReplica::Later(_) => {}
         }
     }
 }
@@ -207,26 +215,26 @@ fn votes_here(cx: &Context, shard: ShardId) -> bool {
 /// Whether this node's replica of a shard is a committed member in its role.
 fn is_member(shards: &Shards, shard: ShardId, id: ReplicaId, votes: bool) -> bool {
     // The leader that this replica follows may be deposed, and its change discarded.
-    let settled = |replica: &Replica| {
-        replica.raft.is_configuration_committed() && is_settled(replica, id, votes)
+    let is_committed_member = |replica: &Replica| {
+        replica.raft.is_configuration_committed() && is_sole_member_on_node(replica, id, votes)
     };
-    shards.replicas.get(shard).is_some_and(settled)
+    shards.replicas.get(shard).is_some_and(is_committed_member)
 }
 
-impl Admissions {
+impl Assignments {
     /// Makes the next request due at once.
-    pub(crate) fn ask_at_once(&mut self) {
+    pub(crate) fn request_at_once(&mut self) {
         self.due = Time(0);
     }
 
     /// Whether a node repeats its request in this term. The first request may be a stale one from a
     /// link with a backlog, which the previous leader has answered since.
-    fn is_asked_again(&mut self, who: (ShardId, NodeId), term: Term, now: Time) -> bool {
-        let doubted = self.doubted.entry(who).or_insert((term, now));
-        if doubted.0 != term {
-            *doubted = (term, now);
+    fn is_repeated(&mut self, who: (ShardId, NodeId), term: Term, now: Time) -> bool {
+        let first_requested = self.first_requested.entry(who).or_insert((term, now));
+        if first_requested.0 != term {
+            *first_requested = (term, now);
         }
-        now.since(doubted.1) >= ASK_EVERY / 2
+        now.since(first_requested.1) >= REQUEST_EVERY / 2
     }
 }
 
@@ -236,7 +244,7 @@ fn may_admit(replica: &Replica) -> bool {
 }
 
 /// Whether a new replica has the role of its predecessor, and is the only member on its node.
-fn is_settled(replica: &Replica, id: ReplicaId, votes: bool) -> bool {
+fn is_sole_member_on_node(replica: &Replica, id: ReplicaId, votes: bool) -> bool {
     let configuration = replica.raft.configuration();
     let members = if votes { &configuration.voters } else { &configuration.learners };
     let node = replica.node_of(id);
@@ -248,25 +256,25 @@ fn is_settled(replica: &Replica, id: ReplicaId, votes: bool) -> bool {
 /// Assigning replicas.
 impl Cluster {
     /// Handles a node's request for new replicas, or for membership of its assigned replicas.
-    pub(crate) fn on_asking(
+    pub(crate) fn on_assignment_request(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         (conn, node): (ConnId, NodeId),
-        asking: &Asking,
+        requests: &AssignmentRequest,
         now: Now,
     ) {
         let Some(hello) = cx.links.get(conn).and_then(|link| link.hello.as_ref()) else {
             return;
         };
         let boot = (hello.incarnation, hello.nonce);
-        for &asked in asking.shards.iter().filter(|_| node != cx.me).collect::<Vec<_>>() {
-            if let Some(given) = self.answer(cx, shards, (node, boot), asked, now)
+        for &request in requests.shards.iter().filter(|_| node != cx.me).collect::<Vec<_>>() {
+            if let Some(assigned) = self.answer(cx, shards, (node, boot), request, now)
                 && let Some(outbox) = cx.peers.outbox(node)
             {
                 let mut body = Vec::new();
-                Admitted { shard: asked.shard, replica: given }.encode(&mut body);
-                outbox.first.push((PacketKind::Admitted, body));
+                ReplicaAssignment { shard: request.shard, replica: assigned }.encode(&mut body);
+                outbox.first.push((PacketKind::ReplicaAssignment, body));
             }
         }
     }
@@ -278,10 +286,10 @@ impl Cluster {
         cx: &mut Context,
         shards: &mut Shards,
         (node, boot): (NodeId, (u64, u64)),
-        asked: Asked,
+        request: ReplicaRequest,
         now: Now,
     ) -> Option<ReplicaId> {
-        let Asked { shard, living, deleted, is_ready } = asked;
+        let ReplicaRequest { shard, living, deleted, is_ready } = request;
         if !shards.replicas.get(shard).is_some_and(may_admit) {
             return None;
         }
@@ -289,19 +297,19 @@ impl Cluster {
         if let Some(id) = living {
             replica.note_ready(id, is_ready);
         }
-        if self.admissions.given.get(&(shard, node)).is_some_and(|it| it.replica <= deleted) {
-            self.admissions.given.remove(&(shard, node));
+        if self.assignments.assigned.get(&(shard, node)).is_some_and(|it| it.replica <= deleted) {
+            self.assignments.assigned.remove(&(shard, node));
         }
         let (here, configuration) = (replica.on_node(node), replica.raft.configuration());
-        let given = match living {
-            None => self.give(cx, shards, (shard, node), boot, now),
+        let assigned = match living {
+            None => self.assign_id(cx, shards, (shard, node), boot, now),
             Some(id) if !here.is_empty() => {
                 let votes = here.iter().any(|member| configuration.is_voter(*member));
-                self.settle_member(cx, shards, (shard, node), (id, votes), boot, now)
+                self.advance_membership(cx, shards, (shard, node), (id, votes), boot, now)
             }
             Some(id) if id <= configuration.highest_id() => {
                 if replica.raft.is_configuration_committed() {
-                    cx.tell(node, &Control::Removed(shard, id.0));
+                    cx.queue_control(node, &Control::Removed(shard, id.0));
                 }
                 None
             }
@@ -313,11 +321,11 @@ impl Cluster {
             }
         };
         shards.approach_goal(cx, shard, now);
-        given
+        assigned
     }
 
     /// Returns a new replica id for a node without a replica, once the membership change has begun.
-    fn give(
+    fn assign_id(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -327,10 +335,10 @@ impl Cluster {
     ) -> Option<ReplicaId> {
         let replica = shards.replicas.get_mut(shard)?;
         let term = replica.raft.term();
-        if let Some(given) = self.admissions.given.get(&(shard, node))
-            && (given.term, given.boot) == (term, boot)
+        if let Some(assigned) = self.assignments.assigned.get(&(shard, node))
+            && (assigned.term, assigned.boot) == (term, boot)
         {
-            return Some(given.replica);
+            return Some(assigned.replica);
         }
         // Of several members on the node, replace the voter, or else the last one.
         let here = replica.on_node(node);
@@ -338,7 +346,7 @@ impl Cluster {
         let dead = here.iter().find(votes).or(here.last()).copied();
         let is_later = |dead| !replica.members.iter().any(|member| member.replica == dead);
         if dead.is_some_and(is_later)
-            && !self.admissions.is_asked_again((shard, node), term, now.time)
+            && !self.assignments.is_repeated((shard, node), term, now.time)
         {
             return None;
         }
@@ -361,14 +369,14 @@ impl Cluster {
                 "shard {shard}: replica {dead} of node {node} is dead, and {by} takes its place"
             )));
         }
-        self.admissions.doubted.remove(&(shard, node));
-        self.admissions.given.insert((shard, node), Given { replica: by, term, boot });
+        self.assignments.first_requested.remove(&(shard, node));
+        self.assignments.assigned.insert((shard, node), Assigned { replica: by, term, boot });
         Some(by)
     }
 
     /// Takes the next step to make a live replica the only member on its node. Returns another id
     /// if the replica can no longer become a member under its own id.
-    fn settle_member(
+    fn advance_membership(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -378,12 +386,12 @@ impl Cluster {
         now: Now,
     ) -> Option<ReplicaId> {
         let replica = shards.replicas.get_mut(shard)?;
-        if is_settled(replica, living, votes) {
+        if is_sole_member_on_node(replica, living, votes) {
             return None;
         }
         let configuration = replica.raft.configuration().clone();
         if !configuration.is_member(living) && living <= configuration.highest_id() {
-            return self.give(cx, shards, (shard, node), boot, now);
+            return self.assign_id(cx, shards, (shard, node), boot, now);
         }
         let here = replica.on_node(node);
         let id = replica.lead.as_mut()?.next_id();
@@ -428,22 +436,21 @@ mod tests {
             node.cluster.founding.set_replica(shard, Some(before.0));
         }
         for shard in [ShardId(1), ShardId(2)] {
-            let admitted = Admitted { shard, replica: after };
-            node.cluster.on_admitted(&mut node.cx, &mut node.shards, admitted, now);
+            let admitted = ReplicaAssignment { shard, replica: after };
+            node.cluster.on_replica_assignment(&mut node.cx, &mut node.shards, admitted, now);
         }
         for shard in [ShardId(1), ShardId(2)] {
-            assert_eq!(node.cluster.founding.replica(shard), Here::Later(after));
+            assert_eq!(node.cluster.founding.replica(shard), LocalReplica::Later(after));
         }
     }
 
     /// The request waited on a busy link, and the previous leader answered it meanwhile.
     #[test]
     fn a_request_of_long_ago_replaces_nobody() {
-        let (mut admissions, who) = (Admissions::default(), (ShardId(1), NodeId(2)));
-        let mut is_asked_again =
-            |term, micros| admissions.is_asked_again(who, Term(term), Time(micros));
-        assert!(!is_asked_again(3, 0) && !is_asked_again(3, 1_000), "both came at once");
-        assert!(is_asked_again(3, ASK_EVERY));
-        assert!(!is_asked_again(4, ASK_EVERY), "a new term starts over");
+        let (mut assignments, who) = (Assignments::default(), (ShardId(1), NodeId(2)));
+        let mut is_repeated = |term, micros| assignments.is_repeated(who, Term(term), Time(micros));
+        assert!(!is_repeated(3, 0) && !is_repeated(3, 1_000), "both came at once");
+        assert!(is_repeated(3, REQUEST_EVERY));
+        assert!(!is_repeated(4, REQUEST_EVERY), "a new term starts over");
     }
 }

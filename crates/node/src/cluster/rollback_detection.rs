@@ -21,55 +21,55 @@ use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::shards::Shards;
-use crate::transport::codec::{Hello, KnownDisk, Sighting};
+use crate::transport::codec::{DiskPosition, Hello, KnownDisk};
 use crate::transport::peers::REDIAL_MICROS_MAX;
 
 /// The minimum interval at which observed positions are persisted along with other writes,
 /// microseconds. Boots are persisted at once.
-const REMEMBER_EVERY: u64 = 5_000_000;
+const PERSIST_EVERY: u64 = 5_000_000;
 
 impl Cluster {
     /// Starts to wait for peers before the first promise of this boot. A disk that never held data
     /// and a node without peers have promised nothing, and skip the wait. No peer can be asked
     /// before this boot is durable.
-    pub(crate) fn begin_asking_peers(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn begin_rollback_check(&mut self, cx: &mut Context, now: Now) {
         let may_ask = cx.record.is_some() && !cx.peers.map.is_empty();
-        if cx.recovered_through > 0 && may_ask && !self.has_begun() {
-            let until = now.time + cx.asking_micros();
-            self.unsure_until = Some(if cx.booted { until } else { Time::NEVER });
+        if cx.recovered_through > 0 && may_ask && !self.has_started() {
+            let until = now.time + cx.peer_wait_micros();
+            self.votes_allowed_at = Some(if cx.booted { until } else { Time::NEVER });
         }
     }
 
     /// Checks this disk against the hellos that arrived before the cluster was founded.
-    pub(crate) fn hear_earlier_hellos(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn check_earlier_hellos(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         let hellos = cx.peers.map.values().filter(|peer| peer.link.is_some());
         let hellos: Vec<Hello> = hellos.filter_map(|peer| peer.hello.clone()).collect();
         for hello in hellos {
-            if let Err(reason) = self.hear_of_own_disk(cx, shards, &hello, now) {
+            if let Err(reason) = self.check_own_disk(cx, shards, &hello, now) {
                 cx.notice(Notice::Warning(reason));
             }
-            self.founding.see_boot(&hello);
+            self.founding.record_boot(&hello);
         }
     }
 
     /// Whether this node's replicas have started.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.revived_at.is_some()
+    pub(crate) fn has_started(&self) -> bool {
+        self.started_at.is_some()
     }
 
     /// Starts the replicas once all peers have reported on this disk, or the wait has timed out.
-    pub(crate) fn revive_if_sure(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn start_if_confirmed(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if cx.record.is_none() || self.founding.is_renewing() || !shards.replicas.is_empty() {
             return;
         }
-        let sure = match self.unsure_until {
-            None => self.revived_at.is_none(),
+        let sure = match self.votes_allowed_at {
+            None => self.started_at.is_none(),
             Some(until) => now.time >= until || cx.peers.map.values().all(has_answered),
         };
         if sure {
-            self.revived_at = Some(now.time);
-            self.waits_because = None;
-            self.revive(cx, shards, now);
+            self.started_at = Some(now.time);
+            self.wait_reason = None;
+            self.start_replicas(cx, shards, now);
         }
     }
 
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Checks this node's disk against a peer's hello. An error closes the link.
-    pub(crate) fn hear_of_own_disk(
+    pub(crate) fn check_own_disk(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -108,7 +108,7 @@ impl Cluster {
         }
         let from = hello.from;
         let mut verdict = self.founding.judge(known);
-        if verdict == Verdict::Missed && cx.options.former_disk_is_lost {
+        if verdict == Verdict::NewerDiskNeeded && cx.options.former_disk_is_lost {
             verdict = Verdict::Renew(known.number);
         }
         // A sole replica survives a renewal, but by a newer map it may not be alone any more.
@@ -120,24 +120,24 @@ impl Cluster {
             verdict = Verdict::Superseded;
         }
         match verdict {
-            Verdict::Superseded | Verdict::Missed => {
-                let reason = if verdict == Verdict::Missed {
-                    missed(from)
+            Verdict::Superseded | Verdict::NewerDiskNeeded => {
+                let reason = if verdict == Verdict::NewerDiskNeeded {
+                    newer_disk_needed(from)
                 } else if needs_map {
                     format!("node {from} knows a newer state of this disk, and a newer cluster map")
                 } else {
                     format!("node {from} is linked with another disk of this node")
                 };
-                if self.has_begun() {
+                if self.has_started() {
                     // The replicas' current state is in the log, where the next start finds it.
                     cx.notice(Notice::Restart(reason));
                     return Ok(());
                 }
                 // The node stays passive as long as peers report this.
                 shards.replicas.clear();
-                self.revived_at = None;
-                self.unsure_until = Some(now.time + cx.asking_micros());
-                self.waits_because = Some(reason.clone());
+                self.started_at = None;
+                self.votes_allowed_at = Some(now.time + cx.peer_wait_micros());
+                self.wait_reason = Some(reason.clone());
                 Err(reason)
             }
             Verdict::Renew(above) => {
@@ -174,7 +174,7 @@ impl Cluster {
     ) {
         if !self.founding.is_renewing() {
             shards.replicas.clear();
-            self.unsure_until = None;
+            self.votes_allowed_at = None;
             self.founding.renew((above, self.fresh_id), incarnation, reason.to_string());
         }
     }
@@ -197,10 +197,10 @@ impl Cluster {
     }
 
     /// Periodically persists the observed disk positions of peers.
-    pub(crate) fn remember_sightings(&mut self, cx: &Context, now: Now) {
-        if now.time.since(self.remembered_at) >= REMEMBER_EVERY && cx.record.is_some() {
-            self.remembered_at = now.time;
-            self.founding.remember();
+    pub(crate) fn persist_positions_if_due(&mut self, cx: &Context, now: Now) {
+        if now.time.since(self.persisted_at) >= PERSIST_EVERY && cx.record.is_some() {
+            self.persisted_at = now.time;
+            self.founding.persist_positions();
         }
     }
 }
@@ -209,8 +209,8 @@ impl Cluster {
 /// has just lost its majority would have stepped down.
 fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
     let heard_at = cx.peers.map.get(&node).map_or(Time(0), |peer| peer.heard_at);
-    let sure_at = heard_at.max(cx.started.time) + cx.asking_micros();
-    if cx.record.is_none() || now.time < sure_at {
+    let confirmed_at = heard_at.max(cx.started.time) + cx.peer_wait_micros();
+    if cx.record.is_none() || now.time < confirmed_at {
         return true;
     }
     let leaderless = leaderless(cx, shards, now);
@@ -220,7 +220,7 @@ fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
 
 impl Context {
     /// Whether a peer has observed a later position than this disk had at boot.
-    fn is_behind(&self, seen: &Sighting) -> bool {
+    fn is_behind(&self, seen: &DiskPosition) -> bool {
         let own = (self.origin.incarnation, self.origin.nonce);
         let before = if (seen.incarnation, seen.nonce) == own {
             seen.earlier
@@ -233,13 +233,13 @@ impl Context {
     }
 
     /// Returns the time within which a running peer has dialled again, microseconds.
-    pub(crate) fn asking_micros(&self) -> u64 {
+    pub(crate) fn peer_wait_micros(&self) -> u64 {
         (2 * self.options.election_timeout_ms * 1_000).max(2 * REDIAL_MICROS_MAX)
     }
 }
 
 /// Returns the message that a newer disk of this node is current and needed.
-fn missed(witness: NodeId) -> String {
+fn newer_disk_needed(witness: NodeId) -> String {
     format!(
         "node {witness} knows a newer disk of this node, and while that is away some shards have \
          no leader: if it is still there, perhaps not mounted, start this node with it. If it is \
@@ -255,7 +255,7 @@ fn has_answered(peer: &crate::transport::peers::Peer) -> bool {
 
 impl Founding {
     /// Records a new boot of a peer's disk.
-    pub(crate) fn see_boot(&mut self, hello: &Hello) {
+    pub(crate) fn record_boot(&mut self, hello: &Hello) {
         let Some((number, id)) = self.disk_of(hello.from).filter(|_| self.record().is_some())
         else {
             return;
@@ -267,8 +267,8 @@ impl Founding {
             None => 0,
         };
         if (hello.disk, hello.storage_id) == (number, id) {
-            let seen = Sighting { incarnation, nonce, durable_through: 0, earlier };
-            self.set_seen(hello.from, seen);
+            let seen = DiskPosition { incarnation, nonce, durable_through: 0, earlier };
+            self.set_position(hello.from, seen);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Stopping {
     /// The peers that have seen the ticket.
     seen_by: BTreeSet<NodeId>,
     /// The time of the next attempt to transfer leaderships.
-    offer_at: Time,
+    transfer_at: Time,
     /// Whether the last attempt has begun a transfer.
     is_transferring: bool,
 }
@@ -40,16 +40,16 @@ impl Cluster {
         let ticket = cx.peers.map.values().filter_map(|peer| peer.stop_ticket).max().unwrap_or(0);
         let (ticket, seen_by) = (ticket.saturating_add(1), BTreeSet::new());
         self.stopping =
-            Some(Stopping { ticket, seen_by, offer_at: now.time, is_transferring: false });
-        cx.linked_nodes().into_iter().for_each(|node| self.tell_stop(cx, node));
+            Some(Stopping { ticket, seen_by, transfer_at: now.time, is_transferring: false });
+        cx.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(cx, node));
         self.transfer_leaderships(cx, shards, now);
     }
 
     /// Sends a peer this node's ticket, if this node is stopping.
-    pub(crate) fn tell_stop(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn send_stop_ticket(&mut self, cx: &mut Context, node: NodeId) {
         if let Some(stopping) = &mut self.stopping {
             stopping.seen_by.remove(&node);
-            cx.tell(node, &Control::Stopping(stopping.ticket));
+            cx.queue_control(node, &Control::Stopping(stopping.ticket));
         }
     }
 
@@ -61,20 +61,20 @@ impl Cluster {
     }
 
     /// Returns the time of the next attempt to transfer leaderships.
-    pub(crate) fn next_offer_at(&self) -> Time {
-        self.stopping.as_ref().map_or(Time::NEVER, |stopping| stopping.offer_at)
+    pub(crate) fn next_transfer_at(&self) -> Time {
+        self.stopping.as_ref().map_or(Time::NEVER, |stopping| stopping.transfer_at)
     }
 
     /// Offers every leadership to a voter that is fit; again each heartbeat, since a transfer may
     /// fail and the node may win an election meanwhile.
     pub(crate) fn transfer_leaderships(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        let Some(stopping) = self.stopping.as_mut().filter(|it| it.offer_at <= now.time) else {
+        let Some(stopping) = self.stopping.as_mut().filter(|it| it.transfer_at <= now.time) else {
             return;
         };
-        stopping.offer_at = now.time + cx.options.heartbeat_ms * 1_000;
+        stopping.transfer_at = now.time + cx.options.heartbeat_ms * 1_000;
         stopping.is_transferring = false;
         for shard in shards.shards_with_lead() {
-            stopping.is_transferring |= shards.hand_over(cx, shard, |_| true, now);
+            stopping.is_transferring |= shards.transfer_leadership(cx, shard, |_| true, now);
         }
     }
 
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Returns the reason why this node may not exit yet.
-    pub(crate) fn stop_waits_for(&self, cx: &Context) -> Option<String> {
+    pub(crate) fn stop_blocker(&self, cx: &Context) -> Option<String> {
         let stopping = self.stopping.as_ref()?;
         let linked = || cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
         if linked().all(|(_, peer)| peer.stop_ticket.is_some()) {

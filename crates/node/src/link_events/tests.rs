@@ -15,7 +15,7 @@ fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {
     host.wait(DIAL_MICROS_MAX / 2 + REDIAL_MICROS_MAX);
     assert_eq!(host.closed, [conn]);
     let open = host.dialed.iter().filter_map(|conn| host.node.cx.links.get(*conn));
-    assert_eq!(open.filter(|link| link.purpose == Purpose::Turns).count(), 1);
+    assert_eq!(open.filter(|link| link.purpose == Purpose::Main).count(), 1);
     assert_eq!(host.dialed.len(), 3, "two attempts and an introduction");
 }
 
@@ -63,11 +63,11 @@ fn a_packet_that_takes_long_to_come_ends_no_lead() {
     let mut number = FrameNumber::default();
     let mut writer = FrameWriter::new(&mut number);
     writer.packet(PacketKind::Requests, &[0; 1_000], 1);
-    let told_at = |host: &Host| host.node.cx.peers.map.get(&PEER).map(|peer| peer.told_at);
+    let notified_at = |host: &Host| host.node.cx.peers.map.get(&PEER).map(|peer| peer.notified_at);
     for piece in writer.take()[..500].chunks(100) {
         host.wait(SILENT_MICROS / 2);
         host.tell(Event::Received { conn, bytes: piece });
-        assert_eq!(told_at(&host), Some(host.now.time), "the cores were notified");
+        assert_eq!(notified_at(&host), Some(host.now.time), "the cores were notified");
     }
 }
 

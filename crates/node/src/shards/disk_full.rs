@@ -14,7 +14,7 @@ use crate::shards::Shards;
 use crate::transport::codec::SnapshotOutcome;
 
 /// The interval between leadership transfer attempts while the disk is full, microseconds.
-const OFFER_EVERY_MICROS: u64 = 10_000_000;
+const TRANSFER_EVERY_MICROS: u64 = 10_000_000;
 /// The delay before retrying a snapshot that failed on a full disk, microseconds.
 const SNAPSHOT_RETRY_MICROS: u64 = 5_000_000;
 
@@ -25,27 +25,27 @@ pub(crate) enum Shortage {
     #[default]
     None,
     /// The disk is full and a leadership transfer is in progress; writes wait for the outcome.
-    HandsOver(RequestId),
+    Transferring(RequestId),
     /// The disk is full, and the leader rejects writes.
     Refuses,
 }
 
 impl Shards {
     /// Handles the report that the disk is full, or has free space again.
-    pub(crate) fn on_room(&mut self, cx: &mut Context, lacks: bool, now: Now) {
-        if lacks == self.lacks_room {
+    pub(crate) fn on_disk_full(&mut self, cx: &mut Context, is_full: bool, now: Now) {
+        if is_full == self.is_disk_full {
             return;
         }
-        self.lacks_room = lacks;
-        self.offer_at = if lacks { now.time + OFFER_EVERY_MICROS } else { Time::NEVER };
-        cx.notice(Notice::Warning(if lacks {
+        self.is_disk_full = is_full;
+        self.transfer_at = if is_full { now.time + TRANSFER_EVERY_MICROS } else { Time::NEVER };
+        cx.notice(Notice::Warning(if is_full {
             "the disk is full: transferring leadership, or rejecting writes (MISCONF)".to_owned()
         } else {
             "the disk has free space again: writes are accepted".to_owned()
         }));
         for shard in self.shards_with_lead() {
-            if lacks {
-                self.offer_lead(cx, shard, true, now);
+            if is_full {
+                self.try_transfer(cx, shard, true, now);
             } else if let Some(lead) = self.replicas.get_mut(shard).and_then(|r| r.lead.as_mut()) {
                 lead.shortage = Shortage::None;
             }
@@ -54,19 +54,19 @@ impl Shards {
 
     /// Retries the leadership transfers, since a follower may have caught up. Retries are rare,
     /// because a transfer is useless if all disks are full.
-    pub(crate) fn offer_leads(&mut self, cx: &mut Context, now: Now) {
-        if now.time < self.offer_at {
+    pub(crate) fn retry_transfers(&mut self, cx: &mut Context, now: Now) {
+        if now.time < self.transfer_at {
             return;
         }
-        self.offer_at = now.time + OFFER_EVERY_MICROS;
+        self.transfer_at = now.time + TRANSFER_EVERY_MICROS;
         for shard in self.shards_with_lead() {
-            self.offer_lead(cx, shard, false, now);
+            self.try_transfer(cx, shard, false, now);
         }
     }
 
     /// Transfers leadership to the best eligible follower. Until the outcome is known, writes
     /// `wait` or are rejected.
-    fn offer_lead(&mut self, cx: &mut Context, shard: ShardId, wait: bool, now: Now) {
+    fn try_transfer(&mut self, cx: &mut Context, shard: ShardId, wait: bool, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let peers = &cx.peers.map;
         let to = replica.raft.best_successor_of(|id| {
@@ -76,7 +76,7 @@ impl Shards {
         let Some(lead) = &mut replica.lead else { return };
         let id = lead.next_id();
         lead.shortage = match to {
-            Some(_) if wait => Shortage::HandsOver(id),
+            Some(_) if wait => Shortage::Transferring(id),
             _ => Shortage::Refuses,
         };
         if let Some(to) = to {
@@ -87,7 +87,7 @@ impl Shards {
     /// Handles a request that the Raft core refused, which may be the leadership transfer.
     pub(crate) fn on_request_refused(&mut self, shard: ShardId, id: RequestId) {
         let lead = self.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut());
-        if let Some(lead) = lead.filter(|lead| lead.shortage == Shortage::HandsOver(id)) {
+        if let Some(lead) = lead.filter(|lead| lead.shortage == Shortage::Transferring(id)) {
             lead.shortage = Shortage::Refuses;
         }
     }
@@ -108,25 +108,25 @@ impl Shards {
             let conn = receiving.conn;
             let reply = receiving.reply(shard, receiving.number, SnapshotOutcome::Refused);
             // All later operations on the file fail as well; this is the first of their answers.
-            self.snapshots.give_up_receiving(shard);
+            self.snapshots.abort_receiving(shard);
             self.snapshots.is_stale_append(shard);
             cx.outputs.push(Output::SnapshotAbort { shard });
             cx.reply_snapshot(conn, &reply, now);
             return;
         }
-        let Some(making) = self.snapshots.making.as_mut().filter(|m| m.shard == shard) else {
+        let Some(creating) = self.snapshots.creating.as_mut().filter(|m| m.shard == shard) else {
             return;
         };
-        if making.finishing && making.appends_open > 0 {
+        if creating.finishing && creating.appends_open > 0 {
             // Finishing the file fails as well, and that answer is still to come.
-            making.appends_open -= 1;
+            creating.appends_open -= 1;
             return;
         }
-        if making.finishing {
-            self.snapshots.making = None;
+        if creating.finishing {
+            self.snapshots.creating = None;
         } else {
-            making.appends_open -= 1;
-            self.snapshots.give_up_making(shard);
+            creating.appends_open -= 1;
+            self.snapshots.abort_creating(shard);
             cx.outputs.push(Output::SnapshotAbort { shard });
             let replica = self.replicas.get_mut(shard);
             if let Some(machine) = replica.and_then(crate::shards::replica::Replica::machine_mut) {
@@ -138,7 +138,7 @@ impl Shards {
             self.snapshots.due.push_front(shard);
         }
         // Alternate full and incremental snapshots: the latter need less space, but free less.
-        self.snapshots.lacked_room = !self.snapshots.lacked_room;
+        self.snapshots.prefers_incremental = !self.snapshots.prefers_incremental;
         self.snapshots.not_before = now.time + SNAPSHOT_RETRY_MICROS;
     }
 }

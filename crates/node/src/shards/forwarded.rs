@@ -10,7 +10,7 @@ use crate::shards::Shards;
 use crate::shards::leader::{LeaderRead, refuse};
 use crate::shards::replies::Answer;
 use crate::transport::codec::{
-    LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, Word, WriteOutcome,
+    ConfirmingTerm, LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
 use crate::transport::peers::Peer;
 
@@ -19,7 +19,7 @@ const REPLY_BYTES_MAX: usize = 96 << 20;
 
 /// An encoded batch of writes.
 #[derive(Debug)]
-pub(crate) struct CutChunk {
+pub(crate) struct EncodedBatch {
     /// The request queue's epoch.
     pub(crate) epoch: u64,
     /// Whether the batch is the first of its epoch.
@@ -48,9 +48,9 @@ impl Shards {
     }
 
     /// The confirming term that the local replica of a shard sends with forwarded reads (P6).
-    pub(crate) fn word_of(&self, shard: ShardId) -> Option<Word> {
+    pub(crate) fn confirming_term_of(&self, shard: ShardId) -> Option<ConfirmingTerm> {
         let raft = &self.replicas.get(shard)?.raft;
-        Some(Word { replica: raft.id(), term: raft.term() })
+        Some(ConfirmingTerm { replica: raft.id(), term: raft.term() })
     }
 
     /// Handles the requests that a peer has forwarded. Returns an error if they are malformed.
@@ -63,10 +63,12 @@ impl Shards {
         let Some(sender) = cx.peers.map.get(&from).and_then(Peer::origin) else {
             return Ok(());
         };
-        let mut words = None;
+        let mut confirming = None;
         for request in Requests::new(body) {
             match request? {
-                Request::Word { shard, word } => words = Some((shard, word)),
+                Request::ConfirmingTerm { shard, confirming_term } => {
+                    confirming = Some((shard, confirming_term))
+                }
                 Request::Writes { shard, chunk } => self.on_writes(cx, shard, chunk, sender)?,
                 Request::Read {
                     shard,
@@ -93,7 +95,9 @@ impl Shards {
                         args: args.into(),
                         before: 0,
                         behind: None,
-                        word: words.filter(|(of, _)| *of == shard).map(|(_, word)| word),
+                        confirming_term: confirming
+                            .filter(|(of, _)| *of == shard)
+                            .map(|(_, confirming_term)| confirming_term),
                     };
                     self.on_read(cx, shard, read);
                 }
@@ -127,8 +131,8 @@ impl Shards {
         if let Some(lead) = self.replicas.get_mut(shard).and_then(|r| r.lead.as_mut()) {
             let (begins, bytes) = (head.unsettled.is_some(), bytes.to_vec());
             let is_urgent = lead.is_refusing() && chunk.commands().any(|it| is_resolve(it.args));
-            let chunk = CutChunk { epoch, begins, first_seq, commands, is_urgent, bytes };
-            lead.take_chunk(shard, from, chunk, &mut self.replies);
+            let chunk = EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes };
+            lead.stage_batch(shard, from, chunk, &mut self.replies);
         } else {
             refuse(shard, from, epoch, first_seq, &mut self.replies);
         }
@@ -140,7 +144,7 @@ impl Shards {
         if cx.level < FEATURE_LEVEL && is_of_later_level(cx, read.args.as_args()) {
             refuse(shard, read.origin, read.epoch, u64::MAX, &mut self.replies);
         } else if let Some(lead) = self.replicas.get_mut(shard).and_then(|r| r.lead.as_mut()) {
-            lead.take_read(shard, read, &mut self.replies);
+            lead.queue_read(shard, read, &mut self.replies);
         } else {
             refuse(shard, read.origin, read.epoch, u64::MAX, &mut self.replies);
         }
@@ -196,13 +200,13 @@ impl Shards {
             },
         };
         ReplyEncoder::new(&mut outbox.replies).push(reply);
-        outbox.close_long_rows(false);
+        outbox.close_full_bodies(false);
     }
 
     /// Whether another pass of the turn has work to do.
     pub(crate) fn has_local_work(&self, cx: &Context) -> bool {
-        let replicas = self.replicas.glance();
-        replicas.has_work || replicas.has_rings || self.next_entry_at(cx) <= cx.last_now.time
+        let replicas = self.replicas.summary();
+        replicas.has_work || replicas.has_wakeups || self.next_entry_at(cx) <= cx.last_now.time
     }
 }
 
@@ -235,7 +239,7 @@ mod tests {
             oldest_format: OLDEST_FORMAT,
             levels: Levels { known: 1, least: 0 },
             map_version: 1,
-            purpose: Purpose::Turns,
+            purpose: Purpose::Main,
             layout_digest: [0; 32],
             from: PEER,
             to: NodeId(1),
@@ -249,7 +253,7 @@ mod tests {
             disk: 0,
             known: None,
             address: "127.0.0.1:7002".to_owned(),
-            twin: String::new(),
+            duplicate: String::new(),
         };
         let mut peer = Peer::new("127.0.0.1:7002".to_owned(), true);
         peer.on_up(ConnId(77), hello);

@@ -15,7 +15,7 @@
 //!   node would be killed, and then the next one.
 //!
 //! The log can be freed without deleting data. So the less capacity is left, the shorter the log at
-//! which snapshots are due ([`Growth::log_room`]).
+//! which snapshots are due ([`Growth::log_budget`]).
 
 use flotilla_kv::command::Spec;
 use flotilla_raft::{ReplicaId, Time};
@@ -26,11 +26,11 @@ use crate::event::{DiskSpace, MemoryUse, Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
-use crate::transport::codec::{Room, Rooms};
+use crate::transport::codec::{Capacities, Capacity};
 
 /// The number of segments reserved for in-flight writes and for deletes, in addition to the reserve
 /// for snapshots.
-const SEGMENTS_KEPT: u64 = 2;
+const RESERVED_SEGMENTS: u64 = 2;
 /// The ratio of remaining capacity to the log size that makes snapshots due. A write takes space in
 /// the log and in the table, and more writes arrive while the snapshots are created.
 const GROWTH_TIMES: u64 = 4;
@@ -39,7 +39,7 @@ const DELETES_PART: u64 = 32;
 /// The operator is warned when only a tenth of the disk or of the memory is left.
 const WARN_PART: u64 = 10;
 /// The interval between leadership transfers from a node with a full disk, microseconds.
-const HAND_OVER_EVERY_MICROS: u64 = 10_000_000;
+const TRANSFER_EVERY_MICROS: u64 = 10_000_000;
 /// The minimum overhead of a snapshot beyond its table, bytes.
 const SNAPSHOT_BYTES_MIN: u64 = 256 << 10;
 
@@ -60,16 +60,16 @@ enum Verdict {
 }
 
 /// Decides whether a shard may grow, from the known capacity of its voters' nodes.
-fn verdict(members: impl Iterator<Item = (NodeId, Option<Rooms>)>) -> Verdict {
+fn verdict(members: impl Iterator<Item = (NodeId, Option<Capacities>)>) -> Verdict {
     let (mut voters, mut ample, mut full) = (0, 0, None);
-    for (node, rooms) in members {
+    for (node, capacities) in members {
         voters += 1;
-        let Some(Rooms { disk, memory }) = rooms else { continue };
-        if memory == Room::Full {
+        let Some(Capacities { disk, memory }) = capacities else { continue };
+        if memory == Capacity::Full {
             return Verdict::Short(Shortage::Memory);
         }
-        ample += usize::from(disk == Room::Ample);
-        if disk == Room::Full {
+        ample += usize::from(disk == Capacity::Ample);
+        if disk == Capacity::Full {
             full.get_or_insert(node);
         }
     }
@@ -92,15 +92,15 @@ pub(crate) struct Growth {
     /// The memory limit that a client has set, until the driver fetches it.
     pub(crate) max_memory_asked: Option<u64>,
     /// The capacity levels that this node reports to its peers.
-    pub(crate) own: Rooms,
+    pub(crate) own: Capacities,
     /// The worst levels reported to the operator since both were last ample.
-    told: Rooms,
+    reported: Capacities,
     /// Shards that can't grow.
     short: SmallMap<ShardId, Shortage>,
     /// The log size that justifies a snapshot, bytes; `None` while there is no limit.
-    pub(crate) log_room: Option<u64>,
+    pub(crate) log_budget: Option<u64>,
     /// The earliest time of the next leadership transfer.
-    hand_over_at: Time,
+    next_transfer_at: Time,
 }
 
 impl Growth {
@@ -137,8 +137,8 @@ impl Growth {
     }
 
     /// Whether the disk is so full that snapshots must free as much space as possible.
-    pub(crate) fn wants_room(&self) -> bool {
-        self.own.disk == Room::Full
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.own.disk == Capacity::Full
     }
 
     /// The id of the file system that holds the data; 0 if unknown.
@@ -152,7 +152,7 @@ impl Growth {
     }
 }
 
-impl Room {
+impl Capacity {
     /// The level when `left` bytes remain for growth and the warning threshold is `warn`. With
     /// hysteresis: `Full` ends above `warn / 32`, and `Ample` returns a quarter above `warn`.
     fn of(before: Self, left: u64, warn: u64) -> Self {
@@ -172,78 +172,85 @@ impl Room {
 impl Shards {
     /// Handles a disk space measurement.
     pub(crate) fn on_disk_space(&mut self, cx: &mut Context, disk: DiskSpace, now: Now) {
-        let (left, before) = (self.left_of(cx, &disk), self.growth.own.disk);
+        let (left, before) = (self.growth_bytes_left(cx, &disk), self.growth.own.disk);
         self.growth.own.disk = if disk.is_full {
-            Room::Full
+            Capacity::Full
         } else {
-            Room::of(before, left, disk.total_bytes / WARN_PART)
+            Capacity::of(before, left, disk.total_bytes / WARN_PART)
         };
         self.growth.disk = Some(disk);
-        self.on_room_for_growth(cx, now);
+        self.on_measurement(cx, now);
     }
 
     /// Handles a memory measurement.
     pub(crate) fn on_memory_use(&mut self, cx: &mut Context, memory: MemoryUse, now: Now) {
         let left = memory.max_bytes.saturating_sub(memory.used_bytes);
         let before = self.growth.own.memory;
-        self.growth.own.memory = Room::of(before, left, memory.max_bytes / WARN_PART);
+        self.growth.own.memory = Capacity::of(before, left, memory.max_bytes / WARN_PART);
         self.growth.memory = Some(memory);
         self.growth.memory_peak = self.growth.memory_peak.max(memory.used_bytes);
-        self.on_room_for_growth(cx, now);
+        self.on_measurement(cx, now);
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
     /// file system.
-    pub(crate) fn disk_bytes_kept(&self, cx: &Context) -> u64 {
+    pub(crate) fn reserved_disk_bytes(&self, cx: &Context) -> u64 {
         let Some(disk) = self.growth.disk() else { return 0 };
-        neighbours(cx, disk.place) * self.kept_for(disk)
+        nodes_on_file_system(cx, disk.place) * self.snapshot_reserve(disk)
     }
 
     /// The disk space that this node's snapshots need, even once all ready segments are full.
     /// Snapshots are written one at a time, each beside its predecessor. Together they grow by at
     /// most the log above them, and none is larger than its table.
-    fn kept_for(&self, disk: &DiskSpace) -> u64 {
+    fn snapshot_reserve(&self, disk: &DiskSpace) -> u64 {
         let tables = self.replicas.values().map(Replica::known_bytes).sum::<Option<u64>>();
         let tables = tables.map_or(u64::MAX, |bytes| bytes + bytes / 8 + SNAPSHOT_BYTES_MIN);
         disk.ready_bytes + tables.min(disk.log_bytes + disk.snapshot_bytes)
     }
 
     /// The disk space left for growth, bytes.
-    fn left_of(&self, cx: &Context, disk: &DiskSpace) -> u64 {
-        let for_deletes = (SEGMENTS_KEPT * disk.segment_bytes).min(disk.total_bytes / DELETES_PART);
-        let kept = self.kept_for(disk) + for_deletes;
-        disk.free_bytes.saturating_sub(neighbours(cx, disk.place) * kept)
+    fn growth_bytes_left(&self, cx: &Context, disk: &DiskSpace) -> u64 {
+        let for_deletes =
+            (RESERVED_SEGMENTS * disk.segment_bytes).min(disk.total_bytes / DELETES_PART);
+        let kept = self.snapshot_reserve(disk) + for_deletes;
+        disk.free_bytes.saturating_sub(nodes_on_file_system(cx, disk.place) * kept)
     }
 
-    fn on_room_for_growth(&mut self, cx: &mut Context, now: Now) {
-        let disk = self.growth.disk().map(|it| self.left_of(cx, it) / neighbours(cx, it.place));
+    fn on_measurement(&mut self, cx: &mut Context, now: Now) {
+        let disk = self
+            .growth
+            .disk()
+            .map(|it| self.growth_bytes_left(cx, it) / nodes_on_file_system(cx, it.place));
         let memory = self.growth.memory;
         let memory = memory.map(|memory| memory.max_bytes.saturating_sub(memory.used_bytes));
         let left = [disk, memory].into_iter().flatten().min();
-        self.growth.log_room = left.map(|left| left / GROWTH_TIMES);
-        self.tell_room(cx);
-        self.look_for_growth(cx, now);
+        self.growth.log_budget = left.map(|left| left / GROWTH_TIMES);
+        self.report_capacity(cx);
+        self.update_growth_limits(cx, now);
     }
 
     /// Warns the operator when a level gets worse, and reports when both are ample again.
-    fn tell_room(&mut self, cx: &mut Context) {
-        let Growth { own, told, .. } = &mut self.growth;
-        let (own, before) = (*own, *told);
-        *told = Rooms { disk: before.disk.max(own.disk), memory: before.memory.max(own.memory) };
-        if own == Rooms::default() {
-            *told = own;
+    fn report_capacity(&mut self, cx: &mut Context) {
+        let Growth { own, reported, .. } = &mut self.growth;
+        let (own, before) = (*own, *reported);
+        *reported =
+            Capacities { disk: before.disk.max(own.disk), memory: before.memory.max(own.memory) };
+        if own == Capacities::default() {
+            *reported = own;
         }
-        let told = *told;
-        if told == before {
+        let reported = *reported;
+        if reported == before {
             return;
         }
-        let texts = if told == Rooms::default() {
+        let texts = if reported == Capacities::default() {
             vec!["there is plenty of disk and memory again".to_owned()]
         } else {
-            let is_news = |room: Room, before: Room| if room > before { room } else { Room::Ample };
+            let if_worse = |room: Capacity, before: Capacity| {
+                if room > before { room } else { Capacity::Ample }
+            };
             let (disk, memory) =
-                (is_news(told.disk, before.disk), is_news(told.memory, before.memory));
-            self.shortages(cx, Rooms { disk, memory })
+                (if_worse(reported.disk, before.disk), if_worse(reported.memory, before.memory));
+            self.shortages(cx, Capacities { disk, memory })
         };
         for text in texts {
             cx.notice(Notice::Warning(text));
@@ -251,13 +258,13 @@ impl Shards {
     }
 
     /// Describes this node's disk and memory shortages.
-    pub(crate) fn shortages(&self, cx: &Context, rooms: Rooms) -> Vec<String> {
+    pub(crate) fn shortages(&self, cx: &Context, capacities: Capacities) -> Vec<String> {
         let mib = |bytes: u64| bytes >> 20;
         let mut texts = Vec::new();
-        if let Some(disk) = self.growth.disk().filter(|_| rooms.disk != Room::Ample) {
-            let (free, kept) = (mib(disk.free_bytes), mib(self.disk_bytes_kept(cx)));
-            let what = match rooms.disk {
-                Room::Full => "writes that need space are refused (MISCONF), deletes work",
+        if let Some(disk) = self.growth.disk().filter(|_| capacities.disk != Capacity::Ample) {
+            let (free, kept) = (mib(disk.free_bytes), mib(self.reserved_disk_bytes(cx)));
+            let what = match capacities.disk {
+                Capacity::Full => "writes that need space are refused (MISCONF), deletes work",
                 _ => "writes that need space will be refused soon",
             };
             texts.push(format!(
@@ -265,10 +272,10 @@ impl Shards {
                  snapshots; {what}"
             ));
         }
-        if let Some(memory) = self.growth.memory.filter(|_| rooms.memory != Room::Ample) {
+        if let Some(memory) = self.growth.memory.filter(|_| capacities.memory != Capacity::Ample) {
             let (used, max) = (mib(memory.used_bytes), mib(memory.max_bytes));
-            let what = match rooms.memory {
-                Room::Full => "writes that need memory are refused (OOM), deletes work",
+            let what = match capacities.memory {
+                Capacity::Full => "writes that need memory are refused (OOM), deletes work",
                 _ => "writes that need memory will be refused soon",
             };
             texts.push(format!("{used} of {max} MiB of memory are used; {what}"));
@@ -277,15 +284,15 @@ impl Shards {
     }
 
     /// Recomputes the shards that can't grow, after a capacity update of this node or a peer.
-    pub(crate) fn look_for_growth(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn update_growth_limits(&mut self, cx: &mut Context, now: Now) {
         if cx.record.is_none() {
             return;
         }
         let (mut short, mut leave) = (SmallMap::default(), Vec::new());
         for &shard in &cx.data_shards {
             let voters = cx.members.voters_of(shard).iter();
-            let rooms = voters.map(|node| (*node, self.rooms_of(cx, *node)));
-            match verdict(rooms) {
+            let capacities = voters.map(|node| (*node, self.capacity_of(cx, *node)));
+            match verdict(capacities) {
                 Verdict::Grows => {}
                 Verdict::GrowsWithout => leave.push(shard),
                 Verdict::Short(shortage) => {
@@ -294,18 +301,18 @@ impl Shards {
             }
         }
         self.growth.short = short;
-        let is_due = now.time >= self.growth.hand_over_at;
-        if self.growth.own.disk == Room::Full && is_due && !leave.is_empty() {
-            self.growth.hand_over_at = now.time + HAND_OVER_EVERY_MICROS;
+        let is_due = now.time >= self.growth.next_transfer_at;
+        if self.growth.own.disk == Capacity::Full && is_due && !leave.is_empty() {
+            self.growth.next_transfer_at = now.time + TRANSFER_EVERY_MICROS;
             for shard in leave {
-                self.hand_over_growth(cx, shard, now);
+                self.transfer_from_full_disk(cx, shard, now);
             }
         }
     }
 
     /// The additional data that this node can hold, bytes. The node stays below 80 % of its memory,
     /// and reserves three times its data plus 512 MiB on its disk.
-    pub(crate) fn room_for_replicas(&self) -> u64 {
+    pub(crate) fn capacity_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
         let memory = memory.map(|it| (it.max_bytes / 5 * 4).saturating_sub(it.used_bytes));
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
@@ -313,33 +320,33 @@ impl Shards {
             let usable = disk.free_bytes + disk.log_bytes + disk.all_snapshots_bytes;
             (usable.saturating_sub(512 << 20) / 3).saturating_sub(data)
         });
-        let is_short = self.lacks_room || self.growth.own != Rooms::default();
+        let is_short = self.is_disk_full || self.growth.own != Capacities::default();
         if is_short { 0 } else { memory.into_iter().chain(disk).min().unwrap_or(u64::MAX) }
     }
 
     /// The capacity levels that a node has reported; `None` if the node is unreachable.
-    fn rooms_of(&self, cx: &Context, node: NodeId) -> Option<Rooms> {
+    fn capacity_of(&self, cx: &Context, node: NodeId) -> Option<Capacities> {
         if node == cx.me {
             return Some(self.growth.own);
         }
-        cx.peers.map.get(&node).filter(|peer| peer.link.is_some()).map(|peer| peer.rooms)
+        cx.peers.map.get(&node).filter(|peer| peer.link.is_some()).map(|peer| peer.capacities)
     }
 
     /// Transfers the leadership of a shard that keeps growing without this node.
-    fn hand_over_growth(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    fn transfer_from_full_disk(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         let Some(replica) = self.replicas.get(shard) else { return };
         let has_room = |id: &ReplicaId| {
             let peer = replica.node_of(*id).and_then(|node| cx.peers.map.get(&node));
-            peer.is_some_and(|peer| peer.rooms.disk == Room::Ample)
+            peer.is_some_and(|peer| peer.capacities.disk == Capacity::Ample)
         };
         let mut wanted = replica.raft.configuration().members();
         wanted.retain(has_room);
-        self.hand_over(cx, shard, |id| wanted.contains(&id), now);
+        self.transfer_leadership(cx, shard, |id| wanted.contains(&id), now);
     }
 }
 
 /// The number of nodes with data on the file system `place`, including this node.
-fn neighbours(cx: &Context, place: u64) -> u64 {
+fn nodes_on_file_system(cx: &Context, place: u64) -> u64 {
     let there = |peer: &&crate::transport::peers::Peer| place != 0 && peer.place == place;
     1 + cx.peers.map.values().filter(there).count() as u64
 }

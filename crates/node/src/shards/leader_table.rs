@@ -8,7 +8,7 @@
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::small_map::SmallMap;
-use crate::transport::codec::Claims;
+use crate::transport::codec::Announcement;
 
 /// The known leaders.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Leaders {
     }
 
     /// Resets the term of `shard`, so that the next reported leader is accepted in any term.
-    pub(crate) fn begin_anew(&mut self, shard: ShardId) {
+    pub(crate) fn reset(&mut self, shard: ShardId) {
         if let Some(known) = self.known.get_mut(&shard) {
             *known = (0, None);
         }
@@ -50,14 +50,14 @@ impl Leaders {
 
     /// Applies a peer's leader announcement: the peer leads no shard that it omits. An announced
     /// term older than the known one is stale and changes nothing.
-    pub(crate) fn on_claims(&mut self, node: NodeId, claims: &Claims) {
+    pub(crate) fn on_announcement(&mut self, node: NodeId, announcement: &Announcement) {
         for (shard, known) in self.known.iter_mut() {
-            let named = || claims.leads.iter().any(|(claimed, _)| claimed == shard);
+            let named = || announcement.leads.iter().any(|(claimed, _)| claimed == shard);
             if known.1 == Some(node) && !named() {
                 known.1 = None;
             }
         }
-        for (shard, term) in &claims.leads {
+        for (shard, term) in &announcement.leads {
             self.learn(*shard, term.0, node);
         }
     }
@@ -72,11 +72,11 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
     const NODE: NodeId = NodeId(3);
 
-    fn claims(terms: &[u64]) -> Claims {
-        Claims {
+    fn announcement(terms: &[u64]) -> Announcement {
+        Announcement {
             generation: 1,
             leads: terms.iter().map(|&term| (SHARD, Term(term))).collect(),
-            ..Claims::default()
+            ..Announcement::default()
         }
     }
 
@@ -92,31 +92,31 @@ mod tests {
         assert_eq!(leaders.get(SHARD), (4, None));
         leaders.learn(SHARD, 5, NodeId(1));
         assert_eq!(leaders.get(SHARD), (5, Some(NodeId(1))));
-        leaders.begin_anew(SHARD);
+        leaders.reset(SHARD);
         leaders.learn(SHARD, 2, NodeId(1));
         assert_eq!(leaders.get(SHARD), (2, Some(NodeId(1))));
     }
 
     #[test]
-    fn what_is_not_claimed_is_not_led() {
+    fn what_is_not_announced_is_not_led() {
         let mut leaders = Leaders::default();
-        leaders.on_claims(NODE, &claims(&[4]));
-        leaders.on_claims(NodeId(1), &claims(&[]));
+        leaders.on_announcement(NODE, &announcement(&[4]));
+        leaders.on_announcement(NodeId(1), &announcement(&[]));
         assert_eq!(leaders.get(SHARD), (4, Some(NODE)));
-        leaders.on_claims(NODE, &claims(&[]));
+        leaders.on_announcement(NODE, &announcement(&[]));
         assert_eq!(leaders.get(SHARD), (4, None));
     }
 
     /// A snapshot has its own connection, and may overtake announcements that wait on the link.
     #[test]
-    fn claims_that_were_overtaken_do_not_bar_the_leader() {
+    fn stale_announcements_do_not_bar_the_leader() {
         let mut leaders = Leaders::default();
-        leaders.on_claims(NODE, &claims(&[6]));
+        leaders.on_announcement(NODE, &announcement(&[6]));
         leaders.learn(SHARD, 7, NODE);
-        leaders.on_claims(NODE, &claims(&[6]));
+        leaders.on_announcement(NODE, &announcement(&[6]));
         assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "the announcement is stale");
-        leaders.on_claims(NODE, &claims(&[]));
-        leaders.on_claims(NODE, &claims(&[7]));
+        leaders.on_announcement(NODE, &announcement(&[]));
+        leaders.on_announcement(NODE, &announcement(&[7]));
         assert_eq!(leaders.get(SHARD), (7, Some(NODE)), "term 7 is learned again");
     }
 }

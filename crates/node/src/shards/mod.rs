@@ -6,7 +6,7 @@ pub(crate) mod growth;
 pub(crate) mod leader;
 pub(crate) mod leader_table;
 pub(crate) mod max_memory;
-pub(crate) mod peer_news;
+pub(crate) mod peer_messages;
 pub(crate) mod raft_driver;
 pub(crate) mod repair;
 pub(crate) mod replica;
@@ -29,8 +29,8 @@ use crate::durations::Durations;
 use crate::event::Now;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;
-use crate::shards::leader::idle_entry::next_look;
-use crate::shards::leader::preferred::Away;
+use crate::shards::leader::idle_entry::next_idle_check;
+use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
 use crate::shards::replica::{Member, Replica};
@@ -66,9 +66,9 @@ pub(crate) struct Shards {
     /// The wall clocks of other nodes.
     pub(crate) clock: Clock,
     /// The pending leadership transfers to preferred leaders.
-    pub(crate) away: Away,
+    pub(crate) handbacks: Handbacks,
     /// The time of the next check for idle shards.
-    pub(crate) stir_at: Time,
+    pub(crate) idle_check_at: Time,
     /// The time of this node's last proposal.
     pub(crate) proposed_at: Time,
     /// The times from proposal to application of the local leaders' entries.
@@ -79,13 +79,13 @@ pub(crate) struct Shards {
     pub(crate) replies: Replies,
 
     /// Bytes of entries that may still be applied in this turn as soon as they are committed.
-    pub(crate) apply_room: usize,
+    pub(crate) apply_budget: usize,
     /// The shard whose backlog of committed entries is applied next.
     pub(crate) next_backlog: ShardId,
     /// Whether tables have more to free.
     pub(crate) freeing: bool,
     /// A pool of effect vectors for the Raft cores, enough for nested steps.
-    pub(crate) spare_effects: Vec<Vec<Effect>>,
+    pub(crate) effect_pool: Vec<Vec<Effect>>,
 
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
@@ -94,16 +94,16 @@ pub(crate) struct Shards {
     /// The disk and memory capacity of this node and its peers.
     pub(crate) growth: Growth,
     /// Whether the log rejects client writes, since the disk is full.
-    pub(crate) lacks_room: bool,
+    pub(crate) is_disk_full: bool,
     /// The time of the next leadership transfer attempt while the disk is full.
-    pub(crate) offer_at: Time,
+    pub(crate) transfer_at: Time,
 }
 
 impl Shards {
     /// Creates the state before any replica starts. Without `is_known`, recovered data is ignored.
     pub(crate) fn new(boot: Boot, is_known: bool, now: Now) -> Self {
         let (mut recovered, mut lost) = (BTreeMap::new(), BTreeSet::new());
-        let stir_at = next_look(&boot.options, now);
+        let idle_check_at = next_idle_check(&boot.options, now);
         if is_known {
             lost = boot.lost.keys().copied().collect();
             recovered = boot.shards;
@@ -120,27 +120,27 @@ impl Shards {
             repaired: 0,
             leaders: Leaders::default(),
             clock: Clock::default(),
-            away: Away::default(),
-            stir_at,
+            handbacks: Handbacks::default(),
+            idle_check_at,
             proposed_at: Time(0),
             commit_times: Durations::default(),
             elections_won: 0,
             replies: Replies::default(),
-            apply_room: APPLIED_PER_TURN,
+            apply_budget: APPLIED_PER_TURN,
             next_backlog: ShardId(0),
             freeing: false,
-            spare_effects: Vec::new(),
+            effect_pool: Vec::new(),
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
             loading: Loading::default(),
             growth: Growth::default(),
-            lacks_room: false,
-            offer_at: Time::NEVER,
+            is_disk_full: false,
+            transfer_at: Time::NEVER,
         }
     }
 
     /// Starts a replica with its recovered state.
-    pub(crate) fn revive_replica(
+    pub(crate) fn start_replica(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -159,7 +159,7 @@ impl Shards {
         }
         self.load_next(cx);
         for peer in cx.linked_nodes() {
-            self.tell_raft_of_peer(cx, shard, (peer, Input::PeerAlive), now);
+            self.notify_raft_of_peer(cx, shard, (peer, Input::PeerAlive), now);
         }
     }
 
@@ -182,7 +182,7 @@ impl Shards {
             .collect();
         let mut recovered = self.recovered.remove(&shard).unwrap_or_default();
         if self.lost.remove(&shard) {
-            cx.writing.renewed.push(shard);
+            cx.log_writes.renewed.push(shard);
             let last = recovered.entries.last().map(|entry| entry.term);
             let term = last.unwrap_or(recovered.snapshot.term);
             recovered.hard_state = HardState { term, voted_for: None };
@@ -219,7 +219,7 @@ impl Shards {
         if self.garbage.last_mut().is_some_and(|table| table.free(FREED_PER_TURN)) {
             self.garbage.pop();
         }
-        if !self.replicas.glance().has_garbage {
+        if !self.replicas.summary().has_garbage {
             return;
         }
         for shard in self.replicas.shards_of(|it| it.has_garbage) {

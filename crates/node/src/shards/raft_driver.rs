@@ -9,9 +9,9 @@ use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
-use crate::shards::leader::Lead;
-use crate::shards::leader::bells::ring;
+use crate::shards::leader::LeaderState;
 use crate::shards::leader::clock::Reading;
+use crate::shards::leader::wakeups::send_wakeups;
 use crate::shards::replica::{Halt, Replica, State};
 
 /// The bytes of entries applied per turn as they are committed. The same amount again is applied
@@ -25,33 +25,33 @@ impl Shards {
         if replica.is_halted() {
             return;
         }
-        let mut effects = self.spare_effects.pop().unwrap_or_default();
+        let mut effects = self.effect_pool.pop().unwrap_or_default();
         if let (Input::Written(_) | Input::Wake, Some(lead)) = (&input, &mut replica.lead) {
             lead.unblock();
         }
         replica.raft.step(now.time, input, &mut effects);
-        self.carry_out_all(cx, shard, effects, now);
+        self.execute_effects(cx, shard, effects, now);
     }
 
     /// Executes effects, and the effects that these cause.
-    pub(crate) fn carry_out_all(
+    pub(crate) fn execute_effects(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
         mut effects: Vec<Effect>,
         now: Now,
     ) {
-        let mut more = self.spare_effects.pop().unwrap_or_default();
+        let mut more = self.effect_pool.pop().unwrap_or_default();
         while !effects.is_empty() {
             for effect in effects.drain(..) {
-                self.carry_out(cx, shard, effect, &mut more, now);
+                self.execute_effect(cx, shard, effect, &mut more, now);
             }
             std::mem::swap(&mut effects, &mut more);
         }
-        self.spare_effects.extend([effects, more]);
+        self.effect_pool.extend([effects, more]);
     }
 
-    fn carry_out(
+    fn execute_effect(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -64,12 +64,12 @@ impl Shards {
             return;
         }
         match effect {
-            Effect::Write(write) => cx.writing.waiting.push((shard, write)),
+            Effect::Write(write) => cx.log_writes.waiting.push((shard, write)),
             Effect::Send(message) => {
                 if let Some(node) = replica.node_of(message.to)
                     && let Some(outbox) = cx.peers.outbox(node)
                 {
-                    outbox.say(shard, message);
+                    outbox.push_raft(shard, message);
                 }
             }
             Effect::Apply { entries } => {
@@ -77,9 +77,9 @@ impl Shards {
                 replica.on_committed(entries);
                 // Entries beyond this turn's budget are applied first in the next turn.
                 if !behind {
-                    let mut room = self.apply_room;
-                    self.apply_some(cx, shard, &mut room, more, now);
-                    self.apply_room = room;
+                    let mut budget = self.apply_budget;
+                    self.apply_some(cx, shard, &mut budget, more, now);
+                    self.apply_budget = budget;
                 }
             }
             Effect::Proposed { index, .. } => {
@@ -101,7 +101,7 @@ impl Shards {
                 if replica.snapshot.index >= at_least {
                     self.send_snapshot(cx, shard, to, term, now);
                 } else {
-                    self.make_snapshot_for(cx, shard, to, now);
+                    self.schedule_snapshot_for(cx, shard, to, now);
                 }
             }
             Effect::Repair { entries } => self.repair(cx, shard, entries),
@@ -115,9 +115,9 @@ impl Shards {
                 replica.raft.step(now.time, Input::Loaded { from, entries }, more);
             }
             Effect::Restore(meta) => {
-                let waiting = replica.lead.as_mut().map(|lead| lead.bells.end(None));
+                let waiting = replica.lead.as_mut().map(|lead| lead.wakeups.end(None));
                 replica.restore(*meta);
-                ring(cx, shard, waiting.unwrap_or_default());
+                send_wakeups(cx, shard, waiting.unwrap_or_default());
                 self.load_next(cx);
             }
             Effect::Note(note) => self.on_note(cx, shard, note, now),
@@ -127,22 +127,22 @@ impl Shards {
     /// Applies a slice of the backlog of earlier turns, shard by shard. The first shard that gets
     /// no budget now goes first next time.
     pub(crate) fn apply_backlog(&mut self, cx: &mut Context, now: Now) {
-        if !self.replicas.glance().has_backlog {
+        if !self.replicas.summary().has_backlog {
             return;
         }
         let behind = self.replicas.values().filter(|replica| replica.has_backlog());
         let mut shards: SmallVec<[ShardId; 16]> = behind.map(|replica| replica.shard).collect();
         let first = shards.partition_point(|shard| *shard < self.next_backlog);
         shards.rotate_left(first);
-        let mut room = APPLIED_PER_TURN;
+        let mut budget = APPLIED_PER_TURN;
         for shard in shards {
             self.next_backlog = shard;
-            if room == 0 {
+            if budget == 0 {
                 return;
             }
-            let mut effects = self.spare_effects.pop().unwrap_or_default();
-            self.apply_some(cx, shard, &mut room, &mut effects, now);
-            self.carry_out_all(cx, shard, effects, now);
+            let mut effects = self.effect_pool.pop().unwrap_or_default();
+            self.apply_some(cx, shard, &mut budget, &mut effects, now);
+            self.execute_effects(cx, shard, effects, now);
         }
     }
 
@@ -150,14 +150,14 @@ impl Shards {
         &mut self,
         cx: &mut Context,
         shard: ShardId,
-        room: &mut usize,
+        budget: &mut usize,
         more: &mut Vec<Effect>,
         now: Now,
     ) {
         let (own, peers) = (cx.origin, &cx.peers);
-        let is_there = |origin: Origin| origin == own || peers.is_present(origin);
+        let is_connected = |origin: Origin| origin == own || peers.is_present(origin);
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        let applied = replica.apply_some(cx.me, room, is_there, &mut self.replies);
+        let applied = replica.apply_some(cx.me, budget, is_connected, &mut self.replies);
         self.on_applied(cx, shard, applied, more, now);
     }
 
@@ -175,12 +175,12 @@ impl Shards {
                 if let Some(replica) = self.replicas.get_mut(shard) {
                     if let Some(lead) = &mut replica.lead {
                         lead.unblock();
-                        lead.under_way.settle(index, now.time, &mut self.commit_times);
+                        lead.in_flight.complete(index, now.time, &mut self.commit_times);
                     }
                     replica.raft.step(now.time, Input::Applied(index), more);
                 }
                 if shard == META {
-                    cx.news.map_may_change = true;
+                    cx.notifications.map_may_change = true;
                 }
             }
             Ok(None) => {}
@@ -200,8 +200,8 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         match note {
             Note::BecameLeader { term, was_handed } => {
-                let mut lead = Lead::new(term, cx.options.max_entry_bytes);
-                if self.lacks_room {
+                let mut lead = LeaderState::new(term, cx.options.max_entry_bytes);
+                if self.is_disk_full {
                     lead.shortage = Shortage::Refuses;
                 }
                 replica.lead = Some(lead);
@@ -209,12 +209,12 @@ impl Shards {
                 replica.raft.set_promotable(Some(Vec::new()));
                 self.elections_won += 1;
                 self.leaders.learn(shard, term.0, cx.me);
-                self.note_away(cx, shard, was_handed, now);
+                self.schedule_handback(cx, shard, was_handed, now);
                 cx.notice(Notice::Leading { shard, term: term.0, leads: true });
             }
             Note::SteppedDown { term } => {
                 if let Some(mut lead) = replica.lead.take() {
-                    lead.bells.end(replica.machine_mut());
+                    lead.wakeups.end(replica.machine_mut());
                     lead.give_up(shard, &mut self.replies);
                 }
                 self.leaders.forget(shard, cx.me);
@@ -239,17 +239,17 @@ impl Shards {
     }
 
     /// Confirms this turn's unblocked reads, by their confirming terms or a new quorum round.
-    pub(crate) fn ask_for_reads(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    pub(crate) fn confirm_reads(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
         let lead = self.replicas.get(shard).and_then(|replica| replica.lead.as_ref());
-        if !lead.is_some_and(Lead::has_asked) {
+        if !lead.is_some_and(LeaderState::has_reads_to_confirm) {
             return;
         }
         let Some(Replica { raft, lead: Some(lead), .. }) = self.replicas.get_mut(shard) else {
             return;
         };
         let last = raft.last_index();
-        lead.take_words(last, |word| raft.confirmed_by(word.replica, word.term));
-        if lead.has_asked() {
+        lead.confirm_by_terms(last, |word| raft.confirmed_by(word.replica, word.term));
+        if lead.has_reads_to_confirm() {
             let id = lead.begin_round(last);
             self.step(cx, shard, Input::Read { id }, now);
         }
@@ -257,7 +257,7 @@ impl Shards {
 
     /// Serves the reads whose index is applied.
     pub(crate) fn serve_reads(&mut self, cx: &mut Context, now: Now) {
-        if !self.replicas.glance().has_work {
+        if !self.replicas.summary().has_work {
             return;
         }
         for shard in self.replicas.shards_of(|it| it.has_work) {

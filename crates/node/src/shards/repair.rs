@@ -21,20 +21,20 @@ const LONGEST_PAUSE_MICROS: u64 = 8_000_000;
 
 /// The time of the next retry, with exponential backoff.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct Backoff {
     pub(crate) at: Time,
     pause: u64,
 }
 
-impl Default for Attempt {
+impl Default for Backoff {
     fn default() -> Self {
         Self { at: Time::NEVER, pause: FIRST_PAUSE_MICROS }
     }
 }
 
-impl Attempt {
+impl Backoff {
     /// Schedules the next retry after a failure.
-    pub(crate) fn put_off(&mut self, now: Time) {
+    pub(crate) fn postpone(&mut self, now: Time) {
         self.at = now + self.pause;
         self.pause = LONGEST_PAUSE_MICROS.min(self.pause * 2);
     }
@@ -78,11 +78,11 @@ impl Shards {
     }
 
     /// Retries loading the unreadable snapshots whose retry is due.
-    pub(crate) fn look_for_states(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn retry_lost_states(&mut self, cx: &mut Context, now: Now) {
         let mut tried = false;
         for replica in self.replicas.values_mut() {
             if replica.raft.lacks_state() && replica.next_attempt.at <= now.time {
-                replica.attempt_again();
+                replica.retry_load();
                 tried = true;
             }
         }
@@ -93,7 +93,7 @@ impl Shards {
 
     /// Handles a completely loaded table. If the table restores a lost state, the core resumes.
     pub(crate) fn on_loaded(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
-        cx.news.map_may_change = true;
+        cx.notifications.map_may_change = true;
         let Some(replica) = self.replicas.get(shard) else { return };
         if replica.raft.lacks_state() {
             let index = replica.snapshot.index;
@@ -114,13 +114,13 @@ impl Shards {
         }
         replica.snapshot_damaged = true;
         if let Some(lead) = replica.lead.as_mut().filter(|_| replica.applied == index) {
-            lead.ask_for_entry();
+            lead.request_entry();
         }
     }
 
     /// Schedules a snapshot for a peer that has lost its state and needs a newer one than this node
     /// has. The snapshot is sent when the core requests it again.
-    pub(crate) fn make_snapshot_for(
+    pub(crate) fn schedule_snapshot_for(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -135,7 +135,7 @@ impl Shards {
 
     /// Schedules new snapshots at once, not in the next round, for shards with a damaged one.
     pub(crate) fn plan_replacements(&mut self) {
-        if !self.replicas.glance().lacks_snapshot {
+        if !self.replicas.summary().lacks_snapshot {
             return;
         }
         for replica in self.replicas.values() {

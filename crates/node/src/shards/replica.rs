@@ -15,8 +15,8 @@ use flotilla_kv::snapshot::Restorer;
 use flotilla_raft::{Entry, EntryKind, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{Membership, NodeId, ShardId};
 
-use crate::shards::leader::Lead;
-use crate::shards::repair::Attempt;
+use crate::shards::leader::LeaderState;
+use crate::shards::repair::Backoff;
 use crate::shards::replies::{Answer, Replies};
 
 /// The fixed cost of applying an entry, in bytes of payload.
@@ -74,7 +74,7 @@ pub(crate) enum State {
         /// The number of chunks; 0 if not known yet.
         chunks: u32,
         /// The number of chunks requested so far.
-        asked: u32,
+        requested: u32,
     },
     /// An entry could not be applied (P13).
     Halted,
@@ -105,7 +105,7 @@ pub(crate) struct Replica {
     /// Replaced tables, cleared but not yet completely freed.
     former: Vec<Machine>,
     /// The leader state, while this replica leads.
-    pub(crate) lead: Option<Lead>,
+    pub(crate) lead: Option<LeaderState>,
     /// While this replica leads: the learners whose nodes have reported them ready to vote.
     pub(crate) ready_learners: Vec<ReplicaId>,
     /// The newest durable snapshot here.
@@ -113,7 +113,7 @@ pub(crate) struct Replica {
     /// Whether that snapshot has become unreadable on disk.
     pub(crate) snapshot_damaged: bool,
     /// The next retry of loading a lost state from this disk.
-    pub(crate) next_attempt: Attempt,
+    pub(crate) next_attempt: Backoff,
     /// The last entry applied.
     pub(crate) applied: Index,
     /// The last log index at startup. Until that entry is applied, the table is older than before
@@ -165,7 +165,7 @@ impl Replica {
             cut: None,
             snapshot,
             snapshot_damaged: false,
-            next_attempt: Attempt::default(),
+            next_attempt: Backoff::default(),
             queue: VecDeque::new(),
             answers: Answers::default(),
             hash_seed,
@@ -270,7 +270,7 @@ impl Replica {
     }
 
     /// The preferred leader: the voter on the first node of the shard's placement.
-    pub(crate) fn home(&self, members: &Membership) -> Option<ReplicaId> {
+    pub(crate) fn preferred_leader(&self, members: &Membership) -> Option<ReplicaId> {
         let node = *members.placement(self.shard)?.wanted().first()?;
         let voters = &self.raft.configuration().voters;
         self.on_node(node).into_iter().find(|id| voters.contains(id))
@@ -305,32 +305,32 @@ impl Replica {
         self.queue.extend(entries);
     }
 
-    /// Applies committed entries within the budget `room`, bytes of payload, so that a long log
+    /// Applies committed entries within the budget `budget`, bytes of payload, so that a long log
     /// does not stall the turn; none while the table is loading. Returns the last applied index, to
-    /// be reported to Raft. `is_there` says whether an origin can receive replies.
+    /// be reported to Raft. `is_connected` says whether an origin can receive replies.
     pub(crate) fn apply_some(
         &mut self,
         me: NodeId,
-        room: &mut usize,
-        is_there: impl Fn(Origin) -> bool,
+        budget: &mut usize,
+        is_connected: impl Fn(Origin) -> bool,
         replies: &mut Replies,
     ) -> Result<Option<Index>, Halt> {
         let mut ahead = 0;
         let mut applied = None;
-        while *room > 0 && self.machine().is_some() {
+        while *budget > 0 && self.machine().is_some() {
             if ahead == 0 {
                 self.look_ahead();
                 ahead = LOOK_AHEAD;
             }
             let Some(entry) = self.queue.pop_front() else { break };
-            self.apply(&entry, me, &is_there)?;
-            self.hand_out(replies);
+            self.apply(&entry, me, &is_connected)?;
+            self.queue_replies(replies);
             ahead -= 1;
             let padded = match &mut self.state {
                 State::Serving(machine) => machine.take_padded(),
                 State::Loading { .. } | State::Halted => 0,
             };
-            *room = room.saturating_sub(entry.payload.len() + ENTRY_COST_BYTES + padded);
+            *budget = budget.saturating_sub(entry.payload.len() + ENTRY_COST_BYTES + padded);
             applied = Some(entry.index);
         }
         Ok(applied)
@@ -367,7 +367,7 @@ impl Replica {
         &mut self,
         entry: &Entry,
         me: NodeId,
-        is_there: &impl Fn(Origin) -> bool,
+        is_connected: &impl Fn(Origin) -> bool,
     ) -> Result<(), Halt> {
         assert_eq!(entry.index, self.applied.next(), "entries are applied in order, without gaps");
         self.applied = entry.index;
@@ -382,7 +382,7 @@ impl Replica {
             lead.open |= lead.term == entry.term;
         }
         let leads = self.lead.is_some();
-        let is_told = |origin: Origin| (leads || origin.node == me.0) && is_there(origin);
+        let gets_replies = |origin: Origin| (leads || origin.node == me.0) && is_connected(origin);
         let answers = &mut self.answers;
         answers.clear();
         let State::Serving(machine) = &mut self.state else { return Ok(()) };
@@ -390,7 +390,7 @@ impl Replica {
             self.transaction_at = Index(entry.index.0 - 1);
         }
         let expired_before = machine.expired();
-        let apply = || machine.apply_for(entry.index.0, payload, is_told, answers);
+        let apply = || machine.apply_for(entry.index.0, payload, gets_replies, answers);
         let applied = catch_unwind(AssertUnwindSafe(apply));
         let failure = match applied {
             Ok(Ok(())) => None,
@@ -408,7 +408,7 @@ impl Replica {
     }
 
     /// Queues the replies of the last applied entry for their origins.
-    fn hand_out(&self, replies: &mut Replies) {
+    fn queue_replies(&self, replies: &mut Replies) {
         let start = replies.store(self.answers.bytes()).start;
         for answer in &self.answers {
             let (epoch, seq) = (answer.epoch, answer.seq);
@@ -438,7 +438,7 @@ impl Replica {
         (self.transaction_at, self.cut) = (Index(meta.index.0.saturating_sub(1)), None);
         self.snapshot = meta.clone();
         self.snapshot_damaged = false;
-        self.next_attempt = Attempt::default();
+        self.next_attempt = Backoff::default();
         let bytes_before = self.known_bytes();
         self.former_lookups = self.lookups();
         let former =
@@ -455,41 +455,43 @@ impl Replica {
     pub(crate) fn lose_state(&mut self, now: Time) {
         // Replace the snapshot even if a retry can read it.
         self.snapshot_damaged = true;
-        self.next_attempt.put_off(now);
+        self.next_attempt.postpone(now);
         self.queue.clear();
         self.applied = self.snapshot.index;
-        if let State::Loading { restorer, next, asked, .. } = &mut self.state {
+        if let State::Loading { restorer, next, requested, .. } = &mut self.state {
             **restorer = Restorer::new(self.hash_seed);
-            (*next, *asked) = (u32::MAX, 0);
+            (*next, *requested) = (u32::MAX, 0);
         }
     }
 
     /// Restarts loading the snapshot that was unreadable.
-    pub(crate) fn attempt_again(&mut self) {
+    pub(crate) fn retry_load(&mut self) {
         self.next_attempt.at = Time::NEVER;
-        if let State::Loading { next, asked, .. } = &mut self.state {
-            (*next, *asked) = (0, 0);
+        if let State::Loading { next, requested, .. } = &mut self.state {
+            (*next, *requested) = (0, 0);
         }
     }
 
     /// Whether the snapshot must be loaded and no chunk has been requested.
     pub(crate) fn must_read(&self) -> bool {
-        matches!(self.state, State::Loading { next: 0, asked: 0, .. })
+        matches!(self.state, State::Loading { next: 0, requested: 0, .. })
     }
 
     /// Whether reads of the snapshot's chunks are in flight.
     pub(crate) fn is_reading(&self) -> bool {
-        matches!(self.state, State::Loading { asked: 1.., .. })
+        matches!(self.state, State::Loading { requested: 1.., .. })
     }
 
     /// Returns the snapshot index and number of the next chunk to request. The first chunk is read
     /// alone, since it gives the chunk count. Then reads run up to `ahead` chunks ahead of loading,
     /// and one past the last chunk, which marks the end.
-    pub(crate) fn ask_chunk(&mut self, ahead: u32) -> Option<(Index, u32)> {
-        let State::Loading { meta, next, chunks, asked, .. } = &mut self.state else { return None };
-        let number = *asked;
+    pub(crate) fn next_chunk_to_read(&mut self, ahead: u32) -> Option<(Index, u32)> {
+        let State::Loading { meta, next, chunks, requested, .. } = &mut self.state else {
+            return None;
+        };
+        let number = *requested;
         let wanted = number <= *chunks && number < next.saturating_add(ahead);
-        *asked += u32::from(wanted);
+        *requested += u32::from(wanted);
         wanted.then_some((meta.index, number))
     }
 
@@ -565,7 +567,7 @@ impl Replica {
 
 fn loading(hash_seed: u64, bytes_before: Option<u64>, meta: SnapshotMeta) -> State {
     let restorer = Box::new(Restorer::new(hash_seed));
-    State::Loading { bytes_before, restorer, meta, next: 0, chunks: 0, asked: 0 }
+    State::Loading { bytes_before, restorer, meta, next: 0, chunks: 0, requested: 0 }
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
@@ -594,16 +596,16 @@ mod tests {
         let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("shard 1 exists");
         let State::Serving(machine) = &replica.state else { panic!("nothing is to be loaded") };
         let (stamp_ms, first) = (machine.clock_ms(), replica.applied.next());
-        let tick = EntryWriter::new(TABLE_VERSION, stamp_ms, None);
-        let mut broken = tick.clone();
+        let clock_entry = EntryWriter::new(TABLE_VERSION, stamp_ms, None);
+        let mut broken = clock_entry.clone();
         broken.push_chunk(b"no chunk");
         let entry = |index, payload: EntryWriter| {
             let payload = Payload::new(payload.finish());
             Entry { index, term: Term(1), kind: EntryKind::Normal, payload }
         };
-        replica.on_committed(vec![entry(first, tick), entry(first.next(), broken)]);
-        let (mut room, mut replies) = (usize::MAX, Replies::default());
-        let halted = replica.apply_some(NodeId(1), &mut room, |_| true, &mut replies);
+        replica.on_committed(vec![entry(first, clock_entry), entry(first.next(), broken)]);
+        let (mut budget, mut replies) = (usize::MAX, Replies::default());
+        let halted = replica.apply_some(NodeId(1), &mut budget, |_| true, &mut replies);
         assert_eq!(halted.expect_err("the entry is broken").index, first.next());
         assert!(replica.is_halted());
     }

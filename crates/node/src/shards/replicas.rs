@@ -4,7 +4,7 @@
 //! the next deadline is. Most replicas have been idle since the last turn. So the summaries are
 //! cached, and only those of mutably borrowed replicas are recomputed.
 //!
-//! Invariant: a replica's cached summary equals the current result of [`Glance::of`].
+//! Invariant: a replica's cached summary equals the current result of [`Summary::of`].
 
 use std::cell::Cell;
 
@@ -19,12 +19,12 @@ use crate::small_map::SmallMap;
 /// The replicas by their shards.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
-    all: SmallMap<ShardId, Seen>,
+    all: SmallMap<ShardId, CachedReplica>,
     /// The cached summary of each [`BLOCK`] replicas, since few of a thousand change in a turn.
     /// Empty if the node has no more than one block.
-    blocks: Vec<Cell<Option<Glance>>>,
+    blocks: Vec<Cell<Option<Summary>>>,
     /// The cached summary of all replicas; `None` if one may have changed.
-    together: Cell<Option<Glance>>,
+    together: Cell<Option<Summary>>,
 }
 
 /// The number of replicas that share a block summary.
@@ -32,14 +32,14 @@ const BLOCK: usize = 32;
 
 /// A replica and its cached summary, which is `None` if the replica may have changed.
 #[derive(Debug)]
-struct Seen {
+struct CachedReplica {
     replica: Replica,
-    glance: Cell<Option<Glance>>,
+    summary: Cell<Option<Summary>>,
 }
 
 /// A summary of one replica or several. For several, a flag is set if it holds for any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Glance {
+pub(crate) struct Summary {
     /// The Raft core's deadline; the earliest of several.
     pub(crate) due: Time,
     /// Bytes of the log's entries; the sum of several.
@@ -55,9 +55,9 @@ pub(crate) struct Glance {
     /// The number of commands that wait to be proposed; the sum of several.
     pub(crate) staged: usize,
     /// The number of commands proposed and not yet applied; the sum of several.
-    pub(crate) under_way: usize,
+    pub(crate) in_flight: usize,
     /// The leader has reads that wait for unproposed commands.
-    pub(crate) holds_reads: bool,
+    pub(crate) has_blocked_reads: bool,
     /// The leader has a key that expires.
     pub(crate) expires: bool,
     /// The replica has memory to free.
@@ -67,16 +67,16 @@ pub(crate) struct Glance {
     /// The leader takes part in open cross-shard transactions.
     pub(crate) has_transactions: bool,
     /// The leader has changed keys that blocked clients wait for.
-    pub(crate) has_rings: bool,
+    pub(crate) has_wakeups: bool,
     /// The next timeout of a woken client.
-    pub(crate) bells_at: Time,
+    pub(crate) wakeups_at: Time,
     /// The replica leads.
     pub(crate) leads: bool,
     /// The replica records keyspace events.
-    pub(crate) notes_events: bool,
+    pub(crate) records_events: bool,
 }
 
-impl Glance {
+impl Summary {
     /// The summary of no replicas.
     const NOTHING: Self = Self {
         due: Time::NEVER,
@@ -86,16 +86,16 @@ impl Glance {
         is_partial: false,
         has_work: false,
         staged: 0,
-        under_way: 0,
-        holds_reads: false,
+        in_flight: 0,
+        has_blocked_reads: false,
         expires: false,
         has_garbage: false,
         lacks_snapshot: false,
         has_transactions: false,
-        has_rings: false,
-        bells_at: Time::NEVER,
+        has_wakeups: false,
+        wakeups_at: Time::NEVER,
         leads: false,
-        notes_events: false,
+        records_events: false,
     };
 
     fn of(replica: &Replica) -> Self {
@@ -109,7 +109,7 @@ impl Glance {
             is_partial: machine.is_none() || is_loading,
             has_garbage: replica.has_garbage(),
             lacks_snapshot: replica.snapshot_damaged,
-            notes_events: machine.is_some_and(Machine::has_listeners),
+            records_events: machine.is_some_and(Machine::has_listeners),
             ..Self::NOTHING
         };
         let open = replica.lead.as_ref().filter(|_| replica.is_open());
@@ -117,12 +117,12 @@ impl Glance {
         Self {
             has_work: lead.has_work(replica.applied),
             staged: lead.staged_commands(),
-            under_way: lead.under_way.commands(),
-            holds_reads: lead.holds_reads(),
+            in_flight: lead.in_flight.commands(),
+            has_blocked_reads: lead.has_blocked_reads(),
             expires: machine.next_expiry_ms().is_some(),
             has_transactions: machine.has_open_transactions(),
-            has_rings: machine.has_awaited_news() || lead.bells.has_unchecked(),
-            bells_at: lead.bells.deadline(),
+            has_wakeups: machine.has_pending_events() || lead.wakeups.has_unchecked(),
+            wakeups_at: lead.wakeups.deadline(),
             leads: true,
             ..of_follower
         }
@@ -138,29 +138,29 @@ impl Glance {
             is_partial: self.is_partial | other.is_partial,
             has_work: self.has_work | other.has_work,
             staged: self.staged + other.staged,
-            under_way: self.under_way + other.under_way,
-            holds_reads: self.holds_reads | other.holds_reads,
+            in_flight: self.in_flight + other.in_flight,
+            has_blocked_reads: self.has_blocked_reads | other.has_blocked_reads,
             expires: self.expires | other.expires,
             has_garbage: self.has_garbage | other.has_garbage,
             lacks_snapshot: self.lacks_snapshot | other.lacks_snapshot,
             has_transactions: self.has_transactions | other.has_transactions,
-            has_rings: self.has_rings | other.has_rings,
-            bells_at: self.bells_at.min(other.bells_at),
+            has_wakeups: self.has_wakeups | other.has_wakeups,
+            wakeups_at: self.wakeups_at.min(other.wakeups_at),
             leads: self.leads | other.leads,
-            notes_events: self.notes_events | other.notes_events,
+            records_events: self.records_events | other.records_events,
         }
     }
 }
 
-impl Seen {
-    fn glance(&self) -> Glance {
-        let glance = self.glance.get().unwrap_or_else(|| Glance::of(&self.replica));
-        self.glance.set(Some(glance));
-        glance
+impl CachedReplica {
+    fn summary(&self) -> Summary {
+        let summary = self.summary.get().unwrap_or_else(|| Summary::of(&self.replica));
+        self.summary.set(Some(summary));
+        summary
     }
 
-    fn lend(&mut self) -> &mut Replica {
-        self.glance.set(None);
+    fn invalidate(&mut self) -> &mut Replica {
+        self.summary.set(None);
         &mut self.replica
     }
 }
@@ -168,39 +168,39 @@ impl Seen {
 impl Replicas {
     /// The summary of all replicas.
     #[inline]
-    pub(crate) fn glance(&self) -> Glance {
-        self.together.get().unwrap_or_else(|| self.look())
+    pub(crate) fn summary(&self) -> Summary {
+        self.together.get().unwrap_or_else(|| self.recompute())
     }
 
-    fn look(&self) -> Glance {
+    fn recompute(&self) -> Summary {
         let together = if self.blocks.is_empty() {
-            self.all.values().map(Seen::glance).fold(Glance::NOTHING, Glance::with)
+            self.all.values().map(CachedReplica::summary).fold(Summary::NOTHING, Summary::with)
         } else {
             let blocks = (0..self.blocks.len()).map(|block| self.block(block));
-            blocks.fold(Glance::NOTHING, Glance::with)
+            blocks.fold(Summary::NOTHING, Summary::with)
         };
         self.together.set(Some(together));
         together
     }
 
-    fn block(&self, block: usize) -> Glance {
+    fn block(&self, block: usize) -> Summary {
         self.blocks[block].get().unwrap_or_else(|| {
-            let glances = self.in_block(block).map(Seen::glance);
-            let together = glances.fold(Glance::NOTHING, Glance::with);
+            let summaries = self.in_block(block).map(CachedReplica::summary);
+            let together = summaries.fold(Summary::NOTHING, Summary::with);
             self.blocks[block].set(Some(together));
             together
         })
     }
 
-    fn in_block(&self, block: usize) -> impl Iterator<Item = &Seen> {
+    fn in_block(&self, block: usize) -> impl Iterator<Item = &CachedReplica> {
         let end = self.all.len().min((block + 1) * BLOCK);
         self.all.values_at(block * BLOCK..end)
     }
 
     /// The shards whose summary satisfies `wanted`, in order. If `wanted` holds for a replica, it
     /// must hold for every combined summary that includes the replica.
-    pub(crate) fn shards_of(&self, wanted: impl Fn(&Glance) -> bool) -> SmallVec<[ShardId; 16]> {
-        let of = |seen: &Seen| wanted(&seen.glance()).then_some(seen.replica.shard);
+    pub(crate) fn shards_of(&self, wanted: impl Fn(&Summary) -> bool) -> SmallVec<[ShardId; 16]> {
+        let of = |cached: &CachedReplica| wanted(&cached.summary()).then_some(cached.replica.shard);
         if self.blocks.is_empty() {
             return self.all.values().filter_map(of).collect();
         }
@@ -210,24 +210,24 @@ impl Replicas {
 
     /// Panics if a cached summary is stale.
     pub(crate) fn check(&self) {
-        let is = |kept: &Cell<Option<Glance>>, now: Glance| kept.get().is_none_or(|it| it == now);
-        let looked_at = |seen: &Seen| {
-            let now = Glance::of(&seen.replica);
-            assert!(is(&seen.glance, now), "a replica's cached summary is current");
+        let is = |kept: &Cell<Option<Summary>>, now: Summary| kept.get().is_none_or(|it| it == now);
+        let checked = |cached: &CachedReplica| {
+            let now = Summary::of(&cached.replica);
+            assert!(is(&cached.summary, now), "a replica's cached summary is current");
             now
         };
         for (number, block) in self.blocks.iter().enumerate() {
-            let now = self.in_block(number).map(looked_at).fold(Glance::NOTHING, Glance::with);
+            let now = self.in_block(number).map(checked).fold(Summary::NOTHING, Summary::with);
             assert!(is(block, now), "a block's cached summary is current");
         }
-        let now = self.all.values().map(looked_at).fold(Glance::NOTHING, Glance::with);
+        let now = self.all.values().map(checked).fold(Summary::NOTHING, Summary::with);
         assert!(is(&self.together, now), "the cached summary of all replicas is current");
     }
 
     /// The replica of a shard.
     #[inline]
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Replica> {
-        self.all.get(&shard).map(|seen| &seen.replica)
+        self.all.get(&shard).map(|cached| &cached.replica)
     }
 
     /// The replica of a shard, mutably. Invalidates its cached summary.
@@ -238,24 +238,24 @@ impl Replicas {
         if let Some(block) = self.blocks.get(place / BLOCK) {
             block.set(None);
         }
-        Some(self.all.at_mut(place).lend())
+        Some(self.all.at_mut(place).invalidate())
     }
 
     /// Inserts a shard's replica, replacing any other.
     pub(crate) fn insert(&mut self, shard: ShardId, replica: Replica) {
-        self.all.insert(shard, Seen { replica, glance: Cell::new(None) });
-        self.look_anew();
+        self.all.insert(shard, CachedReplica { replica, summary: Cell::new(None) });
+        self.invalidate_totals();
     }
 
     /// Removes a shard's replica and returns it.
     pub(crate) fn remove(&mut self, shard: ShardId) -> Option<Replica> {
         let removed = self.all.remove(&shard);
-        self.look_anew();
-        removed.map(|seen| seen.replica)
+        self.invalidate_totals();
+        removed.map(|cached| cached.replica)
     }
 
     /// Invalidates the combined summaries, since any replica or its position may have changed.
-    fn look_anew(&mut self) {
+    fn invalidate_totals(&mut self) {
         self.together.set(None);
         self.blocks.clear();
         if self.all.len() > BLOCK {
@@ -285,13 +285,13 @@ impl Replicas {
 
     /// The replicas, in the order of their shards.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Replica> {
-        self.all.values().map(|seen| &seen.replica)
+        self.all.values().map(|cached| &cached.replica)
     }
 
     /// The replicas, mutably. Invalidates their cached summaries.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.look_anew();
-        self.all.values_mut().map(Seen::lend)
+        self.invalidate_totals();
+        self.all.values_mut().map(CachedReplica::invalidate)
     }
 }
 

@@ -6,7 +6,7 @@ use flotilla_shard::{MemberState, NodeId, ShardId};
 use crate::context::Context;
 use crate::event::Output;
 use crate::shards::Shards;
-use crate::shards::forwarded::CutChunk;
+use crate::shards::forwarded::EncodedBatch;
 
 /// A session with this incarnation rejects every real incarnation of its node.
 const FENCE: u64 = u64::MAX;
@@ -14,13 +14,13 @@ const FENCE: u64 = u64::MAX;
 impl Shards {
     /// Stops a replica for good. Its table is freed in slices; its data stays on disk for now.
     pub(crate) fn retire(&mut self, cx: &mut Context, shard: ShardId) {
-        if self.snapshots.making.as_ref().is_some_and(|making| making.shard == shard)
-            && self.snapshots.give_up_making(shard)
+        if self.snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard)
+            && self.snapshots.abort_creating(shard)
         {
             cx.outputs.push(Output::SnapshotAbort { shard });
         }
         if self.snapshots.receiving.get(&shard).is_some_and(|it| !it.finishing) {
-            self.give_up_receiving(cx, shard);
+            self.abort_receiving(cx, shard);
         }
         for (_, sending) in self.snapshots.sending.extract_if(.., |key, _| key.0 == shard) {
             cx.links.remove(sending.conn);
@@ -49,14 +49,14 @@ impl Shards {
 
     /// Removes a shard from the log, unless one of its snapshot files is still being finished.
     pub(crate) fn remove_data(&mut self, cx: &mut Context, shard: ShardId) {
-        let is_making = self.snapshots.making.as_ref().is_some_and(|it| it.shard == shard);
-        if !is_making && !self.snapshots.receiving.contains_key(&shard) {
+        let is_creating = self.snapshots.creating.as_ref().is_some_and(|it| it.shard == shard);
+        if !is_creating && !self.snapshots.receiving.contains_key(&shard) {
             self.retired.remove(&shard);
             self.recovered.remove(&shard);
             self.lost.remove(&shard);
             self.stateless.remove(&shard);
             self.holes.remove(&shard);
-            cx.writing.remove(shard);
+            cx.log_writes.remove(shard);
         }
     }
 
@@ -76,7 +76,7 @@ impl Shards {
                     let unsettled = Some(Vec::new());
                     let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 1, unsettled };
                     let bytes = ChunkWriter::begin(&head).finish();
-                    let chunk = CutChunk {
+                    let batch = EncodedBatch {
                         epoch: 1,
                         begins: true,
                         first_seq: 1,
@@ -84,7 +84,7 @@ impl Shards {
                         is_urgent: false,
                         bytes,
                     };
-                    lead.take_chunk(shard, origin, chunk, &mut self.replies);
+                    lead.stage_batch(shard, origin, batch, &mut self.replies);
                 }
             }
         }

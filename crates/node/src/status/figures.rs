@@ -32,7 +32,7 @@ impl Node {
         let codes = clients.commands.errors_by_code().iter();
         Figures {
             traffic: clients.activity.traffic(clients.commands.total()),
-            blocked_clients: clients.sleepers.clients().count() as u64,
+            blocked_clients: clients.blocked.clients().count() as u64,
             commands: clients.commands.by_name(),
             errors: codes
                 .map(|(code, count)| (String::from_utf8_lossy(code).into_owned(), *count))

@@ -69,7 +69,7 @@ impl Node {
     pub fn lock_holders(&self, shard: ShardId) -> usize {
         let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
         let open = machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions);
-        open.filter(|it| matches!(it.share, flotilla_kv::Share::Held(_))).count()
+        open.filter(|it| matches!(it.role, flotilla_kv::TransactionRole::Prepared(_))).count()
     }
 
     /// Returns the nodes and placements of the newest map; empty before the founding.
@@ -79,7 +79,7 @@ impl Node {
 
     /// Returns the writes of the Raft cores that are in no batch yet, in order within a shard.
     pub fn unwritten(&self) -> &[(ShardId, Write)] {
-        &self.cx.writing.waiting
+        &self.cx.log_writes.waiting
     }
 
     /// Returns a hash of a replica's table and sessions; `None` while the table can't be read, or
@@ -91,8 +91,10 @@ impl Node {
 
     /// Whether every replica that this node had at the founding, or its replacement, is a member in
     /// its role; `None` before the node has checked its disk with its peers.
-    pub fn is_settled(&self) -> Option<bool> {
-        self.cluster.has_begun().then(|| self.cluster.has_settled(&self.cx, &self.shards))
+    pub fn has_all_memberships(&self) -> Option<bool> {
+        self.cluster
+            .has_started()
+            .then(|| self.cluster.has_no_pending_replicas(&self.cx, &self.shards))
     }
 
     /// Whether every replica that this node had at the founding, or its replacement, is a member in
@@ -103,21 +105,21 @@ impl Node {
                 && !replica.raft.lacks_state()
                 && replica.raft.damaged() == 0
         };
-        self.cluster.has_begun()
-            && self.cluster.has_settled(&self.cx, &self.shards)
+        self.cluster.has_started()
+            && self.cluster.has_no_pending_replicas(&self.cx, &self.shards)
             && self.shards.replicas.values().all(whole)
     }
 
     /// Whether the snapshot of a local replica is unreadable and has no successor yet.
     pub fn lacks_snapshot(&self) -> bool {
-        self.shards.replicas.glance().lacks_snapshot
+        self.shards.replicas.summary().lacks_snapshot
     }
 
     /// Checks all local invariants of all replicas, in time linear in their logs. Panics with the
     /// violated invariant.
     pub fn check_invariants(&self) {
         self.shards.replicas.check();
-        self.clients.streams.check();
+        self.clients.queues.check();
         self.shards.check_copies();
         for replica in self.shards.replicas.values() {
             replica.raft.check_invariants();

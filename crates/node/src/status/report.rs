@@ -22,7 +22,7 @@ use crate::options::Options;
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
-use crate::transport::codec::Room;
+use crate::transport::codec::Capacity;
 use crate::{
     Durability, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status, Traffic,
 };
@@ -58,13 +58,13 @@ impl Clients {
         }
         let ends_watch = change.ends_watch;
         if spec.name == "reset" {
-            self.listen_no_more(conn);
+            self.unsubscribe_all(conn);
             self.set_monitor(conn, false);
         }
         if let Some(caller) = self.callers.get_mut(conn) {
-            caller.client.conclude(change, &reply);
+            caller.client.complete_local(change, &reply);
         }
-        self.note_local(conn);
+        self.record_local_latency(conn);
         if ends_watch {
             self.end_watch(cx, conn);
         }
@@ -111,8 +111,8 @@ impl Clients {
         );
         // Even the shortest reply costs some work.
         self.local_bytes += reply.len().max(LOCAL_BYTES_MIN);
-        if change.wishes_next_level {
-            cluster.wish_next_level(cx, now);
+        if change.requests_next_level {
+            cluster.request_next_level(cx, now);
         }
         if let Some(unblocks) = change.unblocks.take() {
             self.unblock(cx, shards, unblocks);
@@ -124,8 +124,8 @@ impl Clients {
             self.timing.configure(&self.settings);
         }
         change.users = change.users.or(default_user);
-        if let Some(order) = change.order.take() {
-            self.carry_out(cx, shards, order);
+        if let Some(action) = change.action.take() {
+            self.run_action(cx, shards, action);
         }
         if let Some(max_bytes) = max_memory {
             shards.change_max_memory(cx, max_bytes, now);
@@ -173,10 +173,10 @@ impl<'a> Overview<'a> {
             snapshots_received: self.shards.snapshots.received,
             serves: self.serves(),
             loaded_percent: self.shards.loaded_percent(),
-            disk_full: self.shards.lacks_room || self.shards.growth.own.disk == Room::Full,
+            disk_full: self.shards.is_disk_full || self.shards.growth.own.disk == Capacity::Full,
             disk_free_bytes: self.shards.growth.disk().map_or(0, |disk| disk.free_bytes),
             disk_total_bytes: self.shards.growth.disk().map_or(0, |disk| disk.total_bytes),
-            memory_full: self.shards.growth.own.memory == Room::Full,
+            memory_full: self.shards.growth.own.memory == Capacity::Full,
             used_memory: self.shards.growth.memory.map_or(0, |memory| memory.used_bytes),
             used_memory_peak: self.shards.growth.memory_peak,
             max_memory: self.shards.growth.memory.map_or(0, |memory| memory.max_bytes),
@@ -225,11 +225,11 @@ impl<'a> Overview<'a> {
         if self.cx.is_draining {
             reasons.push("this node leaves the cluster, or has left it".to_owned());
         }
-        if self.cluster.revived_at.is_none() {
+        if self.cluster.started_at.is_none() {
             let unknown = || "waiting for the other nodes to confirm this disk's state".into();
-            reasons.push(self.cluster.waits_because.clone().unwrap_or_else(unknown));
+            reasons.push(self.cluster.wait_reason.clone().unwrap_or_else(unknown));
         }
-        for (shard, living) in self.cluster.unsettled(self.cx, self.shards) {
+        for (shard, living) in self.cluster.pending_replicas(self.cx, self.shards) {
             reasons.push(match living {
                 None => {
                     format!("shard {shard}: the local replica is dead, a new one is requested")
@@ -500,8 +500,8 @@ impl View for Overview<'_> {
         }
     }
 
-    fn waiting_clients(&self) -> Vec<u64> {
-        self.clients.sleepers.clients().collect()
+    fn blocked_clients(&self) -> Vec<u64> {
+        self.clients.blocked.clients().collect()
     }
 
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
@@ -528,7 +528,7 @@ impl View for Overview<'_> {
     }
 
     fn channels(&self) -> [usize; 3] {
-        self.clients.channels.counts_here()
+        self.clients.channels.local_counts()
     }
 
     fn timing(&self) -> &Timing {

@@ -10,7 +10,7 @@ use crate::transport::codec::{Directory, FrameNumber, FrameReader, Hello, Purpos
 
 /// A connection accepted on the plain port, whose first bytes will show whether it is a link.
 #[derive(Debug)]
-pub(crate) struct Newcomer {
+pub(crate) struct NewConnection {
     /// The connection's properties.
     pub(crate) connected: Connected,
     /// The bytes received so far.
@@ -33,7 +33,7 @@ pub(crate) struct Link {
     /// Whether the other side is not in this node's list or cluster.
     pub(crate) stranger: bool,
     /// The number of bytes received before the other side's hello was complete.
-    pub(crate) unproven: usize,
+    pub(crate) bytes_before_hello: usize,
     /// Whether this node dialled.
     pub(crate) dialed: bool,
     /// Whether the other side has dialled from a loopback address.
@@ -54,7 +54,7 @@ impl Link {
             purpose,
             hello: None,
             stranger: false,
-            unproven: 0,
+            bytes_before_hello: 0,
             dialed: node.is_some() || purpose == Purpose::Introduction,
             is_local: false,
             nonces: Nonces::default(),
@@ -72,7 +72,7 @@ impl Link {
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     all: BTreeMap<ConnId, Box<Link>>,
-    pub(crate) newcomers: BTreeMap<ConnId, Newcomer>,
+    pub(crate) new_connections: BTreeMap<ConnId, NewConnection>,
 }
 
 impl Links {
@@ -88,7 +88,7 @@ impl Links {
 
     /// Removes a link or a new connection. Returns whether there was one.
     pub(crate) fn forget(&mut self, id: ConnId) -> bool {
-        self.remove(id).is_some() || self.newcomers.remove(&id).is_some()
+        self.remove(id).is_some() || self.new_connections.remove(&id).is_some()
     }
 
     /// Returns the link of a connection.

@@ -45,7 +45,7 @@ impl Context {
         };
         let due = self.peers.map.iter().filter(|(_, peer)| is_due(peer));
         for node in due.map(|(node, _)| *node).collect::<Vec<_>>() {
-            let dialing = self.dial(node, Purpose::Turns);
+            let dialing = self.dial(node, Purpose::Main);
             if let Some(peer) = self.peers.map.get_mut(&node) {
                 peer.dialing = dialing;
                 peer.dial_until = now + DIAL_MICROS_MAX;
@@ -100,7 +100,7 @@ impl Context {
     }
 
     /// Sends a control message to a peer at the end of the turn, if its link is up.
-    pub(crate) fn tell(&mut self, node: NodeId, message: &Control) {
+    pub(crate) fn queue_control(&mut self, node: NodeId, message: &Control) {
         if let Some(outbox) = self.peers.outbox(node) {
             let mut body = Vec::new();
             message.encode(&mut body);
@@ -121,7 +121,7 @@ impl Context {
 
     /// Whether a packet from a peer is partly received: the peer's replies may be in that packet,
     /// or behind it.
-    pub(crate) fn is_hearing(&self, node: NodeId, now: Now) -> bool {
+    pub(crate) fn is_receiving_from(&self, node: NodeId, now: Now) -> bool {
         let link = |peer: &Peer| self.links.get(peer.link?);
         self.peers.map.get(&node).is_some_and(|peer| {
             now.time.since(peer.heard_at) < SILENT_MICROS

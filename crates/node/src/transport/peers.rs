@@ -13,8 +13,8 @@ use flotilla_shard::{Layout, NodeId, ShardId};
 use crate::event::ConnId;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
-    Claims, FrameNumber, FrameWriter, Hello, MapNews, PacketKind, RaftEncoder, Rooms, begin_raft,
-    length_of,
+    Announcement, Capacities, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind, RaftEncoder,
+    begin_raft, length_of,
 };
 
 /// The first pause before a peer is dialled again, microseconds; doubles up to the longest.
@@ -27,7 +27,7 @@ pub(crate) const UNHEARD_MICROS: u64 = 2_000_000;
 /// The silence after which a peer with outstanding replies counts as unreachable, microseconds.
 pub(crate) const SILENT_MICROS: u64 = 1_000_000;
 /// The size at which a packet's body is closed, bytes; the next item begins another packet.
-const ROW_BYTES: usize = 4 << 20;
+const BODY_BYTES: usize = 4 << 20;
 
 /// A turn's output for a peer.
 #[derive(Debug, Default)]
@@ -47,10 +47,10 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Adds a Raft message.
-    pub(crate) fn say(&mut self, shard: ShardId, message: Message) {
+    pub(crate) fn push_raft(&mut self, shard: ShardId, message: Message) {
         self.raft_bytes += length_of(&message);
         self.raft.push((shard, message));
-        if self.raft_bytes >= ROW_BYTES {
+        if self.raft_bytes >= BODY_BYTES {
             let mut body = Vec::with_capacity(self.raft_bytes);
             self.encode_raft(&mut body);
             self.first.push((PacketKind::Raft, body));
@@ -74,7 +74,7 @@ impl Outbox {
     /// Appends to a packet of this kind, which is sent before the open requests and replies.
     pub(crate) fn add(&mut self, kind: PacketKind, encode: impl FnOnce(&mut Vec<u8>)) {
         match self.first.last_mut() {
-            Some((last, body)) if *last == kind && body.len() < ROW_BYTES => encode(body),
+            Some((last, body)) if *last == kind && body.len() < BODY_BYTES => encode(body),
             _ => {
                 let mut body = Vec::new();
                 encode(&mut body);
@@ -84,18 +84,18 @@ impl Outbox {
     }
 
     /// Whether replies wait in closed packets, which are sent ahead of the open ones.
-    fn has_long_answers(&self) -> bool {
+    fn has_closed_replies(&self) -> bool {
         self.first.iter().any(|(kind, _)| *kind == PacketKind::Replies)
     }
 
     /// Closes bodies that have reached the size limit, so that no packet comes near the limit of
     /// the wire. If the last item is `joined` to the next one, a body may grow twice as long: both
     /// items must arrive together.
-    pub(crate) fn close_long_rows(&mut self, joined: bool) {
-        let most = if joined { 2 * ROW_BYTES } else { ROW_BYTES };
-        let rows =
+    pub(crate) fn close_full_bodies(&mut self, joined: bool) {
+        let most = if joined { 2 * BODY_BYTES } else { BODY_BYTES };
+        let bodies =
             [(PacketKind::Replies, &mut self.replies), (PacketKind::Requests, &mut self.requests)];
-        for (kind, body) in rows {
+        for (kind, body) in bodies {
             if body.len() >= most {
                 self.first.push((kind, std::mem::take(body)));
             }
@@ -120,7 +120,7 @@ pub(crate) struct Peer {
     /// The time at which the last bytes arrived.
     pub(crate) heard_at: Time,
     /// The time at which the Raft cores were last notified of a partly received packet.
-    pub(crate) told_at: Time,
+    pub(crate) notified_at: Time,
     /// The time of the next dial, if this node dials.
     pub(crate) redial_at: Time,
     /// The peer's last hello; kept when the link breaks, for the ports.
@@ -128,21 +128,21 @@ pub(crate) struct Peer {
     /// The queued output.
     pub(crate) outbox: Outbox,
     /// The generation of the last leader announcement sent to the peer.
-    pub(crate) claims_sent: u64,
+    pub(crate) announcement_sent: u64,
     /// The generation of the latest leader announcement received on this link.
-    pub(crate) claims_heard: u64,
+    pub(crate) announcement_received: u64,
     /// Whether that announcement says that the peer could lead more shards.
     pub(crate) is_fit: bool,
     /// The peer's ticket, if the peer has announced its stop on this link.
     pub(crate) stop_ticket: Option<u64>,
     /// The peer's last reported free capacity.
-    pub(crate) rooms: Rooms,
+    pub(crate) capacities: Capacities,
     /// The peer's last reported file system id; 0 if unknown.
     pub(crate) place: u64,
     /// The peer's last map update on this link, without the map itself.
-    pub(crate) map_news: MapNews,
+    pub(crate) map_update: MapUpdate,
     /// The durable frame of this node's log that was last sent on this link.
-    durable_told: u64,
+    durable_sent: u64,
     pause: u64,
 }
 
@@ -156,18 +156,18 @@ impl Peer {
             dialing: None,
             dial_until: Time(0),
             heard_at: Time(0),
-            told_at: Time(0),
+            notified_at: Time(0),
             redial_at: Time(0),
             hello: None,
             outbox: Outbox::default(),
-            claims_sent: 0,
-            claims_heard: 0,
+            announcement_sent: 0,
+            announcement_received: 0,
             is_fit: false,
             stop_ticket: None,
-            rooms: Rooms::default(),
+            capacities: Capacities::default(),
             place: 0,
-            map_news: MapNews::default(),
-            durable_told: 0,
+            map_update: MapUpdate::default(),
+            durable_sent: 0,
             pause: REDIAL_MICROS,
         }
     }
@@ -177,13 +177,13 @@ impl Peer {
         self.link = Some(conn);
         self.dialing = None;
         let (version, least) = (hello.map_version, hello.levels.least);
-        self.map_news = MapNews { version, least, ..MapNews::default() };
+        self.map_update = MapUpdate { version, least, ..MapUpdate::default() };
         self.hello = Some(hello);
-        self.claims_sent = 0;
-        self.claims_heard = 0;
+        self.announcement_sent = 0;
+        self.announcement_received = 0;
         self.is_fit = false;
         self.stop_ticket = None;
-        self.durable_told = 0;
+        self.durable_sent = 0;
         self.pause = REDIAL_MICROS;
         self.outbox = Outbox::default();
     }
@@ -198,7 +198,7 @@ impl Peer {
     pub(crate) fn on_down(&mut self, now: Time) {
         self.link = None;
         self.dialing = None;
-        self.map_news = MapNews::default();
+        self.map_update = MapUpdate::default();
         self.outbox = Outbox::default();
         self.redial_at = now + if self.is_dialed { self.pause } else { UNHEARD_MICROS };
         self.pause = (self.pause * 2).min(REDIAL_MICROS_MAX);
@@ -216,8 +216,8 @@ impl Peer {
     }
 
     /// Whether any output is queued.
-    pub(crate) fn has_news(&self, claims: &Claims) -> bool {
-        self.outbox.bytes() > 0 || self.claims_sent != claims.generation
+    pub(crate) fn has_output(&self, announcement: &Announcement) -> bool {
+        self.outbox.bytes() > 0 || self.announcement_sent != announcement.generation
     }
 
     /// Encodes all queued output into `memory`, in wire order, starting at frame `next_frame` of
@@ -227,18 +227,18 @@ impl Peer {
         &mut self,
         memory: Vec<u8>,
         next_frame: &mut FrameNumber,
-        claims: &Claims,
+        announcement: &Announcement,
         durable_through: u64,
         wall_ms: u64,
     ) -> Vec<u8> {
-        let mut writer = FrameWriter::with_room(next_frame, memory, self.outbox.bytes());
+        let mut writer = FrameWriter::with_buffer(next_frame, memory, self.outbox.bytes());
         let (raft, replies) = (!self.outbox.raft.is_empty(), !self.outbox.replies.is_empty());
-        let long = self.outbox.has_long_answers();
-        if self.durable_told < durable_through && (long || (replies && !raft)) {
+        let long = self.outbox.has_closed_replies();
+        if self.durable_sent < durable_through && (long || (replies && !raft)) {
             writer.packet_with(PacketKind::Raft, wall_ms, |out| begin_raft(out, durable_through));
         }
         if long || replies || raft {
-            self.durable_told = durable_through;
+            self.durable_sent = durable_through;
         }
         let put = |writer: &mut FrameWriter<'_>, kind, body: &[u8]| {
             writer.packet_with(kind, wall_ms, |out| {
@@ -251,9 +251,9 @@ impl Peer {
         for (kind, body) in self.outbox.first.drain(..) {
             put(&mut writer, kind, &body);
         }
-        if self.claims_sent != claims.generation {
-            self.claims_sent = claims.generation;
-            writer.packet_with(PacketKind::Claims, wall_ms, |out| claims.encode(out));
+        if self.announcement_sent != announcement.generation {
+            self.announcement_sent = announcement.generation;
+            writer.packet_with(PacketKind::Announcement, wall_ms, |out| announcement.encode(out));
         }
         if raft {
             writer.packet_with(PacketKind::Raft, wall_ms, |out| {
@@ -261,11 +261,11 @@ impl Peer {
                 self.outbox.encode_raft(out);
             });
         }
-        let rows = [
+        let bodies = [
             (PacketKind::Replies, &mut self.outbox.replies),
             (PacketKind::Requests, &mut self.outbox.requests),
         ];
-        for (kind, body) in rows {
+        for (kind, body) in bodies {
             if !body.is_empty() {
                 put(&mut writer, kind, body);
                 body.clear();
@@ -348,10 +348,10 @@ mod tests {
     #[test]
     fn an_answer_never_goes_ahead_of_the_frame_that_it_rests_on() {
         let mut peer = Peer::new(String::new(), true);
-        let (claims, mut reader) = (Claims::default(), FrameReader::default());
+        let (announcement, mut reader) = (Announcement::default(), FrameReader::default());
         let mut next_frame = FrameNumber::default();
         let mut flush = |peer: &mut Peer, durable| {
-            let bytes = peer.flush(Vec::new(), &mut next_frame, &claims, durable, 0);
+            let bytes = peer.flush(Vec::new(), &mut next_frame, &announcement, durable, 0);
             durable_in(&bytes, &mut reader)
         };
         peer.outbox.replies.push(0);
@@ -368,13 +368,13 @@ mod tests {
     /// the packet between them.
     #[test]
     fn what_is_joined_is_not_parted_by_what_others_ask() {
-        let mut outbox = Outbox { requests: vec![0; ROW_BYTES], ..Outbox::default() };
-        outbox.close_long_rows(true);
-        assert_eq!((outbox.requests.len(), outbox.first.len()), (ROW_BYTES, 0));
-        outbox.close_long_rows(false);
+        let mut outbox = Outbox { requests: vec![0; BODY_BYTES], ..Outbox::default() };
+        outbox.close_full_bodies(true);
+        assert_eq!((outbox.requests.len(), outbox.first.len()), (BODY_BYTES, 0));
+        outbox.close_full_bodies(false);
         assert_eq!((outbox.requests.len(), outbox.first.len()), (0, 1));
-        outbox.requests = vec![0; 2 * ROW_BYTES];
-        outbox.close_long_rows(true);
+        outbox.requests = vec![0; 2 * BODY_BYTES];
+        outbox.close_full_bodies(true);
         assert_eq!(outbox.first.len(), 2, "no body grows without limit");
     }
 }

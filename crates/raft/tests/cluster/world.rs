@@ -174,7 +174,7 @@ impl World {
         }
         if let Some((at, place)) = arrival.filter(|a| a.0 == next) {
             let (_, parcel) = self.network.remove(place);
-            debug_assert!(at == next);
+            assert_eq!(at, next);
             self.cluster.deliver(parcel);
         } else if let Some((_, place)) = disk.filter(|d| d.0 == next) {
             let (id, _) = self.disks.remove(place);

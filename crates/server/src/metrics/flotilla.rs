@@ -3,25 +3,25 @@
 use std::fmt;
 
 use super::{Families, Labels, label, seconds};
-use crate::watch::Said;
+use crate::watch::Report;
 
-pub(super) fn write(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    shards(said, to)?;
-    replicas(said, to)?;
-    room(said, to)?;
-    if let Some(at) = said.certificate_expires_at {
+pub(super) fn write(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    shards(report, to)?;
+    replicas(report, to)?;
+    capacity(report, to)?;
+    if let Some(at) = report.certificate_expires_at {
         let help = "When the node's TLS certificate expires, seconds since 1970";
         to.gauge("flotilla_certificate_expiry_seconds", help, at)?;
     }
-    times(said, to)
+    times(report, to)
 }
 
-fn shards(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let status = &said.status;
+fn shards(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let status = &report.status;
     let ready = "Whether the node's data is loaded and every shard has a leader";
     to.gauge("flotilla_ready", ready, u64::from(status.ready))?;
-    let away = status.nodes.iter().filter(|node| !node.linked).count() as u64;
-    to.gauge("flotilla_unreachable_nodes", "Nodes that this one has no link to", away)?;
+    let unreachable = status.nodes.iter().filter(|node| !node.linked).count() as u64;
+    to.gauge("flotilla_unreachable_nodes", "Nodes that this one has no link to", unreachable)?;
     to.gauge(
         "flotilla_shards",
         "Shards of the cluster, meta included",
@@ -33,11 +33,11 @@ fn shards(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     let led = status.replicas.iter().filter(|replica| replica.role == "leader").count() as u64;
     to.gauge("flotilla_shards_led", "Shards that this node leads", led)?;
     let won = "How often this node has become the leader of a shard";
-    to.counter("flotilla_elections_won", won, said.figures.elections_won)
+    to.counter("flotilla_elections_won", won, report.figures.elections_won)
 }
 
-fn replicas(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let replicas = &said.status.replicas;
+fn replicas(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let replicas = &report.status.replicas;
     let survivable = replicas.iter().filter_map(|replica| {
         let losses = replica.survivable_losses?;
         Some((label("shard", replica.shard), u64::from(losses)))
@@ -59,11 +59,11 @@ fn replicas(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     let help = "Log entries that are damaged on disk and not repaired yet";
     to.gauge("flotilla_damaged_entries", help, damaged)?;
     let help = "Damaged log entries that were repaired";
-    to.counter("flotilla_repaired_entries", help, said.status.repaired)
+    to.counter("flotilla_repaired_entries", help, report.status.repaired)
 }
 
-fn room(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let status = &said.status;
+fn capacity(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let status = &report.status;
     if status.disk_total_bytes > 0 {
         let help = "Free space of the data directory's file system";
         to.gauge("flotilla_disk_free_bytes", help, status.disk_free_bytes)?;
@@ -80,14 +80,14 @@ fn room(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("flotilla_memory_full", help, u64::from(status.memory_full))
 }
 
-fn times(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let (status, figures) = (&said.status, &said.figures);
+fn times(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let (status, figures) = (&report.status, &report.figures);
     let help = "Time from a command's arrival to its answer, blocking commands left out";
     to.histogram("flotilla_command_duration_seconds", help, &figures.command_times)?;
     let help = "Time from an entry's proposal by this leader until it was committed and applied";
     to.histogram("flotilla_commit_duration_seconds", help, &figures.commit_times)?;
     let help = "Time of a write to the log, with its sync";
-    to.histogram("flotilla_sync_duration_seconds", help, &said.sync_times)?;
+    to.histogram("flotilla_sync_duration_seconds", help, &report.sync_times)?;
     let help = "The longest turn of the event loop in this minute and the one before";
     let longest = seconds(status.longest_turn_lately_micros);
     to.gauge("flotilla_longest_turn_seconds", help, longest)?;

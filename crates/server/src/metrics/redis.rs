@@ -5,25 +5,25 @@ use std::fmt;
 use flotilla_node::{CommandCount, ReplicaStatus};
 
 use super::{Families, label, seconds};
-use crate::watch::Said;
+use crate::watch::Report;
 
-pub(super) fn write(said: &Said, is_up: bool, to: &mut Families<'_>) -> fmt::Result {
+pub(super) fn write(report: &Report, is_up: bool, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("redis_up", "Whether the node answers", u64::from(is_up))?;
-    let uptime = said.status.uptime_ms / 1_000;
+    let uptime = report.status.uptime_ms / 1_000;
     to.gauge("redis_uptime_in_seconds", "Time since the start of the node", uptime)?;
-    clients(said, to)?;
-    memory(said, to)?;
-    commands(said, to)?;
-    keys(said, to)?;
-    let process = said.figures.process;
+    clients(report, to)?;
+    memory(report, to)?;
+    commands(report, to)?;
+    keys(report, to)?;
+    let process = report.figures.process;
     let of_process = "CPU time of the process, with all its nodes";
     to.counter("redis_cpu_user_seconds", of_process, seconds(process.user_micros))?;
     let for_process = "CPU time of the system for the process";
     to.counter("redis_cpu_sys_seconds", for_process, seconds(process.system_micros))
 }
 
-fn clients(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let (status, figures) = (&said.status, &said.figures);
+fn clients(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let (status, figures) = (&report.status, &report.figures);
     to.gauge("redis_connected_clients", "Clients", status.clients)?;
     let blocked = "Clients that wait in a command such as BLPOP";
     to.gauge("redis_blocked_clients", blocked, figures.blocked_clients)?;
@@ -34,15 +34,15 @@ fn clients(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     to.counter("redis_net_output_bytes", "Bytes that were sent to clients", traffic.output_bytes)
 }
 
-fn memory(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let status = &said.status;
+fn memory(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let status = &report.status;
     if status.used_memory > 0 {
         let used = "Memory that the process has in use, with all its nodes";
         to.gauge("redis_memory_used_bytes", used, status.used_memory)?;
         let peak = "The most memory that the process has had in use";
         to.gauge("redis_memory_used_peak_bytes", peak, status.used_memory_peak)?;
     }
-    let resident = said.figures.process.resident_bytes;
+    let resident = report.figures.process.resident_bytes;
     if resident > 0 {
         let help = "Memory that the system counts as the process's";
         to.gauge("redis_memory_used_rss_bytes", help, resident)?;
@@ -51,8 +51,8 @@ fn memory(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("redis_memory_max_bytes", most, status.max_memory)
 }
 
-fn commands(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let (status, figures) = (&said.status, &said.figures);
+fn commands(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let (status, figures) = (&report.status, &report.figures);
     to.counter("redis_commands_processed", "Commands of clients", status.commands)?;
     let each = |count: fn(&CommandCount) -> u64| {
         let all = figures.commands.iter();
@@ -70,8 +70,8 @@ fn commands(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     to.counters("redis_errors", "Errors by their first word", errors)
 }
 
-fn keys(said: &Said, to: &mut Families<'_>) -> fmt::Result {
-    let sum = |count: fn(&ReplicaStatus) -> u64| said.status.data_replicas().map(count).sum();
+fn keys(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let sum = |count: fn(&ReplicaStatus) -> u64| report.status.data_replicas().map(count).sum();
     let (lookups, found): (u64, u64) = (sum(|it| it.lookups), sum(|it| it.found));
     to.counter("redis_keyspace_hits", "Keys that reads have found", found)?;
     to.counter("redis_keyspace_misses", "Keys that reads have not found", lookups - found)?;
@@ -79,7 +79,7 @@ fn keys(said: &Said, to: &mut Families<'_>) -> fmt::Result {
     to.counter("redis_expired_keys", "Keys removed since they had expired", expired)?;
     let evicted = "Always 0: a full node refuses writes and removes nothing";
     to.counter("redis_evicted_keys", evicted, 0_u64)?;
-    let mut databases = said.status.databases(|replica| replica.role == "leader");
+    let mut databases = report.status.databases(|replica| replica.role == "leader");
     databases.entry(0).or_default();
     let each = |count: fn(&(u64, u64)) -> u64| {
         let all = databases.iter();

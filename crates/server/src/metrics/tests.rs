@@ -7,7 +7,7 @@ use flotilla_node::{NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
 use super::*;
 
 /// Returns the report of a leader with a lagging follower, and of a shard without a leader.
-fn said() -> Said {
+fn report() -> Report {
     let replica = ReplicaStatus {
         shard: 1,
         role: "leader".to_owned(),
@@ -35,12 +35,12 @@ fn said() -> Said {
         replicas: vec![replica, follower],
         ..Status::default()
     };
-    let mut said = Said { status, certificate_expires_at: Some(5), ..Said::default() };
-    said.figures.errors = vec![("ERR".to_owned(), 2)];
-    said.figures.process =
+    let mut report = Report { status, certificate_expires_at: Some(5), ..Report::default() };
+    report.figures.errors = vec![("ERR".to_owned(), 2)];
+    report.figures.process =
         Process { resident_bytes: 700, user_micros: 1_500_000, ..Process::default() };
-    said.sync_times.add(70, 3);
-    said
+    report.sync_times.add(70, 3);
+    report
 }
 
 /// Returns the sample names of all metric families in `text`, with their suffixes.
@@ -57,7 +57,7 @@ fn names(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn figures_are_written_as_monitors_read_them() {
-    let text = text(said(), true);
+    let text = text(report(), true);
     for line in [
         "redis_up 1",
         "redis_db_keys{db=\"db0\"} 8",
@@ -83,7 +83,7 @@ fn figures_are_written_as_monitors_read_them() {
 
 #[test]
 fn what_is_not_known_is_left_out() {
-    let known = names(&text(Said::default(), true));
+    let known = names(&text(Report::default(), true));
     for name in
         ["redis_memory_used_bytes", "flotilla_disk_free_bytes", "flotilla_memory_free_bytes"]
     {
@@ -94,7 +94,7 @@ fn what_is_not_known_is_left_out() {
 /// Renaming a metric requires updating the dashboard and the alerts.
 #[test]
 fn the_board_and_the_alerts_name_figures_that_exist() {
-    let known = names(&text(said(), true));
+    let known = names(&text(report(), true));
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/monitoring");
     for file in ["grafana.json", "alerts.yml"] {
         let text = fs::read_to_string(folder.join(file)).expect("the file is checked in");
@@ -110,7 +110,7 @@ fn the_board_and_the_alerts_name_figures_that_exist() {
 /// Checks the names that the dashboard of redis_exporter reads.
 #[test]
 fn boards_made_for_redis_work() {
-    let known = names(&text(said(), true));
+    let known = names(&text(report(), true));
     for name in [
         "uptime_in_seconds",
         "connected_clients",

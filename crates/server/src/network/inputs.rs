@@ -4,26 +4,26 @@ use std::io::{self, ErrorKind, Read as _};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{ConnId, Event, Face, LINK_PREFACE};
+use flotilla_node::{ConnId, Event, LINK_PREFACE, PortKind};
 use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
-use super::covered::HANDSHAKES_PER_TURN;
+use super::encryption::HANDSHAKES_PER_TURN;
 use super::{Network, READ_BUFFER_BYTES, token};
-use crate::connection::{Connection, Cover, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
-use crate::console::{Level, say};
+use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
+use crate::console::{Level, log_line};
 
 /// The most bytes read from one connection per turn.
 const READ_PER_TURN_BYTES: usize = 256 << 10;
 /// The delay before retrying a failed `accept`, as when descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The idle time after which TCP keepalive probes a client, as in Redis.
-const CLIENT_SILENCE: Duration = Duration::from_mins(5);
+const CLIENT_KEEPALIVE: Duration = Duration::from_mins(5);
 /// The number of connections accepted beyond the client limit, using the descriptors reserved for
 /// links: only the first bytes show whether a connection is from a node.
 const NODES_MAX: usize = 64;
 /// The time that such a connection has to send its first bytes.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reply to a client beyond the limit.
 pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -35,19 +35,19 @@ impl Network {
         self.handshakes_left = HANDSHAKES_PER_TURN;
         self.fire_deadlines();
         self.dial_resolved();
-        self.deliver_news(sink);
+        self.deliver_pending(sink);
         let ready = std::mem::take(&mut self.ready_peers);
         self.read_all(ready, sink);
         self.accept_all(sink);
         let ready = std::mem::take(&mut self.ready_clients);
         self.read_all(ready, sink);
-        self.deliver_news(sink);
+        self.deliver_pending(sink);
     }
 
     /// Delivers the events that arose while outputs were executed. Returns whether there were any.
-    pub(crate) fn deliver_news(&mut self, sink: &mut impl FnMut(Event<'_>)) -> bool {
-        let any = !self.news.is_empty();
-        while let Some(event) = self.news.pop_front() {
+    pub(crate) fn deliver_pending(&mut self, sink: &mut impl FnMut(Event<'_>)) -> bool {
+        let any = !self.pending_events.is_empty();
+        while let Some(event) = self.pending_events.pop_front() {
             sink(event);
         }
         any
@@ -56,7 +56,7 @@ impl Network {
     fn read_all(&mut self, ready: Vec<usize>, sink: &mut impl FnMut(Event<'_>)) {
         let mut buffer = std::mem::take(&mut self.buffer);
         for at in ready {
-            if let Some(connection) = self.places[at].as_mut()
+            if let Some(connection) = self.connections[at].as_mut()
                 && connection.queued
             {
                 connection.queued = false;
@@ -72,20 +72,20 @@ impl Network {
     fn read(&mut self, at: usize, buffer: &mut [u8], sink: &mut impl FnMut(Event<'_>)) {
         let mut left = READ_PER_TURN_BYTES;
         while left > 0 {
-            let Some(connection) = self.places[at].as_mut() else { return };
+            let Some(connection) = self.connections[at].as_mut() else { return };
             match connection.socket.read(buffer) {
                 Ok(0) => return self.on_end(at),
                 Ok(count) => {
                     left = left.saturating_sub(count);
                     let bytes = &buffer[..count];
-                    let goes_on = match connection.cover {
-                        Cover::None => self.receive(at, bytes, sink),
-                        _ => self.uncover(at, bytes, sink),
+                    let keep_reading = match connection.encryption {
+                        Encryption::None => self.receive(at, bytes, sink),
+                        _ => self.receive_tls(at, bytes, sink),
                     };
-                    if !goes_on {
+                    if !keep_reading {
                         return;
                     }
-                    let Some(connection) = self.places[at].as_mut() else { return };
+                    let Some(connection) = self.connections[at].as_mut() else { return };
                     // A short read has drained the socket; later bytes cause a new event.
                     if count < READ_BUFFER_BYTES && !connection.read_closed {
                         connection.readable = false;
@@ -109,7 +109,7 @@ impl Network {
         bytes: &[u8],
         sink: &mut impl FnMut(Event<'_>),
     ) -> bool {
-        let Some(connection) = self.places[at].as_mut() else { return false };
+        let Some(connection) = self.connections[at].as_mut() else { return false };
         if connection.phase == Phase::Flushing {
             // A client that is still sending will read its remaining replies afterwards.
             connection.deadline = Some(Instant::now() + FLUSH_TIMEOUT);
@@ -119,21 +119,21 @@ impl Network {
         }
         if connection.kind == Kind::Unknown {
             connection.kind = recognise(&mut connection.preface_bytes, bytes);
-            if connection.surplus && connection.kind == Kind::Client {
-                self.turn_away(at);
+            if connection.over_limit && connection.kind == Kind::Client {
+                self.reject_client(at);
                 return false;
             }
             if connection.kind == Kind::Peer {
-                let must_show = self.tls.as_ref().is_some_and(|tls| tls.covers_links());
+                let must_show = self.tls.as_ref().is_some_and(|tls| tls.encrypts_links());
                 if must_show && !connection.is_certified_node() {
                     self.refuse(at, "nodes must present a certificate; see --tls-ca");
                     return false;
                 }
-                if std::mem::take(&mut connection.surplus) {
+                if std::mem::take(&mut connection.over_limit) {
                     connection.deadline = None;
                     self.timed.retain(|&timed| timed != at);
                 }
-                connection.watch_peer();
+                connection.enable_keepalive();
                 if self.readiness.make_urgent(&mut connection.socket, token(at)).is_err() {
                     self.on_broken(at);
                     return false;
@@ -141,7 +141,7 @@ impl Network {
             }
         }
         if !connection.awaits_answer() && connection.kind == Kind::Client {
-            self.readiness.on_asked(connection.id);
+            self.readiness.on_request(connection.id);
         }
         connection.unanswered = connection.kind != Kind::Unknown;
         sink(Event::Received { conn: connection.id, bytes });
@@ -151,12 +151,12 @@ impl Network {
     /// Handles the end of the incoming stream. A peer is then gone, but a client may still read
     /// (`printf … | nc -N`), and the node knows whether replies are pending.
     pub(super) fn on_end(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         connection.readable = false;
         match connection.phase {
             Phase::Open if connection.kind == Kind::Client => {
                 connection.phase = Phase::HalfClosed;
-                self.news.push_back(Event::Ended { conn: connection.id });
+                self.pending_events.push_back(Event::Ended { conn: connection.id });
                 self.set_deadline(at, Instant::now() + HALF_CLOSED_TIMEOUT);
             }
             Phase::Flushing if connection.has_unsent() => {}
@@ -165,10 +165,10 @@ impl Network {
     }
 
     /// Rejects a client beyond the limit with an error reply.
-    pub(super) fn turn_away(&mut self, at: usize) {
+    pub(super) fn reject_client(&mut self, at: usize) {
         // TLS can send nothing before the handshake.
-        if let Some(connection) = self.places[at].as_mut()
-            && !matches!(connection.cover, Cover::Tls(_))
+        if let Some(connection) = self.connections[at].as_mut()
+            && !matches!(connection.encryption, Encryption::Tls(_))
         {
             let _ = io::Write::write(&mut connection.socket, TOO_MANY_CLIENTS);
         }
@@ -177,21 +177,22 @@ impl Network {
 
     /// Removes a broken connection, and notifies the node if the node knows the connection.
     pub(super) fn on_broken(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_ref() else { return };
+        let Some(connection) = self.connections[at].as_ref() else { return };
         match connection.phase {
             Phase::Dialing | Phase::Handshake => {
-                self.news.push_back(Event::Dialed { conn: connection.id, connected: false });
+                self.pending_events
+                    .push_back(Event::Dialed { conn: connection.id, connected: false });
             }
             Phase::Open | Phase::HalfClosed => {
-                self.news.push_back(Event::Closed { conn: connection.id });
+                self.pending_events.push_back(Event::Closed { conn: connection.id });
             }
-            Phase::Flushing | Phase::Goodbye => {}
+            Phase::Flushing | Phase::Lingering => {}
         }
         self.remove(at);
     }
 
     pub(super) fn on_dial_progress(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         match connection.dial_outcome() {
             None => {}
             Some(false) => self.on_broken(at),
@@ -202,14 +203,15 @@ impl Network {
                     self.resolver.on_connected(name, address);
                 }
                 let _ = connection.socket.set_nodelay(true);
-                connection.watch_peer();
+                connection.enable_keepalive();
                 if self.dial_tls(at) {
                     return;
                 }
-                let Some(connection) = self.places[at].as_mut() else { return };
+                let Some(connection) = self.connections[at].as_mut() else { return };
                 connection.phase = Phase::Open;
                 connection.deadline = None;
-                self.news.push_back(Event::Dialed { conn: connection.id, connected: true });
+                self.pending_events
+                    .push_back(Event::Dialed { conn: connection.id, connected: true });
                 self.timed.retain(|&timed| timed != at);
                 self.queue(at);
             }
@@ -240,7 +242,7 @@ impl Network {
                         ErrorKind::Interrupted | ErrorKind::ConnectionAborted
                     ) => {}
                 Err(error) => {
-                    say(Level::Warning, format_args!("can't accept a connection: {error}"));
+                    log_line(Level::Warning, format_args!("can't accept a connection: {error}"));
                     self.listeners[listener].retry_at = Some(Instant::now() + ACCEPT_RETRY);
                     return;
                 }
@@ -255,9 +257,9 @@ impl Network {
         remote: SocketAddr,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let face = self.listeners[listener].face;
+        let port_kind = self.listeners[listener].port_kind;
         // Nodes dial the plain port.
-        let nodes_max = if face == Face::Plain { NODES_MAX } else { 0 };
+        let nodes_max = if port_kind == PortKind::Plain { NODES_MAX } else { 0 };
         if self.accepted_open >= self.accepted_max + nodes_max {
             let _ = io::Write::write(&mut socket, TOO_MANY_CLIENTS);
             return;
@@ -265,25 +267,25 @@ impl Network {
         let Ok(local) = socket.local_addr() else { return };
         let _ = socket.set_nodelay(true);
         // Without keepalive, the connection of a dead host would stay open forever.
-        let probes = TcpKeepalive::new().with_time(CLIENT_SILENCE);
+        let probes = TcpKeepalive::new().with_time(CLIENT_KEEPALIVE);
         let _ = SockRef::from(&socket).set_tcp_keepalive(&probes);
         let conn = ConnId(self.accepted + 1);
-        let kind = if face == Face::Plain { Kind::Unknown } else { Kind::Client };
+        let kind = if port_kind == PortKind::Plain { Kind::Unknown } else { Kind::Client };
         let Ok(at) = self.insert(Connection::accepted(conn, socket, kind)) else { return };
         self.accepted += 1;
         self.expect_tls(at, self.listeners[listener].only_tls);
         if self.accepted_open >= self.accepted_max {
             // The connection may be from a node, and nodes are exempt from the client limit.
-            if let Some(connection) = self.places[at].as_mut() {
-                connection.surplus = true;
+            if let Some(connection) = self.connections[at].as_mut() {
+                connection.over_limit = true;
             }
-            self.set_deadline(at, Instant::now() + KNOWN_WITHIN);
+            self.set_deadline(at, Instant::now() + IDENTIFY_TIMEOUT);
         }
         self.accepted_open += 1;
-        let (remote, local) = (named(remote), named(local));
-        sink(Event::Accepted { conn, face, remote, local });
+        let (remote, local) = (canonical_address(remote), canonical_address(local));
+        sink(Event::Accepted { conn, port_kind, remote, local });
         // Bytes have often arrived already, but only the next poll would report them.
-        if let Some(connection) = self.places[at].as_mut() {
+        if let Some(connection) = self.connections[at].as_mut() {
             connection.readable = true;
         }
         self.queue(at);
@@ -295,14 +297,14 @@ impl Network {
         }
         let now = Instant::now();
         let due = |at: &usize| {
-            self.places[*at]
+            self.connections[*at]
                 .as_ref()
                 .is_some_and(|connection| connection.deadline.is_some_and(|at| at <= now))
         };
         for at in self.timed.iter().copied().filter(due).collect::<Vec<_>>() {
             self.note_late_handshake(at);
-            if self.places[at].as_ref().is_some_and(|connection| connection.surplus) {
-                self.turn_away(at);
+            if self.connections[at].as_ref().is_some_and(|connection| connection.over_limit) {
+                self.reject_client(at);
             } else {
                 self.on_broken(at);
             }
@@ -312,7 +314,7 @@ impl Network {
 
 /// Formats an address in canonical form. A socket that listens on `::` reports IPv4 addresses as
 /// IPv4-mapped IPv6 addresses, which few clients can dial.
-pub(super) fn named(address: SocketAddr) -> String {
+pub(super) fn canonical_address(address: SocketAddr) -> String {
     SocketAddr::new(address.ip().to_canonical(), address.port()).to_string()
 }
 

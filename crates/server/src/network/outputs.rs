@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 
 use super::{CLIENT_CONGESTED_BYTES, Network};
 use crate::connection::{Connection, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 use crate::ports::begin_to_connect;
 
 /// A client with more unsent bytes than this is closed after its earlier replies and an error. With
@@ -21,19 +21,19 @@ const PEER_UNSENT_WARNING_BYTES: usize = 256 << 20;
 impl Network {
     /// Queues bytes for the next [`Network::flush_peers`] or [`Network::flush_clients`].
     pub(crate) fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
-        let Some(&at) = self.numbers.get(&conn) else { return };
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(&at) = self.index_by_id.get(&conn) else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         let before = connection.outbox.len();
         connection.outbox.push(bytes, &mut self.spent);
         let limit = PEER_UNSENT_WARNING_BYTES;
         if connection.kind == Kind::Peer && before <= limit && connection.outbox.len() > limit {
-            say(
+            log_line(
                 Level::Warning,
                 format_args!("a node does not keep up: its link has {limit} unsent bytes"),
             );
         }
         if connection.awaits_answer() {
-            self.readiness.on_answered(conn);
+            self.readiness.on_reply(conn);
         }
         connection.unanswered = false;
         self.mark_dirty(at);
@@ -41,7 +41,7 @@ impl Network {
 
     /// Marks a connection to be written to or closed at the next flush.
     pub(super) fn mark_dirty(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         if !std::mem::replace(&mut connection.dirty, true) {
             let is_peer = connection.kind == Kind::Peer;
             if is_peer { &mut self.dirty_peers } else { &mut self.dirty_clients }.push(at);
@@ -66,7 +66,7 @@ impl Network {
 
     fn write_all(&mut self, dirty: &mut Vec<usize>) {
         for at in dirty.drain(..) {
-            if let Some(connection) = self.places[at].as_mut()
+            if let Some(connection) = self.connections[at].as_mut()
                 && connection.dirty
             {
                 connection.dirty = false;
@@ -81,7 +81,7 @@ impl Network {
     }
 
     fn write(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         if connection.phase == Phase::Dialing {
             return;
         }
@@ -99,25 +99,25 @@ impl Network {
         if result.is_err() || (client && unsent > 2 * CLIENT_UNSENT_MAX_BYTES) {
             self.on_broken(at);
         } else if !connection.has_unsent() && connection.phase == Phase::Flushing {
-            connection.say_goodbye();
+            connection.shut_down();
         } else {
-            self.tell_congestion(at);
-            self.tell_overrun(at);
+            self.notify_congestion(at);
+            self.notify_overrun(at);
             self.queue(at);
         }
     }
 
     /// Notifies the node when a client exceeds the limit of unread replies.
-    fn tell_overrun(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+    fn notify_overrun(&mut self, at: usize) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
         let unsent = connection.outbox.len();
         if connection.kind == Kind::Peer
             || unsent <= CLIENT_UNSENT_MAX_BYTES
-            || !connection.is_listened_to()
+            || !connection.is_served()
         {
             return;
         }
-        say(
+        log_line(
             Level::Warning,
             format_args!(
                 "closing a client that does not read its replies: {unsent} bytes are unsent, \
@@ -125,32 +125,32 @@ impl Network {
             ),
         );
         connection.overrun = true;
-        self.news.push_back(Event::Overrun { conn: connection.id });
+        self.pending_events.push_back(Event::Overrun { conn: connection.id });
     }
 
     /// Notifies the node when a client's unread replies begin or cease to pile up. This is back
     /// pressure: further replies would only have to be buffered.
-    fn tell_congestion(&mut self, at: usize) {
-        let Some(connection) = self.places[at].as_mut() else { return };
+    fn notify_congestion(&mut self, at: usize) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
         let known = matches!(connection.phase, Phase::Open | Phase::HalfClosed);
         let congested = connection.outbox.len() > CLIENT_CONGESTED_BYTES;
         if known && connection.kind != Kind::Peer && congested != connection.congested {
             connection.congested = congested;
-            self.news.push_back(Event::Congested { conn: connection.id, congested });
+            self.pending_events.push_back(Event::Congested { conn: connection.id, congested });
         }
     }
 
     /// Closes a connection once all queued bytes are sent. The node gets no further events for it.
     pub(crate) fn close(&mut self, conn: ConnId) {
-        let Some(at) = self.numbers.remove(&conn) else {
+        let Some(at) = self.index_by_id.remove(&conn) else {
             self.resolver.cancel(conn);
-            return self.drop_news(conn);
+            return self.drop_pending(conn);
         };
-        let Some(connection) = self.places[at].as_mut() else { return };
+        let Some(connection) = self.connections[at].as_mut() else { return };
         if matches!(connection.phase, Phase::Dialing | Phase::Handshake | Phase::HalfClosed)
             && !connection.has_unsent()
         {
-            connection.say_goodbye();
+            connection.shut_down();
             return self.remove(at);
         }
         connection.phase = Phase::Flushing;
@@ -161,8 +161,8 @@ impl Network {
     }
 
     /// Drops the queued events of a connection that the node has closed.
-    fn drop_news(&mut self, closed: ConnId) {
-        self.news.retain(|event| match event {
+    fn drop_pending(&mut self, closed: ConnId) {
+        self.pending_events.retain(|event| match event {
             Event::Closed { conn }
             | Event::Ended { conn }
             | Event::Dialed { conn, .. }
@@ -173,14 +173,14 @@ impl Network {
     }
 
     /// Queues an event that follows from an output.
-    pub(crate) fn tell(&mut self, event: Event<'static>) {
-        self.news.push_back(event);
+    pub(crate) fn push_event(&mut self, event: Event<'static>) {
+        self.pending_events.push_back(event);
     }
 
     /// Pauses or resumes reading from a connection.
     pub(crate) fn set_paused(&mut self, conn: ConnId, paused: bool) {
-        let Some(&at) = self.numbers.get(&conn) else { return };
-        if let Some(connection) = self.places[at].as_mut() {
+        let Some(&at) = self.index_by_id.get(&conn) else { return };
+        if let Some(connection) = self.connections[at].as_mut() {
             connection.paused = paused;
         }
         self.queue(at);
@@ -190,7 +190,7 @@ impl Network {
     pub(crate) fn dial(&mut self, conn: ConnId, address: &str) {
         match address.parse() {
             Ok(address) => self.connect(conn, Some(address), None),
-            Err(_) => self.resolver.ask(conn, address),
+            Err(_) => self.resolver.resolve(conn, address),
         }
     }
 
@@ -208,7 +208,7 @@ impl Network {
             .map(TcpStream::from_std)
             .and_then(|socket| self.insert(Connection::dialing(conn, socket, name)));
         if dialed.is_err() {
-            self.news.push_back(Event::Dialed { conn, connected: false });
+            self.pending_events.push_back(Event::Dialed { conn, connected: false });
         }
     }
 }

@@ -9,7 +9,7 @@
 //! Sockets on `io_uring` gain nothing over `epoll`: a reply costs 9.5 to 13.2 µs of CPU instead of
 //! 9.8 to 12.1.
 //!
-//! Invariant: a client's request is delayed only while [`GATHERS_FROM`] others wait, and by at most
+//! Invariant: a client's request is delayed only while [`BATCH_CLIENTS_MIN`] others wait, and by at most
 //! a millisecond plus the lane's current turn.
 
 use std::io::{self, ErrorKind};
@@ -25,11 +25,11 @@ use rustix::time::Timespec;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// Client polls are delayed once this many clients wait for replies.
-const GATHERS_FROM: usize = 8;
+const BATCH_CLIENTS_MIN: usize = 8;
 /// The delay, in percent of the reply latency.
-const PERCENT_OF_ANSWER: u32 = 80;
+const DELAY_PERCENT: u32 = 80;
 /// The longest delay.
-const PASSED_OVER_MAX: Duration = MILLISECOND;
+const DELAY_MAX: Duration = MILLISECOND;
 /// The newest sample has a weight of one in this many.
 const SMOOTHING: u32 = 8;
 
@@ -43,17 +43,17 @@ pub(super) struct Readiness {
     all: Poll,
     /// The sockets to other nodes, and the waker.
     urgent: Poll,
-    gathering: Gathering,
+    batching: Batching,
 }
 
 /// The events of the last poll.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct ReadyEvents {
     all: Events,
     urgent: Events,
 }
 
-impl Seen {
+impl ReadyEvents {
     /// Creates buffers for this many events of each kind.
     pub(super) fn with_capacity(events: usize) -> Self {
         Self { all: Events::with_capacity(events), urgent: Events::with_capacity(events) }
@@ -72,7 +72,7 @@ impl Readiness {
         let waker = Arc::new(Waker::new(urgent.registry(), waker)?);
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(&urgent);
         all.registry().register(&mut SourceFd(&descriptor), URGENT, Interest::READABLE)?;
-        Ok((Self { all, urgent, gathering: Gathering::default() }, waker))
+        Ok((Self { all, urgent, batching: Batching::default() }, waker))
     }
 
     /// Registers a client's socket or a listener.
@@ -92,23 +92,21 @@ impl Readiness {
     }
 
     /// Polls the sockets, waiting up to `timeout` for one to become ready.
-    pub(super) fn look(&mut self, timeout: Duration, seen: &mut Seen) -> io::Result<()> {
+    pub(super) fn wait(&mut self, timeout: Duration, seen: &mut ReadyEvents) -> io::Result<()> {
         seen.all.clear();
         seen.urgent.clear();
-        let passes_over = self.gathering.left(Instant::now());
-        let is_urgent =
-            !passes_over.is_zero() && is_ready_within(&self.urgent, passes_over.min(timeout))?;
-        if !is_urgent && timeout < passes_over {
+        let delay = self.batching.left(Instant::now());
+        let is_urgent = !delay.is_zero() && is_ready_within(&self.urgent, delay.min(timeout))?;
+        if !is_urgent && timeout < delay {
             return Ok(());
         }
-        let mut timeout =
-            if is_urgent { Duration::ZERO } else { timeout.saturating_sub(passes_over) };
+        let mut timeout = if is_urgent { Duration::ZERO } else { timeout.saturating_sub(delay) };
         if !timeout.is_zero() && timeout < MILLISECOND {
             is_ready_within(&self.all, timeout)?;
             timeout = Duration::ZERO;
         }
         poll(&mut self.all, &mut seen.all, timeout)?;
-        self.gathering.looked_at = Some(Instant::now());
+        self.batching.polled_at = Some(Instant::now());
         if is_urgent || seen.all.iter().any(|event| event.token() == URGENT) {
             poll(&mut self.urgent, &mut seen.urgent, Duration::ZERO)?;
         }
@@ -116,13 +114,13 @@ impl Readiness {
     }
 
     /// Records that an idle client has sent a request.
-    pub(super) fn on_asked(&mut self, client: ConnId) {
-        self.gathering.on_asked(client);
+    pub(super) fn on_request(&mut self, client: ConnId) {
+        self.batching.on_request(client);
     }
 
     /// Records that a waiting client has got a reply or disconnected.
-    pub(super) fn on_answered(&mut self, client: ConnId) {
-        self.gathering.on_answered(client);
+    pub(super) fn on_reply(&mut self, client: ConnId) {
+        self.batching.on_reply(client);
     }
 }
 
@@ -146,42 +144,42 @@ fn poll(sockets: &mut Poll, events: &mut Events, timeout: Duration) -> io::Resul
 
 /// Computes the delay of client polls.
 #[derive(Debug, Default)]
-struct Gathering {
+struct Batching {
     /// The number of clients that wait for a reply.
     waiting: usize,
     /// When the client sockets were last polled.
-    looked_at: Option<Instant>,
+    polled_at: Option<Instant>,
     /// The client whose reply latency is being sampled, and when its request was seen.
     timed: Option<(ConnId, Instant)>,
     /// The smoothed reply latency.
-    answer: Duration,
+    latency: Duration,
 }
 
-impl Gathering {
-    fn on_asked(&mut self, client: ConnId) {
+impl Batching {
+    fn on_request(&mut self, client: ConnId) {
         self.waiting += 1;
-        self.timed = self.timed.or(self.looked_at.map(|at| (client, at)));
+        self.timed = self.timed.or(self.polled_at.map(|at| (client, at)));
     }
 
-    fn on_answered(&mut self, client: ConnId) {
+    fn on_reply(&mut self, client: ConnId) {
         self.waiting -= 1;
         if let Some((_, asked_at)) = self.timed.take_if(|(timed, _)| *timed == client) {
-            self.note_answer(asked_at.elapsed());
+            self.record_latency(asked_at.elapsed());
         }
     }
 
-    fn note_answer(&mut self, took: Duration) {
+    fn record_latency(&mut self, took: Duration) {
         // Cap the sample at the latency that yields the longest delay.
-        let took = took.min(PASSED_OVER_MAX * 100 / PERCENT_OF_ANSWER);
-        self.answer = (self.answer * (SMOOTHING - 1) + took) / SMOOTHING;
+        let took = took.min(DELAY_MAX * 100 / DELAY_PERCENT);
+        self.latency = (self.latency * (SMOOTHING - 1) + took) / SMOOTHING;
     }
 
     /// Returns the remaining delay.
     fn left(&self, now: Instant) -> Duration {
-        match self.looked_at {
-            Some(looked_at) if self.waiting >= GATHERS_FROM => {
-                let passed_over = self.answer * PERCENT_OF_ANSWER / 100;
-                passed_over.saturating_sub(now.duration_since(looked_at))
+        match self.polled_at {
+            Some(polled_at) if self.waiting >= BATCH_CLIENTS_MIN => {
+                let delay = self.latency * DELAY_PERCENT / 100;
+                delay.saturating_sub(now.duration_since(polled_at))
             }
             _ => Duration::ZERO,
         }
@@ -195,17 +193,17 @@ mod tests {
     #[test]
     fn clients_are_passed_over_only_where_many_wait_and_for_a_part_of_an_answer() {
         let now = Instant::now();
-        let mut gathering = Gathering { looked_at: Some(now), ..Gathering::default() };
-        (0..200).for_each(|_| gathering.note_answer(Duration::from_micros(800)));
-        (1..GATHERS_FROM as u64).for_each(|client| gathering.on_asked(ConnId(client)));
-        assert_eq!(gathering.left(now), Duration::ZERO);
-        gathering.on_asked(ConnId(99));
-        let left = gathering.left(now).as_micros();
+        let mut batching = Batching { polled_at: Some(now), ..Batching::default() };
+        (0..200).for_each(|_| batching.record_latency(Duration::from_micros(800)));
+        (1..BATCH_CLIENTS_MIN as u64).for_each(|client| batching.on_request(ConnId(client)));
+        assert_eq!(batching.left(now), Duration::ZERO);
+        batching.on_request(ConnId(99));
+        let left = batching.left(now).as_micros();
         assert!((630..=640).contains(&left), "{left}");
-        assert_eq!(gathering.left(now + Duration::from_micros(640)), Duration::ZERO);
-        (0..200).for_each(|_| gathering.note_answer(Duration::from_secs(5)));
-        assert!(gathering.left(now) <= Duration::from_millis(1), "the delay is capped");
-        gathering.on_answered(ConnId(99));
-        assert_eq!(gathering.left(now), Duration::ZERO);
+        assert_eq!(batching.left(now + Duration::from_micros(640)), Duration::ZERO);
+        (0..200).for_each(|_| batching.record_latency(Duration::from_secs(5)));
+        assert!(batching.left(now) <= Duration::from_millis(1), "the delay is capped");
+        batching.on_reply(ConnId(99));
+        assert_eq!(batching.left(now), Duration::ZERO);
     }
 }

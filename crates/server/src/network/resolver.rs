@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use flotilla_node::ConnId;
 use mio::Waker;
 
-use crate::console::{Level, say};
+use crate::console::{Level, log_line};
 
 /// A connection waits this long for a lookup.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A name and its addresses, or the reason why there are none.
 type Answer = (String, Result<Vec<SocketAddr>, String>);
@@ -35,13 +35,13 @@ pub(super) struct Resolver {
 
 #[derive(Debug, Default)]
 struct Name {
-    is_asked: bool,
+    is_resolving: bool,
     /// Whether the last lookup failed, which has been logged.
     has_failed: bool,
     /// The last answer, the next address first.
     addresses: Vec<SocketAddr>,
     /// The addresses that were dialled and have not connected since.
-    untrusted: Vec<SocketAddr>,
+    unconfirmed: Vec<SocketAddr>,
 }
 
 impl Resolver {
@@ -50,10 +50,10 @@ impl Resolver {
     }
 
     /// Begins to resolve `host:port` for a connection.
-    pub(super) fn ask(&mut self, conn: ConnId, address: &str) {
-        self.waiting.push((conn, address.to_owned(), Instant::now() + PATIENCE));
+    pub(super) fn resolve(&mut self, conn: ConnId, address: &str) {
+        self.waiting.push((conn, address.to_owned(), Instant::now() + LOOKUP_TIMEOUT));
         let name = self.names.entry(address.to_owned()).or_default();
-        if name.is_asked {
+        if name.is_resolving {
             return;
         }
         let (address, answers) = (address.to_owned(), self.answers.0.clone());
@@ -64,7 +64,7 @@ impl Resolver {
             let _ = answers.send((address, found.map_err(|error| error.to_string())));
             let _ = waker.wake();
         });
-        name.is_asked = lookup.is_ok();
+        name.is_resolving = lookup.is_ok();
     }
 
     /// Cancels a connection's wait for a lookup.
@@ -75,7 +75,7 @@ impl Resolver {
     /// Records a successful connection to this address of a name.
     pub(super) fn on_connected(&mut self, name: &str, address: SocketAddr) {
         if let Some(name) = self.names.get_mut(name) {
-            name.untrusted.retain(|other| *other != address);
+            name.unconfirmed.retain(|other| *other != address);
         }
     }
 
@@ -94,7 +94,7 @@ impl Resolver {
         }
         let (now, names) = (Instant::now(), &mut self.names);
         let is_over = |(_, address, until): &mut (ConnId, String, Instant)| {
-            *until <= now || !names[address.as_str()].is_asked
+            *until <= now || !names[address.as_str()].is_resolving
         };
         let over: Vec<_> = self.waiting.extract_if(.., is_over).collect();
         let resolved = over.into_iter().map(|(conn, address, _)| {
@@ -107,29 +107,29 @@ impl Resolver {
 
 impl Name {
     fn take_answer(&mut self, address: &str, found: Result<Vec<SocketAddr>, String>) {
-        self.is_asked = false;
+        self.is_resolving = false;
         match found {
             Ok(mut addresses) => {
                 addresses.sort_by_key(|new| self.addresses.iter().position(|old| old == new));
-                self.untrusted.retain(|old| addresses.contains(old));
+                self.unconfirmed.retain(|old| addresses.contains(old));
                 (self.addresses, self.has_failed) = (addresses, false);
             }
             Err(_) if self.has_failed => {}
             Err(reason) => {
                 self.has_failed = true;
-                say(Level::Warning, format_args!("can't resolve {address}: {reason}"));
+                log_line(Level::Warning, format_args!("can't resolve {address}: {reason}"));
             }
         }
     }
 
     fn next_address(&mut self) -> Option<SocketAddr> {
-        if self.addresses.iter().all(|address| self.untrusted.contains(address)) {
-            self.untrusted.clear();
+        if self.addresses.iter().all(|address| self.unconfirmed.contains(address)) {
+            self.unconfirmed.clear();
         }
-        let at = self.addresses.iter().position(|address| !self.untrusted.contains(address))?;
+        let at = self.addresses.iter().position(|address| !self.unconfirmed.contains(address))?;
         let address = self.addresses.remove(at);
         self.addresses.push(address);
-        self.untrusted.push(address);
+        self.unconfirmed.push(address);
         Some(address)
     }
 }
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(name.next_address(), Some(one));
         name.take_answer("a:1", Ok(vec![one, two]));
         assert_eq!(name.next_address(), Some(two), "the first did not connect");
-        name.untrusted.retain(|address| *address != two);
+        name.unconfirmed.retain(|address| *address != two);
         name.take_answer("a:1", Err("the resolver is down".to_owned()));
         assert_eq!(name.next_address(), Some(two), "the second connected");
     }

@@ -28,14 +28,14 @@ nix::getsockopt_impl!(Info, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruc
 
 /// The kernel's view of the remote host.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Look {
+pub(crate) struct AckSample {
     /// Whether segments or probes are unacknowledged.
     owes: bool,
     /// The time since the host's last acknowledgement.
     since_acknowledged: Duration,
 }
 
-impl Look {
+impl AckSample {
     /// Queries the kernel; `None` on failure.
     pub(crate) fn at(socket: &TcpStream) -> Option<Self> {
         let info = getsockopt(socket, Info).ok()?;
@@ -53,12 +53,12 @@ pub(crate) struct Silence(Option<Instant>);
 
 impl Silence {
     /// Updates the state with a new sample and returns how long the silence has lasted.
-    pub(crate) fn lasts(&mut self, now: Instant, look: Look) -> Duration {
+    pub(crate) fn lasts(&mut self, now: Instant, sample: AckSample) -> Duration {
         let lasts = self.0.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        if look.owes && self.0.is_some() && look.since_acknowledged >= lasts {
+        if sample.owes && self.0.is_some() && sample.since_acknowledged >= lasts {
             return lasts;
         }
-        self.0 = look.owes.then_some(now);
+        self.0 = sample.owes.then_some(now);
         Duration::ZERO
     }
 }
@@ -68,13 +68,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_owes_and_says_nothing_is_silent() {
+    fn a_host_is_silent_only_while_it_owes_an_ack() {
         let start = Instant::now();
         let mut silence = Silence::default();
         let mut lasts = |second: u64, owes: bool, acknowledged: u64| {
-            let look =
-                Look { owes, since_acknowledged: Duration::from_secs(second - acknowledged) };
-            silence.lasts(start + Duration::from_secs(second), look).as_secs()
+            let sample =
+                AckSample { owes, since_acknowledged: Duration::from_secs(second - acknowledged) };
+            silence.lasts(start + Duration::from_secs(second), sample).as_secs()
         };
         assert_eq!(lasts(100, false, 1), 0, "nothing was sent");
         assert_eq!([lasts(101, true, 1), lasts(102, true, 1), lasts(103, true, 1)], [0, 1, 2]);

@@ -13,7 +13,7 @@ use crate::connection::HALF_CLOSED_TIMEOUT;
 
 /// The events delivered to the node, with the bytes of each connection joined.
 #[derive(Debug, Default)]
-struct Heard {
+struct Delivered {
     accepted: Vec<ConnId>,
     received: HashMap<ConnId, Vec<u8>>,
     closed: Vec<ConnId>,
@@ -22,8 +22,8 @@ struct Heard {
     dialed: Vec<(ConnId, bool)>,
 }
 
-impl Heard {
-    fn hear(&mut self, event: Event<'_>) {
+impl Delivered {
+    fn record(&mut self, event: Event<'_>) {
         match event {
             Event::Accepted { conn, .. } => self.accepted.push(conn),
             Event::Received { conn, bytes } => {
@@ -45,7 +45,7 @@ impl Heard {
 /// A network with one port, and the events that the network has delivered.
 struct World {
     network: Network,
-    heard: Heard,
+    delivered: Delivered,
     port: u16,
 }
 
@@ -55,8 +55,8 @@ impl World {
         let listener =
             crate::listen(IpAddr::V4(Ipv4Addr::LOCALHOST), 0).expect("some port is free");
         let port = listener.local_addr().expect("the socket is bound").port();
-        network.listen(listener, Face::Plain).expect("the listener registers");
-        Self { network, heard: Heard::default(), port }
+        network.listen(listener, PortKind::Plain).expect("the listener registers");
+        Self { network, delivered: Delivered::default(), port }
     }
 
     fn client(&self) -> Client {
@@ -65,17 +65,17 @@ impl World {
 
     fn turn(&mut self) {
         self.network.poll(Duration::from_millis(5)).expect("sockets can be watched");
-        let heard = &mut self.heard;
-        self.network.deliver(&mut |event| heard.hear(event));
+        let delivered = &mut self.delivered;
+        self.network.deliver(&mut |event| delivered.record(event));
         self.network.flush_peers();
         self.network.flush_clients();
     }
 
     /// Runs turns until `done`; panics if that takes too long.
-    fn until(&mut self, mut done: impl FnMut(&Heard) -> bool) {
+    fn until(&mut self, mut done: impl FnMut(&Delivered) -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
-        while !done(&self.heard) {
-            assert!(Instant::now() < end, "timed out; closed: {:?}", self.heard.closed);
+        while !done(&self.delivered) {
+            assert!(Instant::now() < end, "timed out; closed: {:?}", self.delivered.closed);
             self.turn();
         }
     }
@@ -93,7 +93,7 @@ fn what_is_queued_leaves_before_a_close_whatever_the_client_sends() {
     let mut world = World::new(10);
     let mut client = world.client();
     client.write_all(b"PING").expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 4);
+    world.until(|delivered| delivered.bytes(FIRST) == 4);
     let reply = vec![b'r'; 8 << 20];
     world.network.send(FIRST, reply.clone());
     world.network.close(FIRST);
@@ -107,34 +107,34 @@ fn what_is_queued_leaves_before_a_close_whatever_the_client_sends() {
     }
     let got = reading.join().expect("the reader succeeds").expect("no reset");
     assert_eq!(got.len(), reply.len());
-    assert_eq!(world.heard.bytes(FIRST), 4, "nothing is read after the close");
-    assert!(world.heard.closed.is_empty(), "the node's own close causes no event");
+    assert_eq!(world.delivered.bytes(FIRST), 4, "nothing is read after the close");
+    assert!(world.delivered.closed.is_empty(), "the node's own close causes no event");
 }
 
 #[test]
 fn a_paused_connection_is_read_when_it_goes_on() {
     let mut world = World::new(10);
     let mut client = world.client();
-    world.until(|heard| heard.accepted == [FIRST]);
+    world.until(|delivered| delivered.accepted == [FIRST]);
     world.network.set_paused(FIRST, true);
     client.write_all(b"later").expect("the socket is open");
     world.rest();
-    assert_eq!(world.heard.bytes(FIRST), 0);
+    assert_eq!(world.delivered.bytes(FIRST), 0);
     world.network.set_paused(FIRST, false);
-    world.until(|heard| heard.bytes(FIRST) == 5);
+    world.until(|delivered| delivered.bytes(FIRST) == 5);
 }
 
 #[test]
-fn a_client_that_does_not_read_is_read_from_and_told_of() {
+fn a_congested_client_is_reported_and_still_read_from() {
     let mut world = World::new(10);
     let mut client = world.client();
-    world.until(|heard| heard.accepted == [FIRST]);
+    world.until(|delivered| delivered.accepted == [FIRST]);
     let sent = 64 << 20;
     world.network.send(FIRST, vec![0; sent]);
     world.turn();
     client.write_all(b"more").expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 4);
-    assert_eq!(world.heard.congested, [true]);
+    world.until(|delivered| delivered.bytes(FIRST) == 4);
+    assert_eq!(world.delivered.congested, [true]);
     let mut reader = client.try_clone().expect("a handle can be cloned");
     let reading = std::thread::spawn(move || {
         let mut got = vec![0; sent];
@@ -144,7 +144,7 @@ fn a_client_that_does_not_read_is_read_from_and_told_of() {
         world.turn();
     }
     reading.join().expect("the reader succeeds").expect("everything arrives");
-    assert_eq!(world.heard.congested, [true, false]);
+    assert_eq!(world.delivered.congested, [true, false]);
 }
 
 /// A connection mistaken for a node would have no limits at all.
@@ -153,10 +153,11 @@ fn who_only_begins_like_a_node_has_the_limits_of_a_client() {
     let mut world = World::new(10);
     let mut client = world.client();
     client.write_all(&LINK_PREFACE[..3]).expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 3);
+    world.until(|delivered| delivered.bytes(FIRST) == 3);
     client.write_all(b"GET").expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 6);
-    let kinds: Vec<Kind> = world.network.places.iter().flatten().map(|place| place.kind).collect();
+    world.until(|delivered| delivered.bytes(FIRST) == 6);
+    let kinds: Vec<Kind> =
+        world.network.connections.iter().flatten().map(|place| place.kind).collect();
     assert_eq!(kinds, [Kind::Client]);
     // The count of clients that wait for a reply must stay consistent.
     world.network.send(FIRST, b"-ERR".to_vec());
@@ -170,15 +171,18 @@ fn who_only_begins_like_a_node_has_the_limits_of_a_client() {
 fn a_client_that_sends_no_more_may_still_listen() {
     let mut world = World::new(10);
     drop(world.client());
-    world.until(|heard| heard.closed == [FIRST]);
+    world.until(|delivered| delivered.closed == [FIRST]);
 
     let mut client = world.client();
     client.write_all(b"GET").expect("the socket is open");
     client.shutdown(Shutdown::Write).expect("the socket is open");
     let second = ConnId(2);
-    world.until(|heard| heard.bytes(second) == 3);
+    world.until(|delivered| delivered.bytes(second) == 3);
     world.rest();
-    assert_eq!((&world.heard.closed[..], &world.heard.ended[..]), (&[FIRST][..], &[second][..]));
+    assert_eq!(
+        (&world.delivered.closed[..], &world.delivered.ended[..]),
+        (&[FIRST][..], &[second][..])
+    );
     world.network.send(second, b"reply".to_vec());
     world.network.close(second);
     let reading = std::thread::spawn(move || {
@@ -190,14 +194,14 @@ fn a_client_that_sends_no_more_may_still_listen() {
     }
     let got = reading.join().expect("the reader succeeds").expect("no reset");
     assert_eq!(got, "reply");
-    assert_eq!(world.heard.closed, [FIRST], "the node's own close causes no event");
+    assert_eq!(world.delivered.closed, [FIRST], "the node's own close causes no event");
 
     let mut peer = world.client();
     peer.write_all(&LINK_PREFACE).expect("the socket is open");
     peer.shutdown(Shutdown::Write).expect("the socket is open");
     let third = ConnId(3);
     let asked = Instant::now();
-    world.until(|heard| heard.closed.contains(&third));
+    world.until(|delivered| delivered.closed.contains(&third));
     assert!(asked.elapsed() < HALF_CLOSED_TIMEOUT, "a node's end is a hint for elections");
 }
 
@@ -207,13 +211,13 @@ fn a_client_that_was_answered_and_sends_no_more_is_not_gone() {
     let mut world = World::new(10);
     let mut client = world.client();
     client.write_all(b"GET GET").expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 7);
+    world.until(|delivered| delivered.bytes(FIRST) == 7);
     world.network.send(FIRST, b"one".to_vec());
     world.turn();
     client.shutdown(Shutdown::Write).expect("the socket is open");
-    world.until(|heard| heard.ended == [FIRST]);
+    world.until(|delivered| delivered.ended == [FIRST]);
     world.rest();
-    assert!(world.heard.closed.is_empty());
+    assert!(world.delivered.closed.is_empty());
     world.network.send(FIRST, b"two".to_vec());
     world.turn();
     let mut got = [0; 6];
@@ -234,27 +238,27 @@ fn dials_succeed_or_fail_and_carry_bytes() {
     world.network.dial(dial(0), &address);
     world.network.dial(dial(1), &nowhere);
     world.network.dial(dial(2), "nonsense");
-    world.until(|heard| heard.dialed.len() == 3);
-    world.heard.dialed.sort_unstable();
-    assert_eq!(world.heard.dialed, [(dial(0), true), (dial(1), false), (dial(2), false)]);
+    world.until(|delivered| delivered.dialed.len() == 3);
+    world.delivered.dialed.sort_unstable();
+    assert_eq!(world.delivered.dialed, [(dial(0), true), (dial(1), false), (dial(2), false)]);
     let (mut peer, _) = there.accept().expect("a pending dial");
     peer.write_all(b"hello").expect("the socket is open");
-    world.until(|heard| heard.bytes(dial(0)) == 5);
+    world.until(|delivered| delivered.bytes(dial(0)) == 5);
     drop(peer);
-    world.until(|heard| heard.closed == [dial(0)]);
+    world.until(|delivered| delivered.closed == [dial(0)]);
 }
 
 #[test]
 fn a_client_beyond_the_limit_is_told_why_and_a_node_has_its_place() {
     let mut world = World::new(1);
     let _first = world.client();
-    world.until(|heard| heard.accepted == [FIRST]);
+    world.until(|delivered| delivered.accepted == [FIRST]);
     let mut second = world.client();
     second.write_all(b"PING").expect("the socket is open");
-    world.until(|heard| heard.closed == [ConnId(2)]);
+    world.until(|delivered| delivered.closed == [ConnId(2)]);
     let mut silent = world.client();
     let third = ConnId(3);
-    world.until(|heard| heard.closed.contains(&third));
+    world.until(|delivered| delivered.closed.contains(&third));
     for client in [&mut second, &mut silent] {
         let mut got = String::new();
         client.read_to_string(&mut got).expect("an error, then a close");
@@ -263,31 +267,32 @@ fn a_client_beyond_the_limit_is_told_why_and_a_node_has_its_place() {
     let mut peer = world.client();
     peer.write_all(&LINK_PREFACE).expect("the socket is open");
     let fourth = ConnId(4);
-    world.until(|heard| heard.bytes(fourth) == LINK_PREFACE.len());
+    world.until(|delivered| delivered.bytes(fourth) == LINK_PREFACE.len());
     world.rest();
-    assert!(!world.heard.closed.contains(&fourth), "nodes are exempt from the limit");
+    assert!(!world.delivered.closed.contains(&fourth), "nodes are exempt from the limit");
 }
 
 /// Closing the link to a briefly suspended node would lose all data queued for that node.
 #[test]
-fn a_node_that_has_no_room_for_a_while_keeps_its_link() {
+fn a_node_with_a_full_receive_window_keeps_its_link() {
     let mut world = World::new(10);
     let mut peer = world.client();
     peer.write_all(&LINK_PREFACE).expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == LINK_PREFACE.len());
+    world.until(|delivered| delivered.bytes(FIRST) == LINK_PREFACE.len());
     world.network.send(FIRST, vec![0; 64 << 20]);
     // Longer than the kernel takes to end a link to a host that it considers dead.
     let end = Instant::now() + Duration::from_secs(7);
     while Instant::now() < end {
         world.turn();
         world.network.end_silent_links(Instant::now());
-        assert!(world.heard.closed.is_empty(), "the peer's host acknowledges everything");
+        assert!(world.delivered.closed.is_empty(), "the peer's host acknowledges everything");
     }
 }
 
 #[test]
 fn who_comes_by_ipv4_is_named_so() {
-    let named = |address: &str| inputs::named(address.parse().expect("an address"));
-    assert_eq!(named("[::ffff:127.0.0.1]:7001"), "127.0.0.1:7001");
-    assert_eq!(named("[::1]:7001"), "[::1]:7001");
+    let canonical_address =
+        |address: &str| inputs::canonical_address(address.parse().expect("an address"));
+    assert_eq!(canonical_address("[::ffff:127.0.0.1]:7001"), "127.0.0.1:7001");
+    assert_eq!(canonical_address("[::1]:7001"), "[::1]:7001");
 }

@@ -54,7 +54,7 @@ fn write_batches(directory: &Path) -> i32 {
 }
 
 /// Runs the test `name` again under strace, as the child process.
-fn copy_under_strace(name: &str, directory: &Path, options: &[&str]) -> Option<i32> {
+fn run_child_under_strace(name: &str, directory: &Path, options: &[&str]) -> Option<i32> {
     let this = std::env::current_exe().expect("a test has a binary");
     let status = Command::new("strace")
         .args(["-f", "-qq"])
@@ -69,21 +69,21 @@ fn copy_under_strace(name: &str, directory: &Path, options: &[&str]) -> Option<i
 }
 
 /// Writes the batches and exits, if this is the child process.
-fn be_the_copy() {
+fn run_if_child() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         std::process::exit(write_batches(Path::new(&directory)));
     }
 }
 
 /// Injects one fault, and returns the number of batches acknowledged before the fault.
-fn suffer(name: &str, by_thread: bool, call: &str, fault: &str) -> u64 {
+fn inject_fault(name: &str, by_thread: bool, call: &str, fault: &str) -> u64 {
     let directory = tempfile::tempdir().expect("a directory for the test");
     if by_thread {
         std::fs::write(directory.path().join("by-thread"), b"").expect("the disk has space");
     }
     let (trace, inject) = (format!("trace={call}"), format!("inject={call}:{fault}"));
     let options = ["-o", "/dev/null", "-e", &trace, "-e", &inject];
-    let code = copy_under_strace(name, directory.path(), &options);
+    let code = run_child_under_strace(name, directory.path(), &options);
     let expected = (!fault.contains("KILL")).then_some(DISK_FAILED);
     assert_eq!(code, expected, "{call}:{fault}");
     let noted = std::fs::read_to_string(directory.path().join("acknowledged"));
@@ -99,7 +99,7 @@ fn suffer(name: &str, by_thread: bool, call: &str, fault: &str) -> u64 {
 #[test]
 #[ignore = "needs strace"]
 fn an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing() {
-    be_the_copy();
+    run_if_child();
     let name = "tests::injected::an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing";
     let mut acknowledged = 0;
     for by_thread in [false, true] {
@@ -108,7 +108,7 @@ fn an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing() {
             for fault in ["error=EIO", "error=ENOSPC", "signal=KILL"] {
                 for call in ["fdatasync", "pwrite64"] {
                     let fault = format!("{fault}:when={when}");
-                    acknowledged += suffer(name, by_thread, call, &fault);
+                    acknowledged += inject_fault(name, by_thread, call, &fault);
                 }
             }
         }
@@ -119,7 +119,7 @@ fn an_error_or_a_kill_at_a_write_or_sync_is_final_and_loses_nothing() {
 #[test]
 #[ignore = "needs strace"]
 fn a_batch_costs_one_sync() {
-    be_the_copy();
+    run_if_child();
     let name = "tests::injected::a_batch_costs_one_sync";
     for by_thread in [false, true] {
         let directory = tempfile::tempdir().expect("a directory for the test");
@@ -129,7 +129,7 @@ fn a_batch_costs_one_sync() {
         let log = directory.path().join("calls");
         let log = log.to_str().expect("a plain path");
         let options = ["-e", "trace=fdatasync", "-o", log];
-        assert_eq!(copy_under_strace(name, directory.path(), &options), Some(0));
+        assert_eq!(run_child_under_strace(name, directory.path(), &options), Some(0));
         let calls = std::fs::read_to_string(log).expect("strace wrote it");
         let syncs = calls.lines().filter(|line| line.contains("fdatasync(")).count();
         assert_eq!(syncs as u64, BATCHES, "only frames use fdatasync");
@@ -187,7 +187,7 @@ fn on_a_full_file_system_the_reserve_is_left_and_room_ends_the_shortage() {
     let directory = tempfile::tempdir().expect("a directory for the test");
     let at = directory.path().join("mounted");
     let _mounted = Mounted::new(&directory.path().join("image"), &at);
-    let mode = Probe::look_at(&at).expect("a writable directory").mode;
+    let mode = Probe::measure_disk(&at).expect("a writable directory").mode;
     let mut disk = FileDisk::new(&at, mode);
     let options = Options { segment_bytes: 1 << 20, max_segments: 1_000, ..Options::default() };
     let (mut log, _) = Log::recover(&mut disk, options.clone(), 7).expect("an empty directory");

@@ -44,14 +44,14 @@ pub(super) const LINK: &[u8] = b"flotilla-link";
 impl Certificates {
     /// Reads all files; an error names the one that is wrong.
     pub(super) fn read(config: &TlsConfig) -> Result<Self, String> {
-        let own = Own::read(&config.certificate, &config.key)?;
+        let own = Identity::read(&config.certificate, &config.key)?;
         let roots = |file: &PathBuf| read_authorities(file).map(Arc::new);
         let clients_ca = config.clients_ca.as_ref().map(roots).transpose()?;
         let nodes_ca = config.nodes_ca.as_ref().map(roots).transpose()?;
         let read = || -> Result<Self, Error> {
             Ok(Self {
-                clients: Arc::new(own.accept(shown(clients_ca.as_ref(), true)?)?),
-                http: Arc::new(own.accept(shown(clients_ca.as_ref(), false)?)?),
+                clients: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), true)?)?),
+                http: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), false)?)?),
                 links: nodes_ca.map(|nodes_ca| own.link(nodes_ca)).transpose()?,
                 expires_at: own.expires_at(),
             })
@@ -82,15 +82,15 @@ impl Certificates {
 }
 
 /// A certificate chain with its private key.
-pub(super) struct Own {
+pub(super) struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-impl Own {
+impl Identity {
     pub(super) fn read(chain: &Path, key: &Path) -> Result<Self, String> {
         let private = PrivateKeyDer::from_pem_file(key);
-        let private = private.map_err(|error| wrong(key, "private key", &error))?;
+        let private = private.map_err(|error| describe_error(key, "private key", &error))?;
         Ok(Self { chain: read_certificates(chain)?, key: private })
     }
 
@@ -104,17 +104,17 @@ impl Own {
     }
 
     /// Builds the configuration for incoming connections.
-    fn accept(&self, shown: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, Error> {
+    fn accept(&self, client_verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, Error> {
         ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(shown)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
     }
 
     /// Builds the configurations for links between nodes.
     fn link(&self, nodes_ca: Arc<RootCertStore>) -> Result<Links, Error> {
-        let mut accepted = self.accept(shown(Some(&nodes_ca), true)?)?;
-        let mut dialed = connecting(nodes_ca, Some(self))?;
+        let mut accepted = self.accept(client_verifier(Some(&nodes_ca), true)?)?;
+        let mut dialed = client_config(nodes_ca, Some(self))?;
         accepted.alpn_protocols = vec![LINK.to_vec()];
         dialed.alpn_protocols = vec![LINK.to_vec()];
         Ok(Links { accepted: Arc::new(accepted), dialed: Arc::new(dialed) })
@@ -122,7 +122,7 @@ impl Own {
 }
 
 /// Builds the verifier of client certificates; `is_required` rejects clients without a certificate.
-fn shown(
+fn client_verifier(
     authorities: Option<&Arc<RootCertStore>>,
     is_required: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, Error> {
@@ -133,16 +133,18 @@ fn shown(
 }
 
 /// Builds the configuration for connecting to nodes that these authorities have certified.
-pub(super) fn connecting(
+pub(super) fn client_config(
     authorities: Arc<RootCertStore>,
-    own: Option<&Own>,
+    own: Option<&Identity>,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(authorities);
     match own {
         None => Ok(builder.with_no_client_auth()),
-        Some(Own { chain, key }) => builder.with_client_auth_cert(chain.clone(), key.clone_key()),
+        Some(Identity { chain, key }) => {
+            builder.with_client_auth_cert(chain.clone(), key.clone_key())
+        }
     }
 }
 
@@ -158,8 +160,10 @@ fn provider() -> Arc<CryptoProvider> {
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
-        Ok(chain) if chain.is_empty() => Err(wrong(file, "certificate", &pem::Error::NoItemsFound)),
-        read => read.map_err(|error| wrong(file, "certificate", &error)),
+        Ok(chain) if chain.is_empty() => {
+            Err(describe_error(file, "certificate", &pem::Error::NoItemsFound))
+        }
+        read => read.map_err(|error| describe_error(file, "certificate", &error)),
     }
 }
 
@@ -173,7 +177,7 @@ pub(super) fn read_authorities(file: &Path) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-fn wrong(file: &Path, what: &str, error: &pem::Error) -> String {
+fn describe_error(file: &Path, what: &str, error: &pem::Error) -> String {
     match error {
         pem::Error::Io(error) => format!("can't read the {what} {}: {error}", file.display()),
         pem::Error::NoItemsFound => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::certificates::{Own, connecting, read_authorities};
+use super::certificates::{Identity, client_config, read_authorities};
 use crate::config::ServerError;
 
 /// A TLS connection to a node.
@@ -27,14 +27,14 @@ impl TlsClient {
     ) -> Result<Self, ServerError> {
         let read = || {
             let roots = Arc::new(read_authorities(authorities)?);
-            let own = own.map(|(chain, key)| Own::read(chain, key)).transpose()?;
-            connecting(roots, own.as_ref()).map_err(|error| error.to_string())
+            let own = own.map(|(chain, key)| Identity::read(chain, key)).transpose()?;
+            client_config(roots, own.as_ref()).map_err(|error| error.to_string())
         };
         Ok(Self(Arc::new(read().map_err(ServerError::Tls)?)))
     }
 
     /// Runs the handshake on a new connection to the node at `address`, which is `host:port`.
-    pub fn cover(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
+    pub fn handshake(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
         let mut stream = self.over(socket, address)?;
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;

@@ -55,7 +55,7 @@ pub(crate) enum Stage {
 
 impl Session {
     /// Whether these first bytes of a connection begin a TLS handshake.
-    pub(crate) fn is_wanted(first_bytes: &[u8]) -> bool {
+    pub(crate) fn begins_handshake(first_bytes: &[u8]) -> bool {
         first_bytes.first() == Some(&HANDSHAKE)
     }
 
@@ -81,18 +81,18 @@ impl Session {
         matches!(&self.state, State::Begun(tls) if !tls.is_handshaking())
     }
 
-    /// Decrypts received bytes and appends the result to `opened`. On an error the session writes
+    /// Decrypts received bytes and appends the result to `plaintext`. On an error the session writes
     /// an alert and accepts no more bytes.
-    pub(crate) fn open(
+    pub(crate) fn decrypt(
         &mut self,
-        mut sealed: &[u8],
-        opened: &mut Vec<u8>,
+        mut ciphertext: &[u8],
+        plaintext: &mut Vec<u8>,
         answer: &mut impl Write,
     ) -> Result<Stage, String> {
-        while !sealed.is_empty() {
+        while !ciphertext.is_empty() {
             let stage = match &mut self.state {
-                State::Greeted(..) => self.greet(&mut sealed, answer)?,
-                State::Begun(tls) => match take(tls, &mut sealed, opened) {
+                State::Greeted(..) => self.read_hello(&mut ciphertext, answer)?,
+                State::Begun(tls) => match decrypt_records(tls, &mut ciphertext, plaintext) {
                     Ok(stage) => stage,
                     Err(error) => {
                         // Send the alert, if the socket has space.
@@ -111,7 +111,11 @@ impl Session {
     }
 
     /// Reads bytes of the `ClientHello`, and chooses the certificates once the message is complete.
-    fn greet(&mut self, sealed: &mut &[u8], answer: &mut impl Write) -> Result<Stage, String> {
+    fn read_hello(
+        &mut self,
+        ciphertext: &mut &[u8],
+        answer: &mut impl Write,
+    ) -> Result<Stage, String> {
         let State::Greeted(acceptor, certificates) = &mut self.state else {
             return Ok(Stage::Handshake);
         };
@@ -120,7 +124,7 @@ impl Session {
             error.to_string()
         };
         let begun = acceptor
-            .read_tls(sealed)
+            .read_tls(ciphertext)
             .map_err(|error| error.to_string())
             .and_then(|_| acceptor.accept().map_err(|(error, alert)| failed(error, alert)));
         let begun = match begun {
@@ -161,8 +165,8 @@ impl Session {
     }
 
     /// Returns a writer that encrypts bytes with this session and writes them to `socket`.
-    pub(crate) fn over<'a, W: Write>(&'a mut self, socket: &'a mut W) -> Sealing<'a, W> {
-        Sealing { session: self, socket, has_written: false }
+    pub(crate) fn over<'a, W: Write>(&'a mut self, socket: &'a mut W) -> TlsWriter<'a, W> {
+        TlsWriter { session: self, socket, has_written: false }
     }
 }
 
@@ -171,20 +175,20 @@ fn asks_for_link<'a>(mut protocols: impl Iterator<Item = &'a [u8]>) -> bool {
 }
 
 /// Consumes some of the bytes, and decrypts all records that they complete.
-fn take(
+fn decrypt_records(
     tls: &mut Connection,
-    sealed: &mut &[u8],
-    opened: &mut Vec<u8>,
+    ciphertext: &mut &[u8],
+    plaintext: &mut Vec<u8>,
 ) -> Result<Stage, rustls::Error> {
     let refused = |error: io::Error| rustls::Error::General(error.to_string());
-    let taken = tls.read_tls(sealed).map_err(refused)?;
+    let taken = tls.read_tls(ciphertext).map_err(refused)?;
     tls.process_new_packets()?;
     let mut reader = tls.reader();
     loop {
         match reader.fill_buf() {
             Ok([]) => return Ok(Stage::Ended),
             Ok(bytes) => {
-                opened.extend_from_slice(bytes);
+                plaintext.extend_from_slice(bytes);
                 let count = bytes.len();
                 reader.consume(count);
             }
@@ -198,16 +202,16 @@ fn take(
 
 /// A writer that encrypts plain bytes, and returns `WouldBlock` while encrypted bytes are unsent.
 #[derive(Debug)]
-pub(crate) struct Sealing<'a, W> {
+pub(crate) struct TlsWriter<'a, W> {
     session: &'a mut Session,
     socket: &'a mut W,
     /// Whether any bytes were written to the socket.
     pub(crate) has_written: bool,
 }
 
-impl<W: Write> Sealing<'_, W> {
+impl<W: Write> TlsWriter<'_, W> {
     /// Writes the pending encrypted bytes; fails unless all of them are written.
-    fn write_sealed(&mut self) -> io::Result<&mut Connection> {
+    fn write_ciphertext(&mut self) -> io::Result<&mut Connection> {
         let State::Begun(tls) = &mut self.session.state else {
             return Err(ErrorKind::WouldBlock.into());
         };
@@ -223,7 +227,7 @@ impl<W: Write> Sealing<'_, W> {
     }
 }
 
-impl<W: Write> Write for Sealing<'_, W> {
+impl<W: Write> Write for TlsWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
@@ -231,18 +235,18 @@ impl<W: Write> Write for Sealing<'_, W> {
     /// Accepts as many bytes as `rustls` encrypts at once. Bytes that do not fit into the socket
     /// are buffered, and no more are accepted until those are sent.
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let tls = self.write_sealed()?;
+        let tls = self.write_ciphertext()?;
         if tls.is_handshaking() {
             return Err(ErrorKind::WouldBlock.into());
         }
         let count = tls.writer().write_vectored(slices)?;
-        match self.write_sealed() {
+        match self.write_ciphertext() {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(count),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.write_sealed().map(drop)
+        self.write_ciphertext().map(drop)
     }
 }

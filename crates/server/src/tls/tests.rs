@@ -47,11 +47,11 @@ impl Files {
 
 #[test]
 fn files_are_read_again_when_they_rest_after_a_change() {
-    let stamp = |number| Some(vec![(number, 0, 0, 0)]);
-    let mut watch = Watch { read: stamp(1), seen: None };
-    let looks = [1, 1, 2, 3, 3, 3, 4, 4].map(|number| watch.is_due(stamp(number)));
-    assert_eq!(looks, [false, false, false, false, true, false, false, true]);
-    assert!(![None, None, stamp(4), stamp(4)].into_iter().any(|look| watch.is_due(look)));
+    let versions = |number| Some(vec![(number, 0, 0, 0)]);
+    let mut watch = Watch { read: versions(1), seen: None };
+    let checks = [1, 1, 2, 3, 3, 3, 4, 4].map(|number| watch.is_due(versions(number)));
+    assert_eq!(checks, [false, false, false, false, true, false, false, true]);
+    assert!(![None, None, versions(4), versions(4)].into_iter().any(|look| watch.is_due(look)));
 }
 
 #[test]
@@ -59,16 +59,16 @@ fn a_pair_that_does_not_fit_changes_nothing() {
     let files = Files::new();
     let tls = Tls::read(files.config()).expect("valid TLS files");
     let first = tls.current();
-    let before = files.config().stamp();
+    let before = files.config().versions();
     files.issue("other", 2100);
     std::fs::copy(files.path("other"), files.path("node")).expect("the disk has space");
-    assert_ne!(files.config().stamp(), before);
-    tls.read_again();
+    assert_ne!(files.config().versions(), before);
+    tls.reload();
     assert!(Arc::ptr_eq(&tls.current(), &first));
     let error = Tls::read(files.config()).expect_err("a mismatched key").to_string();
     assert!(error.contains("KeyMismatch"), "{error}");
     std::fs::copy(files.key("other"), files.key("node")).expect("the disk has space");
-    tls.read_again();
+    tls.reload();
     assert!(!Arc::ptr_eq(&tls.current(), &first));
 }
 
@@ -105,7 +105,7 @@ fn an_expired_certificate_does_not_replace_a_valid_one() {
     let is_taken = |until_year| {
         let before = tls.current();
         files.issue("node", until_year);
-        tls.read_again();
+        tls.reload();
         !Arc::ptr_eq(&tls.current(), &before)
     };
     assert_eq!([2002, 2100, 2003, 2099].map(is_taken), [true, true, false, true]);

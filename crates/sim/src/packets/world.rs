@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_node::{
-    Boot, ConnId, Durability, Event, Face, Inspection, Node, Now, Options, Output, Secrets,
+    Boot, ConnId, Durability, Event, Inspection, Node, Now, Options, Output, PortKind, Secrets,
     WriteBatch,
 };
 use flotilla_raft::{Entry, EntryKind, Index, Time};
@@ -296,8 +296,8 @@ impl World {
         self.machines[at].accepted += 1;
         let conn = ConnId(self.machines[at].accepted);
         self.parties.insert((at, conn), party);
-        let (face, local) = (Face::Plain, crate::world::address(at));
-        self.handle(at, Event::Accepted { conn, face, remote, local });
+        let (port_kind, local) = (PortKind::Plain, crate::world::address(at));
+        self.handle(at, Event::Accepted { conn, port_kind, remote, local });
         conn
     }
 
@@ -437,12 +437,12 @@ fn options(random: &mut Random) -> Options {
     Options {
         election_timeout_ms: 150,
         heartbeat_ms: 25,
-        hold_ms: *random.pick(&[1_500, 20_000]),
+        request_timeout_ms: *random.pick(&[1_500, 20_000]),
         snapshot_log_bytes: NO_SNAPSHOT_BYTES,
         max_append_bytes: *random.pick(&[64, 128 << 10]),
-        max_chunk_bytes: *random.pick(&[1, 160, 1 << 20]),
+        max_batch_bytes: *random.pick(&[1, 160, 1 << 20]),
         max_entry_bytes: *random.pick(&[1, 300, 16 << 20]),
-        max_unsettled_commands: *random.pick(&[3, 4_096]),
+        max_pending_commands: *random.pick(&[3, 4_096]),
         ..Options::default()
     }
 }

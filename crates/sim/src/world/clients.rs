@@ -1,6 +1,6 @@
 //! Clients: they dial, ask, wait, read replies, and note down what they saw.
 
-use flotilla_node::Face;
+use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 
 use super::{Happening, World};
@@ -58,8 +58,8 @@ impl World {
             Link::None => {
                 client.link = Link::Dialing;
                 client.dials += 1;
-                let (dials, home, face) = (client.dials, client.home, client.face);
-                self.dial(Party::Client { at }, dials, home, face);
+                let (dials, home, port_kind) = (client.dials, client.home, client.port_kind);
+                self.dial(Party::Client { at }, dials, home, port_kind);
             }
             Link::Up(id) => self.ask(at, id),
         }
@@ -347,9 +347,9 @@ impl World {
         }
         // A request is held for so long, by the node's clock, before it is given up.
         let held = self.now - pending.sent;
-        let hold = self.config.node.hold_ms * 1_000;
+        let hold = self.config.node.request_timeout_ms * 1_000;
         let patience = hold * 1_000_000 / (1_000_000 + self.config.drift_ppm + 1) - 1_000;
-        let cluster = self.clients[at].face == Face::Cluster;
+        let cluster = self.clients[at].port_kind == PortKind::Cluster;
         let allowed = match code {
             "LOADING" => true,
             "MOVED" => cluster,
@@ -394,7 +394,7 @@ impl World {
         }
         if code == "MOVED" {
             match error.rsplit(' ').next().and_then(|to| self.machine_at(to)) {
-                Some((to, Face::Cluster)) => {
+                Some((to, PortKind::Cluster)) => {
                     self.clients[at].home = to;
                     self.clients[at].moves = true;
                 }

@@ -312,7 +312,7 @@ impl World {
                 if !kept.is_empty() {
                     self.counters.marks.reach(Mark::SnapshotBuiltOn);
                 }
-                Some(Incoming::SnapshotKept { shard, index, slots: kept })
+                Some(Incoming::SnapshotReused { shard, index, slots: kept })
             }
             Ok(Done::Appended(shard)) => Some(Incoming::SnapshotAppended { shard }),
             Ok(Done::Stored(stored)) => {

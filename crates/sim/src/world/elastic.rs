@@ -96,7 +96,7 @@ impl World {
         let founding_delay_ms = if is_lost { LONG_FOUNDING_DELAY_MS } else { FOUNDING_DELAY_MS };
         let serve = Serve { seeds, may_found, founding_delay_ms, replicas: Some(3) };
         let site = Site { process: format!("machine {at}"), ..Site::default() };
-        let options = Options { serve: Some(serve), takes_remote_joins: true, site, ..options };
+        let options = Options { serve: Some(serve), accepts_remote_joins: true, site, ..options };
         let alone =
             || Layout::local(std::slice::from_ref(own), 1, 1).expect("one node is a layout");
         if is_seed { (layout, NodeId::at(at), options) } else { (alone(), NodeId(1), options) }
@@ -199,7 +199,7 @@ impl World {
             return;
         };
         process.node.begin_stop(read);
-        let may_go = process.node.stop_waits_for().is_none() && !process.node.is_transferring();
+        let may_go = process.node.stop_blocker().is_none() && !process.node.is_transferring();
         self.places.stopping.insert(at);
         if !may_go && now < until {
             self.stir(at);

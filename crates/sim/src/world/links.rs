@@ -1,6 +1,6 @@
 //! Bytes on their way: dialling, sending in pieces, arriving.
 
-use flotilla_node::{ConnId, Face};
+use flotilla_node::{ConnId, PortKind};
 
 use super::{CLUSTER_PORT, Dial, Happening, PLAIN_PORT, World, address, node_party};
 use crate::fault::Fault;
@@ -172,7 +172,7 @@ impl World {
         process.dialing.insert(conn);
         let party = node_party(at, boot, conn);
         match target {
-            Some((to, face)) => self.dial(party, 0, to, face),
+            Some((to, port_kind)) => self.dial(party, 0, to, port_kind),
             // A machine had this address once.
             None if self.places.addresses != self.config.layout.nodes => {
                 let delay = self.delay(self.config.latency);
@@ -182,15 +182,15 @@ impl World {
         }
     }
 
-    pub(crate) fn dial(&mut self, party: Party, dials: u64, to: usize, face: Face) {
+    pub(crate) fn dial(&mut self, party: Party, dials: u64, to: usize, port_kind: PortKind) {
         let delay = self.delay(self.config.latency);
-        let dial = Dial { party, dials, to, face, attempts: 1 };
+        let dial = Dial { party, dials, to, port_kind, attempts: 1 };
         self.after(delay, Happening::Dialed { dial });
     }
 
     /// A dial reaches its destination, or nothing.
     pub(crate) fn dialed(&mut self, dial: Dial) {
-        let Dial { party, dials, to, face, attempts } = dial;
+        let Dial { party, dials, to, port_kind, attempts } = dial;
         let lost = match party {
             Party::Node { at, .. } => self.network.is_cut(at, to) || self.network.is_cut(to, at),
             Party::Client { .. } | Party::Worker { .. } => false,
@@ -228,13 +228,13 @@ impl World {
             Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
         };
-        let local = match face {
-            Face::Plain => address(to),
-            Face::Cluster => {
+        let local = match port_kind {
+            PortKind::Plain => address(to),
+            PortKind::Cluster => {
                 address(to).replace(&format!(":{PLAIN_PORT}"), &format!(":{CLUSTER_PORT}"))
             }
         };
-        self.tell_node(to, boot, Incoming::Accepted { conn, face, remote, local });
+        self.tell_node(to, boot, Incoming::Accepted { conn, port_kind, remote, local });
         self.after(delay, Happening::Connected { party, dials, id: Some(id) });
     }
 

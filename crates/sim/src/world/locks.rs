@@ -79,9 +79,9 @@ impl World {
         self.run_until(self.now + SECOND / 2)
     }
 
-    fn tell_of_room(&mut self, lacks: bool) {
+    fn tell_of_room(&mut self, is_full: bool) {
         for at in 0..self.machines.len() {
-            self.tell_node(at, self.machines[at].boots, Incoming::Room { lacks });
+            self.tell_node(at, self.machines[at].boots, Incoming::DiskFull { is_full });
         }
     }
 }

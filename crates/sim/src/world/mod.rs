@@ -30,7 +30,7 @@ mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_node::{ConnId, Face};
+use flotilla_node::{ConnId, PortKind};
 use flotilla_shard::{META, ShardId};
 
 use crate::check::Checkers;
@@ -176,7 +176,7 @@ pub(crate) struct Dial {
     /// The client's number of this dial.
     pub(crate) dials: u64,
     pub(crate) to: usize,
-    pub(crate) face: Face,
+    pub(crate) port_kind: PortKind,
     pub(crate) attempts: u32,
 }
 
@@ -226,9 +226,10 @@ impl World {
         }
         let workload = world.config.workload.clone();
         for number in 0..workload.plain_clients + workload.cluster_clients {
-            let face = if number < workload.plain_clients { Face::Plain } else { Face::Cluster };
+            let port_kind =
+                if number < workload.plain_clients { PortKind::Plain } else { PortKind::Cluster };
             let home = world.random.position(nodes);
-            world.add_client(Client::new(face, home));
+            world.add_client(Client::new(port_kind, home));
         }
         for number in 0..workload.ballast {
             let command = Commands::ballast(number, &mut world.random);
@@ -364,15 +365,15 @@ impl World {
     }
 
     /// The machine whose plain or cluster port has this address.
-    pub(crate) fn machine_at(&self, address: &str) -> Option<(usize, Face)> {
+    pub(crate) fn machine_at(&self, address: &str) -> Option<(usize, PortKind)> {
         let (ip, port) = address.rsplit_once(':')?;
         let same = |other: &String| other.rsplit_once(':').is_some_and(|(other, _)| other == ip);
         let at = self.places.addresses.iter().position(same)?;
         let plain = self.places.addresses[at] == address;
         let cluster = port.parse() == Ok(CLUSTER_PORT);
         match (plain, cluster) {
-            (true, _) => Some((at, Face::Plain)),
-            (_, true) => Some((at, Face::Cluster)),
+            (true, _) => Some((at, PortKind::Plain)),
+            (_, true) => Some((at, PortKind::Cluster)),
             _ => None,
         }
     }

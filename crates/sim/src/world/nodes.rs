@@ -421,7 +421,7 @@ impl World {
                     met.unmet_by.remove(&at);
                 }
             }
-            Notice::GoesHome { shard } => {
+            Notice::TransfersToPreferred { shard } => {
                 self.counters.marks.reach(Mark::LeadGoesHome);
                 self.steadiness.handed_over(*shard, self.now);
             }
@@ -477,7 +477,7 @@ impl World {
         let current = self.machines[at].boots == boot;
         let read = self.machines[at].clocks.read(self.now);
         let Some(process) = self.machines[at].process.as_mut().filter(|_| current) else { return };
-        if let Some(settled) = process.node.is_settled() {
+        if let Some(settled) = process.node.has_all_memberships() {
             self.machines[at].unsettled = !settled;
             if !settled && let Some(lasts) = self.machines[at].asks_in_vain.take() {
                 self.pair_off(at, lasts);
@@ -566,8 +566,8 @@ impl World {
             process.scrubbed = now;
             chores.extend(process.log.scrub(SCRUB_BYTES));
         }
-        let lacks = process.log.is_exhausted() || process.frames.iter().any(|frame| frame.waits);
-        let news = std::mem::replace(&mut process.lacks_room, lacks) != lacks;
+        let is_full = process.log.is_exhausted() || process.frames.iter().any(|frame| frame.waits);
+        let news = std::mem::replace(&mut process.lacks_room, is_full) != is_full;
         let reserve = bounds::check_reserve(process);
         for chore in chores {
             self.help(at, Job::Chore(chore));
@@ -576,8 +576,8 @@ impl World {
             self.fail(format!("node {}: {broken}", at + 1));
         }
         if news {
-            self.counters.marks.reach(if lacks { Mark::LacksRoom } else { Mark::RoomAgain });
-            self.tell_node(at, boot, Incoming::Room { lacks });
+            self.counters.marks.reach(if is_full { Mark::LacksRoom } else { Mark::RoomAgain });
+            self.tell_node(at, boot, Incoming::DiskFull { is_full });
         }
         self.tell_space(at, boot);
     }

@@ -135,7 +135,8 @@ impl World {
                 }
             }
             let process = it.machines[at].process.as_ref();
-            repeated.is_some() || process.is_some_and(|it| it.node.is_settled() == Some(true))
+            repeated.is_some()
+                || process.is_some_and(|it| it.node.has_all_memberships() == Some(true))
         })?;
         match repeated {
             Some(shard) => Err(format!("shard {shard}: a learner needs a second snapshot")),

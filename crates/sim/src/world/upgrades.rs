@@ -51,7 +51,7 @@ impl World {
     pub(crate) fn wish_level(&mut self, at: usize, times: u64) {
         let now = self.machines[at].clocks.read(self.now);
         if let Some(process) = &mut self.machines[at].process {
-            process.node.wish_next_level(now);
+            process.node.request_next_level(now);
             self.stir(at);
         }
         if times > 0 {

@@ -6,7 +6,7 @@ mod ending;
 
 use std::collections::VecDeque;
 
-use flotilla_node::Face;
+use flotilla_node::PortKind;
 use flotilla_resp::{Value, encode_command, parse_value};
 
 use super::{Happening, World};
@@ -199,7 +199,7 @@ impl World {
                 worker.link = Link::Dialing;
                 worker.dials += 1;
                 let (dials, home) = (worker.dials, worker.home);
-                self.dial(Party::Worker { at }, dials, home, Face::Plain);
+                self.dial(Party::Worker { at }, dials, home, PortKind::Plain);
             }
             Link::Up(id) => self.worker_asks(at, id),
         }

@@ -274,7 +274,7 @@ impl Log {
         let number = self.segments.next_number;
         self.segments.next_number += 1;
         let header = SegmentHeader {
-            nonce: self.random.next(),
+            nonce: self.random.draw().max(1),
             log: self.segments.log,
             number,
             bytes,

@@ -1,7 +1,7 @@
 //! The commands for keys of any type.
 
 use super::{Combine, FurtherKeys, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY};
-use crate::execute::{dump, expiry, generic, moving, object, sort, whole};
+use crate::execute::{dump, expiry, generic, object, rename_copy, sort, whole};
 
 const READ_KEY: Spec = Spec {
     group: "generic",
@@ -23,7 +23,8 @@ const WRITE_EXPIRY: Spec =
     Spec { group: "generic", acl_categories: &["@keyspace", "@write", "@fast"], ..WRITE };
 
 /// A write of an expiry with the conditions of Redis 7.
-const SET_EXPIRY: Spec = Spec { arity: -3, flaw: Some(expiry::flaw), ..WRITE_EXPIRY };
+const SET_EXPIRY: Spec =
+    Spec { arity: -3, argument_error: Some(expiry::argument_error), ..WRITE_EXPIRY };
 
 /// A write of two keys, the second of which may be overwritten.
 const WRITE_PAIR: Spec = Spec {
@@ -129,7 +130,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "source destination [DB destination-db] [REPLACE]",
         since: "6.2.0",
         complexity: "O(1) for a large collection, O(N) for a string",
-        run: Run::Write(moving::copy),
+        run: Run::Write(rename_copy::copy),
         ..WRITE_PAIR
     },
     Spec {
@@ -210,7 +211,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key db",
         since: "1.0.0",
         level: 1,
-        run: Run::Write(moving::move_key),
+        run: Run::Write(rename_copy::move_key),
         ..WRITE_EXPIRY
     },
     Spec {
@@ -282,7 +283,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_flags: &["RW", "access", "delete"],
         summary: "Gives a key another name, whatever that held.",
         since: "1.0.0",
-        run: Run::Write(moving::rename),
+        run: Run::Write(rename_copy::rename),
         ..WRITE_PAIR
     },
     Spec {
@@ -293,7 +294,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         acl_categories: &["@keyspace", "@write", "@fast"],
         summary: "Gives a key another name, if no key has that.",
         since: "1.0.0",
-        run: Run::Write(moving::renamenx),
+        run: Run::Write(rename_copy::renamenx),
         ..WRITE_PAIR
     },
     Spec {
@@ -356,7 +357,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         group: "generic",
         level: 1,
         difference: "Each shard does it at a moment of its own.",
-        run: Run::Write(moving::swapdb),
+        run: Run::Write(rename_copy::swapdb),
         ..NODE
     },
     Spec {

@@ -59,7 +59,7 @@ const BLOCKING_POP: Spec = Spec {
     since: "2.0.0",
     complexity: "O(N) in the number of keys",
     timeout: Timeout::Last,
-    flaw: Some(timeout::last_flaw),
+    argument_error: Some(timeout::last_timeout_error),
     ..POP
 };
 
@@ -78,7 +78,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Moves an element as `LMOVE`, and waits until there is one.",
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
         since: "6.2.0",
-        flaw: Some(list::blocking::blmove_flaw),
+        argument_error: Some(list::blocking::blmove_error),
         run: Run::Write(list::blocking::blmove),
         ..BLOCKING_MOVE
     },
@@ -95,7 +95,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
         timeout: Timeout::First,
-        flaw: Some(list::blocking::blmpop_flaw),
+        argument_error: Some(list::blocking::blmpop_error),
         run: Run::Write(list::blocking::blmpop),
         ..BLOCKING_POP
     },
@@ -119,7 +119,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Moves an element as `RPOPLPUSH`, and waits until there is one.",
         syntax: "source destination timeout",
         since: "2.2.0",
-        flaw: Some(timeout::last_flaw),
+        argument_error: Some(timeout::last_timeout_error),
         run: Run::Write(list::blocking::brpoplpush),
         ..BLOCKING_MOVE
     },
@@ -175,7 +175,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
-        flaw: Some(list::lmpop_flaw),
+        argument_error: Some(list::lmpop_error),
         run: Run::Write(list::lmpop),
         ..POP
     },

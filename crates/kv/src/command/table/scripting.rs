@@ -20,7 +20,7 @@ const EVAL: Spec = Spec {
     group: "scripting",
     level: 1,
     complexity: "That of the script",
-    flaw: Some(wrong_count),
+    argument_error: Some(wrong_count),
     ..NODE
 };
 
@@ -97,7 +97,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "function numkeys [key ...] [arg ...]",
         since: "7.0.0",
         difference: "As `EVAL`. What a library keeps in its variables lasts for one call.",
-        flaw: Some(wrong_count_of_function),
+        argument_error: Some(wrong_count_of_function),
         ..EVAL
     },
     Spec {
@@ -105,7 +105,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Runs a function of a library that only reads.",
         syntax: "function numkeys [key ...] [arg ...]",
         difference: "As `FCALL`.",
-        flaw: Some(wrong_count_of_function),
+        argument_error: Some(wrong_count_of_function),
         ..EVAL_RO
     },
     Spec {

@@ -40,11 +40,11 @@ const STORE: Spec = Spec {
 };
 
 /// The complexity of intersections and differences.
-const SIFTED: &str = "O(N*M) in the number of members gone through and of sets, less if sets of \
+const FILTER_COMPLEXITY: &str = "O(N*M) in the number of members gone through and of sets, less if sets of \
                       similar size are large";
 
 /// The complexity of unions.
-const UNITED: &str = "O(N) in the number of members of all sets";
+const UNION_COMPLEXITY: &str = "O(N) in the number of members of all sets";
 
 /// The group, by name.
 pub(super) const COMMANDS: &[Spec] = &[
@@ -71,21 +71,21 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "sdiff",
         summary: "Gives the members of the first set that are in none of the others.",
-        complexity: SIFTED,
+        complexity: FILTER_COMPLEXITY,
         run: Run::Read(set::sdiff),
         ..READ_SETS
     },
     Spec {
         name: "sdiffstore",
         summary: "Stores the members of the first set that are in none of the others.",
-        complexity: SIFTED,
+        complexity: FILTER_COMPLEXITY,
         run: Run::Write(set::sdiffstore),
         ..STORE
     },
     Spec {
         name: "sinter",
         summary: "Gives the members that are in all sets.",
-        complexity: SIFTED,
+        complexity: FILTER_COMPLEXITY,
         run: Run::Read(set::sinter),
         ..READ_SETS
     },
@@ -100,15 +100,15 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Counts the members that are in all sets.",
         syntax: "numkeys key [key ...] [LIMIT limit]",
         since: "7.0.0",
-        complexity: SIFTED,
-        flaw: Some(set::sintercard_flaw),
+        complexity: FILTER_COMPLEXITY,
+        argument_error: Some(set::sintercard_error),
         run: Run::Read(set::sintercard),
         ..READ_WHOLE
     },
     Spec {
         name: "sinterstore",
         summary: "Stores the members that are in all sets.",
-        complexity: SIFTED,
+        complexity: FILTER_COMPLEXITY,
         run: Run::Write(set::sinterstore),
         ..STORE
     },
@@ -200,14 +200,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "sunion",
         summary: "Gives the members of all sets together.",
-        complexity: UNITED,
+        complexity: UNION_COMPLEXITY,
         run: Run::Read(set::sunion),
         ..READ_SETS
     },
     Spec {
         name: "sunionstore",
         summary: "Stores the members of all sets together.",
-        complexity: UNITED,
+        complexity: UNION_COMPLEXITY,
         run: Run::Write(set::sunionstore),
         ..STORE
     },

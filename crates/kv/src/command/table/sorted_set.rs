@@ -21,7 +21,7 @@ const READ_MANY_SETS: Spec = Spec {
     last_key: 0,
     key_step: 0,
     further_keys: FurtherKeys::Counted(1),
-    flaw: Some(combine::sources_flaw),
+    argument_error: Some(combine::numkeys_error),
     ..READ_RANGE
 };
 
@@ -43,7 +43,7 @@ const POP_MANY: Spec = Spec {
     key_step: 0,
     further_keys: FurtherKeys::Counted(1),
     acl_categories: &["@write", "@sortedset", "@slow"],
-    flaw: Some(sorted_set::zmpop_flaw),
+    argument_error: Some(sorted_set::zmpop_error),
     ..POP
 };
 
@@ -58,7 +58,7 @@ const BLOCKING_POP: Spec = Spec {
     complexity: "O(log N) in the number of members",
     replies_by_protocol: true,
     timeout: Timeout::Last,
-    flaw: Some(timeout::last_flaw),
+    argument_error: Some(timeout::last_timeout_error),
     ..POP
 };
 
@@ -100,7 +100,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
         timeout: Timeout::First,
-        flaw: Some(blocking::bzmpop_flaw),
+        argument_error: Some(blocking::bzmpop_error),
         run: Run::Write(blocking::bzmpop),
         ..POP_MANY
     },

@@ -1,7 +1,7 @@
 //! The commands of streams.
 
 use super::{FurtherKeys, NODE, READ, Reach, Run, Spec, Timeout, WRITE};
-use crate::execute::stream::{self, about, claiming, group, reading};
+use crate::execute::stream::{self, claiming, group, info, reading};
 
 const READ_STREAM: Spec = Spec {
     group: "stream",
@@ -50,7 +50,7 @@ const READ_MANY: Spec = Spec {
                  the whole streams to one node.",
     replies_by_protocol: true,
     timeout: Timeout::Block,
-    flaw: Some(reading::flaw),
+    argument_error: Some(reading::argument_error),
     ..READ_STREAM
 };
 
@@ -143,7 +143,7 @@ const INFO_COMMANDS: &[Spec] = &[
         summary: "Tells about the consumers of a group.",
         syntax: "key group",
         complexity: "O(N) in the number of consumers",
-        run: Run::Read(about::consumers),
+        run: Run::Read(info::consumers),
         ..INFO
     },
     Spec {
@@ -151,7 +151,7 @@ const INFO_COMMANDS: &[Spec] = &[
         arity: 3,
         summary: "Tells about the groups of a stream.",
         complexity: "O(N) in the number of groups",
-        run: Run::Read(about::groups),
+        run: Run::Read(info::groups),
         ..INFO
     },
     Spec { name: "xinfo|help", ..HELP },
@@ -161,7 +161,7 @@ const INFO_COMMANDS: &[Spec] = &[
         summary: "Tells about a stream.",
         syntax: "key [FULL [COUNT count]]",
         difference: "The numbers about the radix tree are those of a Redis with short entries.",
-        run: Run::Read(about::stream),
+        run: Run::Read(info::stream),
         ..INFO
     },
 ];

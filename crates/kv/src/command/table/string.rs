@@ -211,7 +211,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "8.4.0",
         level: 1,
         complexity: "O(N) in the number of keys",
-        flaw: Some(string::pairs_flaw),
+        argument_error: Some(string::msetex_error),
         run: Run::Write(string::msetex),
         ..GROW_SLOWLY
     },

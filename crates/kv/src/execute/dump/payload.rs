@@ -75,7 +75,7 @@ enum Length {
 pub(super) struct Payload<'a> {
     reader: Reader<'a>,
     /// The remaining memory budget for texts, in bytes.
-    room: usize,
+    budget: usize,
 }
 
 /// The marker byte before the code of a function library.
@@ -83,7 +83,7 @@ pub(super) const FUNCTIONS: u8 = 245;
 
 /// Reads the code of each function library, or returns the error text.
 pub(super) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
-    let mut payload = Payload { reader: Reader::new(bytes), room: MAX_REPLY_BYTES };
+    let mut payload = Payload { reader: Reader::new(bytes), budget: MAX_REPLY_BYTES };
     let mut codes = Vec::new();
     while let Some(kind) = payload.reader.byte() {
         if kind != FUNCTIONS {
@@ -96,9 +96,9 @@ pub(super) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, &'static str>
 
 /// Reads type and value; `None` if they are malformed.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<Content>, Failure> {
-    let mut payload = Payload { reader: Reader::new(bytes), room: MAX_REPLY_BYTES };
+    let mut payload = Payload { reader: Reader::new(bytes), budget: MAX_REPLY_BYTES };
     let Some(content) = payload.value() else {
-        return if payload.room == 0 { Err(Failure::TooLong) } else { Ok(None) };
+        return if payload.budget == 0 { Err(Failure::TooLong) } else { Ok(None) };
     };
     let (count, longest) = match &content {
         Content::String(text) => (1, text.len()),
@@ -119,7 +119,7 @@ impl Payload<'_> {
             0 => Content::String(self.text()?),
             1 => Content::List(self.texts(1)?),
             2 => Content::Set(self.texts(1)?),
-            3 => self.scores(Self::written_score)?,
+            3 => self.scores(Self::text_score)?,
             4 => hash_of(self.texts(2)?)?,
             5 => self.scores(|payload| payload.reader.array().map(f64::from_le_bytes))?,
             10 => Content::List(self.packed(ziplist)?),
@@ -183,19 +183,19 @@ impl Payload<'_> {
                 let (packed, whole) = (self.plain_length()?, self.plain_length()?);
                 let packed = self.reader.take(usize::try_from(packed).ok()?)?;
                 let whole = usize::try_from(whole).ok()?;
-                if whole > self.room {
-                    self.room = 0;
+                if whole > self.budget {
+                    self.budget = 0;
                     return None;
                 }
                 decompress(packed, whole)
             }
             Length::Encoded(_) => None,
         }?;
-        let Some(room) = self.room.checked_sub(text.len()) else {
-            self.room = 0;
+        let Some(budget) = self.budget.checked_sub(text.len()) else {
+            self.budget = 0;
             return None;
         };
-        self.room = room;
+        self.budget = budget;
         Some(text)
     }
 
@@ -243,7 +243,7 @@ impl Payload<'_> {
     }
 
     /// Reads a score as length-prefixed text.
-    fn written_score(&mut self) -> Option<f64> {
+    fn text_score(&mut self) -> Option<f64> {
         match self.reader.byte()? {
             255 => Some(f64::NEG_INFINITY),
             254 => Some(f64::INFINITY),
@@ -357,7 +357,7 @@ mod tests {
         for length in [0, 63, 64, 16_383, 16_384, u64::from(u32::MAX), 1 << 32, u64::MAX] {
             let mut bytes = Vec::new();
             write_length(length, &mut bytes);
-            let mut payload = Payload { reader: Reader::new(&bytes), room: 0 };
+            let mut payload = Payload { reader: Reader::new(&bytes), budget: 0 };
             assert_eq!((payload.plain_length(), payload.reader.rest()), (Some(length), 0));
         }
     }

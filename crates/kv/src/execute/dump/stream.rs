@@ -10,7 +10,9 @@ use super::payload::{Payload, write_length, write_text};
 use crate::execute::failure::Failure;
 use crate::execute::number::parse_i64;
 use crate::execute::{MAX_REPLY_BYTES, WORK_MAX};
-use crate::values::stream::{Consumer, Delivery, Fields, Group, Head, Reads, StreamId, StreamTree};
+use crate::values::stream::{
+    Consumer, Delivery, Fields, Group, Head, ReadCounter, StreamId, StreamTree,
+};
 use crate::values::{Element, StreamEdit};
 
 /// The flags of an entry: deleted, and same field names as the node's first entry.
@@ -59,7 +61,7 @@ impl Stream {
             stream.append(*id, fields.iter().map(|(name, value)| (&name[..], &value[..])));
         }
         stream.set_head(self.head);
-        let reads = Reads::of(stream.view().entries());
+        let reads = ReadCounter::of(stream.view().entries());
         for content in &self.groups {
             let found = if self.has_reads { None } else { reads.up_to(content.last_id) };
             let entries_read = content.entries_read.or(found);
@@ -146,7 +148,7 @@ pub(super) fn write(
 /// The position of the type among [`TYPES`].
 fn type_of(stream: &StreamTree) -> usize {
     let entries = stream.entries();
-    let (head, reads) = (entries.head(), Reads::of(entries));
+    let (head, reads) = (entries.head(), ReadCounter::of(entries));
     let is_active_when_seen = |it: Consumer<'_>| it.active_ms == Some(it.seen_ms);
     if !stream.groups().all(|(_, group)| group.consumers().all(is_active_when_seen)) {
         return 2;

@@ -68,7 +68,7 @@ fn spread(number: u32) -> u64 {
 }
 
 /// Packs the even bits of a number together: the inverse of `spread`.
-fn gathered(bits: u64) -> u32 {
+fn compact_bits(bits: u64) -> u32 {
     let mut number = bits & 0x5555_5555_5555_5555;
     for (shift, mask) in [
         (1, 0x3333_3333_3333_3333),
@@ -97,7 +97,8 @@ impl Point {
             _ if score < 2.0 * SIGN => score as u64,
             _ => 0,
         };
-        let edges = Cell { column: gathered(bits >> 1), row: gathered(bits), steps: STEPS }.edges();
+        let edges =
+            Cell { column: compact_bits(bits >> 1), row: compact_bits(bits), steps: STEPS }.edges();
         Self {
             longitude: f64::midpoint(edges.west, edges.east).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
             latitude: f64::midpoint(edges.south, edges.north).clamp(-LATITUDE_MAX, LATITUDE_MAX),
@@ -149,22 +150,22 @@ impl Cell {
 
     /// The lowest score in this cell.
     fn first_score(self) -> f64 {
-        self.score_behind(0)
+        self.score_after(0)
     }
 
     /// The lowest score of the cell that is `cells` cells later in score order.
-    fn score_behind(self, cells: u64) -> f64 {
+    fn score_after(self, cells: u64) -> f64 {
         let number = spread(self.row) | spread(self.column) << 1;
         ((number + cells) << (2 * (STEPS - self.steps))) as f64
     }
 
     /// The cell's half-open range of scores.
     pub(super) fn scores(self) -> (f64, f64) {
-        (self.first_score(), self.score_behind(1))
+        (self.first_score(), self.score_after(1))
     }
 
     /// The cell `east` columns and `north` rows away, wrapping around the earth.
-    fn beside(self, east: i32, north: i32) -> Self {
+    fn neighbour(self, east: i32, north: i32) -> Self {
         let moved = |place: u32, by: i32| match by {
             0 => place,
             _ => place.wrapping_add_signed(by) & ((1 << self.steps) - 1),
@@ -212,7 +213,7 @@ impl Shape {
         let mut steps = self.first_steps(metres, centre.latitude);
         let around = |steps| {
             let cell = Cell::of(centre, steps);
-            (cell, [(0, 1), (0, -1), (1, 0), (-1, 0)].map(|(x, y)| cell.beside(x, y).edges()))
+            (cell, [(0, 1), (0, -1), (1, 0), (-1, 0)].map(|(x, y)| cell.neighbour(x, y).edges()))
         };
         let (mut cell, [north, south, east, west]) = around(steps);
         let is_too_small = north.north < bounds.north
@@ -235,7 +236,7 @@ impl Shape {
         let reached = places.into_iter().filter(move |&place| reaches(place));
         let mut last = None;
         // Where cells are large, neighbours on both sides can be the same.
-        reached.map(move |(east, north)| cell.beside(east, north)).filter(move |&next| {
+        reached.map(move |(east, north)| cell.neighbour(east, north)).filter(move |&next| {
             let is_same = last == Some(next);
             last = Some(next);
             !is_same
@@ -287,7 +288,7 @@ impl Shape {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::words::of_words;
+    use crate::hashing::hash_words;
 
     /// A number from 0 to 1.
     fn fraction(word: u64) -> f64 {
@@ -298,8 +299,8 @@ mod tests {
     fn a_score_stands_for_its_place() {
         for seed in 0..10_000 {
             let point = Point {
-                longitude: (fraction(of_words(seed, 1, 0)) * 2.0 - 1.0) * LONGITUDE_MAX,
-                latitude: (fraction(of_words(seed, 2, 0)) * 2.0 - 1.0) * LATITUDE_MAX,
+                longitude: (fraction(hash_words(seed, 1, 0)) * 2.0 - 1.0) * LONGITUDE_MAX,
+                latitude: (fraction(hash_words(seed, 2, 0)) * 2.0 - 1.0) * LATITUDE_MAX,
             };
             let back = Point::of_score(point.score());
             assert!((back.longitude - point.longitude).abs() < 6e-6);
@@ -312,9 +313,9 @@ mod tests {
     #[test]
     fn cells_cover_the_shape() {
         for seed in 0..20_000 {
-            let random = |number| fraction(of_words(seed, number, 0)) * 2.0 - 1.0;
+            let random = |number| fraction(hash_words(seed, number, 0)) * 2.0 - 1.0;
             let centre = Point { longitude: random(1) * 150.0, latitude: random(2) * 60.0 };
-            let metres = 10_f64.powi((of_words(seed, 3, 0) % 7) as i32);
+            let metres = 10_f64.powi((hash_words(seed, 3, 0) % 7) as i32);
             let away = metres / 100_000.0;
             let point = Point {
                 longitude: centre.longitude + random(4) * away,

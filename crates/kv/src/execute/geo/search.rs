@@ -6,7 +6,7 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::double::parse_double;
 use crate::execute::failure::Failure;
 use crate::execute::number::integer;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, Reading, Writing, check_work};
+use crate::execute::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
@@ -23,7 +23,7 @@ enum Command {
 
 /// The data returned for each result besides the member.
 #[derive(Clone, Copy, Debug, Default)]
-struct Shown {
+struct Extras {
     distance: bool,
     score: bool,
     point: bool,
@@ -31,12 +31,12 @@ struct Shown {
 
 /// The parsed arguments of a search.
 #[derive(Default)]
-struct Asked<'a> {
+struct SearchArgs<'a> {
     centre: Option<Point>,
     shape: Option<Shape>,
     /// The length of the unit in metres.
     metres: f64,
-    shown: Shown,
+    extras: Extras,
     /// `COUNT`
     count: Option<usize>,
     /// `ANY`: return the first matches found.
@@ -67,36 +67,36 @@ impl Command {
     }
 }
 
-impl<'a> Asked<'a> {
+impl<'a> SearchArgs<'a> {
     fn parse(
         command: Command,
         args: Args<'a>,
         set: Option<SortedSet<'_>>,
     ) -> Result<Self, Failure> {
-        let mut asked = Self { metres: 1.0, ..Self::default() };
+        let mut search = Self { metres: 1.0, ..Self::default() };
         let mut words = args.iter();
         let mut next = |skipped| words.nth(skipped).ok_or(Failure::Syntax);
         match command {
             Command::Radius(_) => {
-                asked.centre = Some(point(next(2)?, next(0)?)?);
-                asked.set_radius(next(0)?, next(0)?)?;
+                search.centre = Some(point(next(2)?, next(0)?)?);
+                search.set_radius(next(0)?, next(0)?)?;
             }
             Command::RadiusByMember(_) => {
                 let (member, radius, unit) = (next(2)?, next(0)?, next(0)?);
                 if let Some(set) = set {
-                    asked.centre = Some(place_of(set, member)?);
-                    asked.set_radius(radius, unit)?;
+                    search.centre = Some(point_of(set, member)?);
+                    search.set_radius(radius, unit)?;
                 }
             }
             Command::Search => _ = next(1)?,
             Command::SearchStore => {
-                asked.store = Some((next(1)?, false));
+                search.store = Some((next(1)?, false));
                 next(0)?;
             }
         }
-        asked.parse_options(command, words, set)?;
-        asked.check(command, args)?;
-        Ok(asked)
+        search.parse_options(command, words, set)?;
+        search.check(command, args)?;
+        Ok(search)
     }
 
     fn set_radius(&mut self, radius: &[u8], unit: &[u8]) -> Result<(), Failure> {
@@ -130,9 +130,9 @@ impl<'a> Asked<'a> {
             let left = words.len();
             let mut next = || words.next().ok_or(Failure::Syntax);
             match word.to_ascii_lowercase().as_slice() {
-                b"withdist" => self.shown.distance = true,
-                b"withhash" => self.shown.score = true,
-                b"withcoord" => self.shown.point = true,
+                b"withdist" => self.extras.distance = true,
+                b"withhash" => self.extras.score = true,
+                b"withcoord" => self.extras.point = true,
                 b"any" => self.any = true,
                 b"asc" => self.is_descending = Some(false),
                 b"desc" => self.is_descending = Some(true),
@@ -154,7 +154,7 @@ impl<'a> Asked<'a> {
                 }
                 b"frommember" if left >= 1 && command.is_search() && !is_point => {
                     let (member, nowhere) = (next()?, Point::default());
-                    self.centre = Some(set.map_or(Ok(nowhere), |set| place_of(set, member))?);
+                    self.centre = Some(set.map_or(Ok(nowhere), |set| point_of(set, member))?);
                     is_member = true;
                 }
                 b"fromlonlat" if left >= 2 && command.is_search() && !is_member => {
@@ -183,7 +183,8 @@ impl<'a> Asked<'a> {
 
     /// Rejects incompatible options, and a search without a centre or a shape.
     fn check(&self, command: Command, args: Args<'_>) -> Result<(), Failure> {
-        if self.store.is_some() && (self.shown.distance || self.shown.score || self.shown.point) {
+        if self.store.is_some() && (self.extras.distance || self.extras.score || self.extras.point)
+        {
             return Err(Failure::Text(if command == Command::SearchStore {
                 b"ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD \
                   options"
@@ -214,14 +215,14 @@ impl<'a> Asked<'a> {
         let (Some(set), Some(centre), Some(shape)) = (set, self.centre, self.shape) else {
             return Ok(Vec::new());
         };
-        let (mut hits, mut looked_at) = (Vec::new(), 0);
+        let (mut hits, mut examined) = (Vec::new(), 0);
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         for cell in shape.cells(self.metres, centre) {
             let (first, behind) = cell.scores();
             let positions = set.position(first, b"")..set.position(behind, b"");
             for (score, member) in set.entries(positions.start).take(positions.len()) {
-                looked_at += 1;
-                check_work(looked_at)?;
+                examined += 1;
+                check_work(examined)?;
                 let point = Point::of_score(score);
                 if let Some(distance) = shape.distance_inside(self.metres, centre, point) {
                     hits.push(Hit { member, score, point, distance });
@@ -254,20 +255,20 @@ impl<'a> Asked<'a> {
     fn write(&self, hits: &[Hit<'_>], out: &mut Vec<u8>) -> Result<(), Failure> {
         let start = out.len();
         encode::array_header(out, hits.len());
-        let shown = [self.shown.distance, self.shown.score, self.shown.point];
-        let shown = shown.into_iter().filter(|&is_shown| is_shown).count();
+        let extras = [self.extras.distance, self.extras.score, self.extras.point];
+        let extras = extras.into_iter().filter(|&is_shown| is_shown).count();
         for hit in hits {
-            if shown > 0 {
-                encode::array_header(out, 1 + shown);
+            if extras > 0 {
+                encode::array_header(out, 1 + extras);
             }
             encode::bulk(out, hit.member);
-            if self.shown.distance {
+            if self.extras.distance {
                 write_distance(hit.distance, out);
             }
-            if self.shown.score {
+            if self.extras.score {
                 encode::integer(out, hit.score as i64);
             }
-            if self.shown.point {
+            if self.extras.point {
                 write_point(hit.point, out);
             }
             if out.len() - start > MAX_REPLY_BYTES {
@@ -279,7 +280,7 @@ impl<'a> Asked<'a> {
 }
 
 /// The position of a member; fails if the member does not exist.
-fn place_of(set: SortedSet<'_>, member: &[u8]) -> Result<Point, Failure> {
+fn point_of(set: SortedSet<'_>, member: &[u8]) -> Result<Point, Failure> {
     let score = set.score(member);
     let score = score.ok_or(Failure::Text(b"ERR could not decode requested zset member"))?;
     Ok(Point::of_score(score))
@@ -287,48 +288,51 @@ fn place_of(set: SortedSet<'_>, member: &[u8]) -> Result<Point, Failure> {
 
 /// `GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit | BYBOX
 /// width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
-pub(crate) fn geosearch(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geosearch(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, Command::Search, out)
 }
 
 /// `GEORADIUS_RO key longitude latitude radius unit [...]`
-pub(crate) fn georadius_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn georadius_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, Command::Radius(false), out)
 }
 
 /// `GEORADIUSBYMEMBER_RO key member radius unit [...]`
-pub(crate) fn georadiusbymember_ro(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn georadiusbymember_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, Command::RadiusByMember(false), out)
 }
 
-fn list(call: &Reading<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn list(call: &ReadCall<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
     let set = call.sorted_set(call.arg(1))?;
-    let asked = Asked::parse(command, call.args, set)?;
-    asked.write(&asked.find(set)?, out)
+    let search = SearchArgs::parse(command, call.args, set)?;
+    search.write(&search.find(set)?, out)
 }
 
 /// `GEOSEARCHSTORE destination source` and the options of GEOSEARCH, or `STOREDIST`
-pub(crate) fn geosearchstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn geosearchstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Command::SearchStore, out)
 }
 
 /// `GEORADIUS key longitude latitude radius unit [...] [STORE key | STOREDIST key]`
-pub(crate) fn georadius(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn georadius(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Command::Radius(true), out)
 }
 
 /// `GEORADIUSBYMEMBER key member radius unit [...] [STORE key | STOREDIST key]`
-pub(crate) fn georadiusbymember(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn georadiusbymember(
+    call: &mut WriteCall<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
     store(call, Command::RadiusByMember(true), out)
 }
 
 /// Stores the results if a destination was given, and otherwise appends them to the reply.
-fn store(call: &mut Writing<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn store(call: &mut WriteCall<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
     let source = call.arg(if command == Command::SearchStore { 2 } else { 1 });
     let set = call.sorted_set(source)?;
-    let asked = Asked::parse(command, call.args, set)?;
-    let mut hits = asked.find(set)?;
-    let Some((destination, has_distances)) = asked.store else { return asked.write(&hits, out) };
+    let search = SearchArgs::parse(command, call.args, set)?;
+    let mut hits = search.find(set)?;
+    let Some((destination, has_distances)) = search.store else { return search.write(&hits, out) };
     if has_distances {
         for hit in &mut hits {
             hit.score = hit.distance;
@@ -336,7 +340,7 @@ fn store(call: &mut Writing<'_>, command: Command, out: &mut Vec<u8>) -> Result<
     }
     let hasher = call.keyspace.hasher();
     let hashed = hits.iter().map(|hit| (hasher.hash(hit.member), hit.score, hit.member));
-    let made = SortedSetEdit::from_gathered(hasher, &mut hashed.collect::<Vec<_>>());
+    let made = SortedSetEdit::from_members(hasher, &mut hashed.collect::<Vec<_>>());
     encode::integer(out, made.view().len() as i64);
     call.store(destination, made);
     Ok(())

@@ -209,7 +209,7 @@ impl<'a> Sketch<'a> {
     }
 
     /// Marks the cached count as stale, and returns the range of the changed byte.
-    pub(super) fn forget_count(&mut self) -> Range<usize> {
+    pub(super) fn invalidate_count(&mut self) -> Range<usize> {
         self.bytes.to_mut()[HEADER - 1] |= 0x80;
         HEADER - 1..HEADER
     }

@@ -4,20 +4,20 @@
 use super::{Side, lmpop_arguments, move_one, pop_first};
 use crate::args::Args;
 use crate::execute::failure::Failure;
-use crate::execute::{Lookup, Writing, null_array, timeout};
+use crate::execute::{Lookup, WriteCall, null_array, timeout};
 use flotilla_resp::encode;
 
 /// `BLPOP key [key ...] timeout`
-pub(crate) fn blpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn blpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, Side::Left, out)
 }
 
 /// `BRPOP key [key ...] timeout`
-pub(crate) fn brpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn brpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, Side::Right, out)
 }
 
-fn pop(call: &mut Writing<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Failure> {
     timeout::check_last(call.args)?;
     for key in call.args.iter().skip(1).take(call.args.len() - 2) {
         if call.list(key)?.is_some() {
@@ -32,34 +32,34 @@ fn pop(call: &mut Writing<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-pub(crate) fn blmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn blmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let arguments = lmpop_arguments(call.args, 2)?;
     timeout::check_first(call.args)?;
     pop_first(call, 3, arguments, out)
 }
 
 /// The error for BLMPOP arguments that are invalid whatever the data.
-pub(crate) fn blmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn blmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
     let checked = lmpop_arguments(args, 2).and_then(|_| timeout::check_first(args));
     checked.err().map(Failure::into_text)
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
-pub(crate) fn blmove(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn blmove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (from, to) = (Side::parse(call.arg(3))?, Side::parse(call.arg(4))?);
     timeout::check_last(call.args)?;
     move_one(call, from, to, out)
 }
 
 /// The error for BLMOVE arguments that are invalid whatever the data.
-pub(crate) fn blmove_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn blmove_error(args: Args<'_>) -> Option<Vec<u8>> {
     let side = |at| Side::parse(args.get(at).unwrap_or_default());
     let checked = side(3).and_then(|_| side(4)).and_then(|_| timeout::check_last(args));
     checked.err().map(Failure::into_text)
 }
 
 /// `BRPOPLPUSH source destination timeout`
-pub(crate) fn brpoplpush(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn brpoplpush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     timeout::check_last(call.args)?;
     move_one(call, Side::Right, Side::Left, out)
 }

@@ -4,20 +4,20 @@
 use super::{End, SortedSetEdit, pop_first, zmpop_arguments};
 use crate::args::Args;
 use crate::execute::failure::Failure;
-use crate::execute::{Lookup, Writing, null_array, timeout};
+use crate::execute::{Lookup, WriteCall, null_array, timeout};
 use flotilla_resp::encode;
 
 /// `BZPOPMIN key [key ...] timeout`
-pub(crate) fn bzpopmin(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bzpopmin(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, End::Lowest, out)
 }
 
 /// `BZPOPMAX key [key ...] timeout`
-pub(crate) fn bzpopmax(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bzpopmax(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     pop(call, End::Highest, out)
 }
 
-fn pop(call: &mut Writing<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn pop(call: &mut WriteCall<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failure> {
     timeout::check_last(call.args)?;
     for key in call.args.iter().skip(1).take(call.args.len() - 2) {
         let Some(set) = call.sorted_set(key)? else { continue };
@@ -36,14 +36,14 @@ fn pop(call: &mut Writing<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Failur
 }
 
 /// `BZMPOP timeout numkeys key [key ...] <MIN | MAX> [COUNT count]`
-pub(crate) fn bzmpop(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn bzmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let arguments = zmpop_arguments(call.args, 2)?;
     timeout::check_first(call.args)?;
     pop_first(call, 3, arguments, out)
 }
 
 /// The error for BZMPOP arguments that are invalid whatever the data.
-pub(crate) fn bzmpop_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn bzmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
     let checked = zmpop_arguments(args, 2).and_then(|_| timeout::check_first(args));
     checked.err().map(Failure::into_text)
 }

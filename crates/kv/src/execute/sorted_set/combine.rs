@@ -8,16 +8,16 @@ use super::super::double::parse_double;
 use super::super::failure::Failure;
 use super::super::number::integer;
 use super::super::options::Keyword;
-use super::super::{Lookup, Reading, WORK_MAX, Writing, check_work};
+use super::super::{Lookup, ReadCall, WORK_MAX, WriteCall, check_work};
 use super::Shape;
 use crate::args::{Args, ArgsIter};
 use crate::keyspace::{Entry, KeyHasher};
-use crate::values::{Element, Gathered, Set, SortedSet, SortedSetEdit, sort_by_score};
+use crate::values::{Element, ScoredMember, Set, SortedSet, SortedSetEdit, sort_by_score};
 use flotilla_resp::encode;
 
 /// The operation on the sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Made {
+enum Operation {
     Union,
     Intersection,
     /// The number of members that are in all sources.
@@ -82,8 +82,8 @@ impl<'a> Member<'a> {
         if let Element::Text(text) = element {
             return Self::Stored(text);
         }
-        let mut room = [0; 20];
-        let (mut digits, text) = ([0; 20], element.text(&mut room));
+        let mut buffer = [0; 20];
+        let (mut digits, text) = ([0; 20], element.text(&mut buffer));
         digits[..text.len()].copy_from_slice(text);
         Self::Digits(digits, text.len() as u8)
     }
@@ -105,7 +105,7 @@ struct Scored<'a> {
     member: Member<'a>,
 }
 
-impl Gathered for Scored<'_> {
+impl ScoredMember for Scored<'_> {
     fn hash(&self) -> u64 {
         self.hash
     }
@@ -144,25 +144,25 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Passes all members with their scores and hashes to `see`, until `see` returns
+    /// Passes all members with their scores and hashes to `visitor`, until `visitor` returns
     /// `false`. Large sorted sets yield their members in hash order.
-    fn visit(self, hasher: &KeyHasher, mut see: impl FnMut(Scored<'a>) -> bool) {
+    fn visit(self, hasher: &KeyHasher, mut visitor: impl FnMut(Scored<'a>) -> bool) {
         let hashed =
             |member: Member<'a>, score| Scored { hash: hasher.hash(member.text()), score, member };
         match self {
             Self::Absent => {}
             Self::Plain(set) => {
                 let mut entries = set.rows().entries(0);
-                entries.all(|(_, [member])| see(hashed(Member::new(member), 1.0)));
+                entries.all(|(_, [member])| visitor(hashed(Member::new(member), 1.0)));
             }
             Self::Scored(set) => {
                 if let Some(mut members) = set.hashed_from(0) {
                     members.all(|(hash, member, score)| {
-                        see(Scored { hash, score, member: Member::Stored(member) })
+                        visitor(Scored { hash, score, member: Member::Stored(member) })
                     });
                 } else {
                     let mut entries = set.entries(0);
-                    entries.all(|(score, member)| see(hashed(Member::Stored(member), score)));
+                    entries.all(|(score, member)| visitor(hashed(Member::Stored(member), score)));
                 }
             }
         }
@@ -182,12 +182,12 @@ impl Options {
     fn parse(
         mut words: ArgsIter<'_>,
         sources: usize,
-        made: Made,
+        operation: Operation,
         stores: bool,
     ) -> Result<Self, Failure> {
         let (weights, aggregate) = (vec![1.0; sources], Aggregate::default());
         let mut options = Self { weights, aggregate, has_scores: false, limit: usize::MAX };
-        let has_scores = matches!(made, Made::Union | Made::Intersection);
+        let has_scores = matches!(operation, Operation::Union | Operation::Intersection);
         while let Some(word) = words.next() {
             if has_scores && words.len() >= sources && word.eq_ignore_ascii_case(b"weights") {
                 for (weight, word) in options.weights.iter_mut().zip(words.by_ref()) {
@@ -202,9 +202,14 @@ impl Options {
                         Some(b"max") => Aggregate::Max,
                         _ => return Err(Failure::Syntax),
                     };
-            } else if made != Made::Count && !stores && word.eq_ignore_ascii_case(b"withscores") {
+            } else if operation != Operation::Count
+                && !stores
+                && word.eq_ignore_ascii_case(b"withscores")
+            {
                 options.has_scores = true;
-            } else if made == Made::Count && words.len() >= 1 && word.eq_ignore_ascii_case(b"limit")
+            } else if operation == Operation::Count
+                && words.len() >= 1
+                && word.eq_ignore_ascii_case(b"limit")
             {
                 let limit = words.next().and_then(|limit| integer(limit).ok());
                 let limit = limit.and_then(|limit| usize::try_from(limit).ok());
@@ -231,7 +236,7 @@ fn sources(args: Args<'_>, at: usize) -> Result<usize, Failure> {
 }
 
 /// The error for an invalid number of sources in the first argument.
-pub(crate) fn sources_flaw(args: Args<'_>) -> Option<Vec<u8>> {
+pub(crate) fn numkeys_error(args: Args<'_>) -> Option<Vec<u8>> {
     sources(args, 1).err().map(Failure::into_text)
 }
 
@@ -243,23 +248,28 @@ struct Combined<'a> {
 }
 
 impl<'a> Combined<'a> {
-    fn new(call: &'a impl Lookup, args: Args<'_>, at: usize, made: Made) -> Result<Self, Failure> {
+    fn new(
+        call: &'a impl Lookup,
+        args: Args<'_>,
+        at: usize,
+        operation: Operation,
+    ) -> Result<Self, Failure> {
         let count = sources(args, at)?;
         let (keys, rest) = (args.iter().skip(at + 1).take(count), at + count);
         let found: Vec<_> = keys.map(|key| Source::find(call, key)).collect::<Result<_, _>>()?;
         let mut words = args.iter();
         words.nth(rest);
-        let options = Options::parse(words, count, made, at > 1)?;
+        let options = Options::parse(words, count, operation, at > 1)?;
         let mut sources: Vec<_> = found.into_iter().zip(options.weights.iter().copied()).collect();
-        if made != Made::Difference {
+        if operation != Operation::Difference {
             // Scores are added up from the smallest source on.
             sources.sort_by_key(|(source, _)| source.len());
         }
         let hasher = call.keyspace().hasher();
-        let members = match made {
-            Made::Union => union(hasher, &sources, options.aggregate)?,
-            Made::Difference => difference(hasher, &sources)?,
-            Made::Intersection | Made::Count => {
+        let members = match operation {
+            Operation::Union => union(hasher, &sources, options.aggregate)?,
+            Operation::Difference => difference(hasher, &sources)?,
+            Operation::Intersection | Operation::Count => {
                 intersection(hasher, &sources, options.aggregate, options.limit)?
             }
         };
@@ -300,22 +310,22 @@ fn intersection<'a>(
     limit: usize,
 ) -> Result<Vec<Scored<'a>>, Failure> {
     let Some((&(first, weight), others)) = sources.split_first() else { return Ok(Vec::new()) };
-    let (mut found, mut looked_at) = (Vec::new(), 0);
+    let (mut found, mut examined) = (Vec::new(), 0);
     first.visit(hasher, |it| {
         let mut score = Some(number_or_zero(it.score * weight));
         for &(other, weight) in others {
-            looked_at += 1;
+            examined += 1;
             let further = other.score(it.member.text());
             score = score.zip(further).map(|(sum, it)| aggregate.of(sum, it * weight));
             if score.is_none() {
                 break;
             }
         }
-        looked_at += 1;
+        examined += 1;
         found.extend(score.map(|score| Scored { score, ..it }));
-        found.len() < limit && looked_at <= WORK_MAX
+        found.len() < limit && examined <= WORK_MAX
     });
-    check_work(looked_at)?;
+    check_work(examined)?;
     Ok(found)
 }
 
@@ -324,69 +334,69 @@ fn difference<'a>(
     sources: &[(Source<'a>, f64)],
 ) -> Result<Vec<Scored<'a>>, Failure> {
     let Some((&(first, _), others)) = sources.split_first() else { return Ok(Vec::new()) };
-    let (mut found, mut looked_at) = (Vec::new(), 0);
+    let (mut found, mut examined) = (Vec::new(), 0);
     first.visit(hasher, |it| {
-        looked_at += 1;
+        examined += 1;
         let is_elsewhere = others.iter().any(|(other, _)| {
-            looked_at += 1;
+            examined += 1;
             other.score(it.member.text()).is_some()
         });
         if !is_elsewhere {
             found.push(it);
         }
-        looked_at <= WORK_MAX
+        examined <= WORK_MAX
     });
-    check_work(looked_at)?;
+    check_work(examined)?;
     Ok(found)
 }
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
-pub(crate) fn zunion(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, Made::Union, out)
+pub(crate) fn zunion(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Union, out)
 }
 
 /// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
-pub(crate) fn zinter(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, Made::Intersection, out)
+pub(crate) fn zinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Intersection, out)
 }
 
 /// `ZDIFF numkeys key [key ...] [WITHSCORES]`
-pub(crate) fn zdiff(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, Made::Difference, out)
+pub(crate) fn zdiff(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Difference, out)
 }
 
-fn list(call: &Reading<'_>, made: Made, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let Combined { mut members, has_scores } = Combined::new(call, call.args, 1, made)?;
+fn list(call: &ReadCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Combined { mut members, has_scores } = Combined::new(call, call.args, 1, operation)?;
     sort_by_score(&mut members);
     let entries = members.iter().map(|it| (it.score, it.member()));
     Shape::of(call.args, has_scores).write(members.len(), entries, out)
 }
 
 /// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(crate) fn zintercard(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let combined = Combined::new(call, call.args, 1, Made::Count)?;
+pub(crate) fn zintercard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let combined = Combined::new(call, call.args, 1, Operation::Count)?;
     encode::integer(out, combined.members.len() as i64);
     Ok(())
 }
 
 /// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
-pub(crate) fn zunionstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    store(call, Made::Union, out)
+pub(crate) fn zunionstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Union, out)
 }
 
 /// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
-pub(crate) fn zinterstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    store(call, Made::Intersection, out)
+pub(crate) fn zinterstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Intersection, out)
 }
 
 /// `ZDIFFSTORE destination numkeys key [key ...]`
-pub(crate) fn zdiffstore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    store(call, Made::Difference, out)
+pub(crate) fn zdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Difference, out)
 }
 
-fn store(call: &mut Writing<'_>, made: Made, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let mut members = Combined::new(&*call, call.args, 2, made)?.members;
-    let set = SortedSetEdit::from_gathered(call.keyspace.hasher(), &mut members);
+fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut members = Combined::new(&*call, call.args, 2, operation)?.members;
+    let set = SortedSetEdit::from_members(call.keyspace.hasher(), &mut members);
     encode::integer(out, set.view().len() as i64);
     call.store(call.arg(1), set);
     Ok(())

@@ -8,10 +8,10 @@ use super::super::double::parse_limit;
 use super::super::failure::Failure;
 use super::super::number::integer;
 use super::super::options::Keyword;
-use super::super::{Lookup, Reading, Writing, argument, check_work};
+use super::super::{Lookup, ReadCall, WriteCall, argument, check_work};
 use super::Shape;
 use crate::args::Args;
-use crate::command::shown;
+use crate::command::until_nul;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
@@ -66,14 +66,14 @@ impl<'a> Member<'a> {
         match text {
             [b'[', member @ ..] => Some(Self::Closed(member)),
             [b'(', member @ ..] => Some(Self::Open(member)),
-            _ if shown(text) == b"-" => Some(Self::Lowest),
-            _ if shown(text) == b"+" => Some(Self::Highest),
+            _ if until_nul(text) == b"-" => Some(Self::Lowest),
+            _ if until_nul(text) == b"+" => Some(Self::Highest),
             _ => None,
         }
     }
 
     /// Whether a member satisfies this bound as the lower bound.
-    fn is_before(self, member: &[u8]) -> bool {
+    fn admits_as_min(self, member: &[u8]) -> bool {
         match self {
             Self::Lowest => true,
             Self::Highest => false,
@@ -83,7 +83,7 @@ impl<'a> Member<'a> {
     }
 
     /// Whether a member satisfies this bound as the upper bound.
-    fn is_behind(self, member: &[u8]) -> bool {
+    fn admits_as_max(self, member: &[u8]) -> bool {
         match self {
             Self::Lowest => false,
             Self::Highest => true,
@@ -112,15 +112,15 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// The positions of the range's members, without the first `skipped` ones. `is_back` means
+    /// The positions of the range's members, without the first `skipped` ones. `is_reverse` means
     /// descending order, in which ranks count from the highest member.
-    fn positions(self, set: SortedSet<'_>, is_back: bool, skipped: usize) -> Range<usize> {
+    fn positions(self, set: SortedSet<'_>, is_reverse: bool, skipped: usize) -> Range<usize> {
         let all = match self {
-            Self::Ranks(first, last) => ranks(set.len(), first, last, is_back),
+            Self::Ranks(first, last) => ranks(set.len(), first, last, is_reverse),
             Self::Scores(min, max) => {
                 let before = |end: Score, is_included: bool| {
                     if is_included {
-                        set.position_behind(end.value)
+                        set.position_after(end.value)
                     } else {
                         set.position(end.value, b"")
                     }
@@ -128,63 +128,67 @@ impl<'a> Span<'a> {
                 before(min, min.is_open)..before(max, !max.is_open)
             }
             Self::Members(min, max) if set.is_small() => {
-                return scanned(set, (min, max), is_back, skipped);
+                return scan_lex_range(set, (min, max), is_reverse, skipped);
             }
-            Self::Members(min, max) => searched(set, min, false)..searched(set, max, true),
+            Self::Members(min, max) => {
+                search_lex_bound(set, min, false)..search_lex_bound(set, max, true)
+            }
         };
         let skipped = skipped.min(all.len());
         let end = all.end.max(all.start);
-        if is_back { all.start..end - skipped } else { all.start + skipped..end }
+        if is_reverse { all.start..end - skipped } else { all.start + skipped..end }
     }
 }
 
 /// The positions between two ranks.
-fn ranks(len: usize, first: i64, last: i64, is_back: bool) -> Range<usize> {
+fn ranks(len: usize, first: i64, last: i64, is_reverse: bool) -> Range<usize> {
     let from_start = |rank: i64| if rank < 0 { rank.saturating_add(len as i64) } else { rank };
     let first = from_start(first).max(0).min(len as i64) as usize;
     let end = (from_start(last).max(-1).min(len as i64 - 1) + 1) as usize;
     let end = end.max(first);
-    if is_back { len - end..len - first } else { first..end }
+    if is_reverse { len - end..len - first } else { first..end }
 }
 
 /// The positions between two members, by linear scan. If scores differ, which is a client error,
 /// small sets thus answer as in Redis; the scan then does not check whether skipped members are in
 /// the range.
-fn scanned(
+fn scan_lex_range(
     set: SortedSet<'_>,
     (min, max): (Member<'_>, Member<'_>),
-    is_back: bool,
+    is_reverse: bool,
     skipped: usize,
 ) -> Range<usize> {
     let len = set.len();
-    let is_inside = |(_, member): (f64, &[u8])| min.is_before(member) && max.is_behind(member);
-    let reaches = set.entries_back(len).next().is_some_and(|(_, last)| min.is_before(last))
-        && set.entries(0).next().is_some_and(|(_, first)| max.is_behind(first));
+    let is_inside =
+        |(_, member): (f64, &[u8])| min.admits_as_min(member) && max.admits_as_max(member);
+    let reaches = set.entries_back(len).next().is_some_and(|(_, last)| min.admits_as_min(last))
+        && set.entries(0).next().is_some_and(|(_, first)| max.admits_as_max(first));
     if !reaches {
         return 0..0;
     }
-    if is_back {
-        let above = set.entries_back(len).take_while(|(_, member)| !max.is_behind(member)).count();
+    if is_reverse {
+        let above =
+            set.entries_back(len).take_while(|(_, member)| !max.admits_as_max(member)).count();
         if !set.entries_back(len - above).next().is_some_and(is_inside) {
             return 0..0;
         }
         let end = (len - above).saturating_sub(skipped);
-        let inside = set.entries_back(end).take_while(|(_, member)| min.is_before(member));
+        let inside = set.entries_back(end).take_while(|(_, member)| min.admits_as_min(member));
         end - inside.count()..end
     } else {
-        let below = set.entries(0).take_while(|(_, member)| !min.is_before(member)).count();
+        let below = set.entries(0).take_while(|(_, member)| !min.admits_as_min(member)).count();
         if !set.entries(below).next().is_some_and(is_inside) {
             return 0..0;
         }
         let start = below.saturating_add(skipped).min(len);
-        let inside = set.entries(start).take_while(|(_, member)| max.is_behind(member));
+        let inside = set.entries(start).take_while(|(_, member)| max.admits_as_max(member));
         start..start + inside.count()
     }
 }
 
 /// The number of members before a bound, in a large set whose scores are all equal. `is_last` marks
 /// the upper bound, which counts its own member if it is inclusive.
-fn searched(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
+fn search_lex_bound(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
     let score = set.entries(0).next().map_or(0.0, |(score, _)| score);
     let (member, is_included) = match end {
         Member::Lowest => return 0,
@@ -192,29 +196,29 @@ fn searched(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
         Member::Closed(member) => (member, is_last),
         Member::Open(member) => (member, !is_last),
     };
-    let is_there = is_included && set.score(member) == Some(score);
-    set.position(score, member) + usize::from(is_there)
+    let exists = is_included && set.score(member) == Some(score);
+    set.position(score, member) + usize::from(exists)
 }
 
 /// The parsed arguments of ZRANGE or one of its variants.
-struct Wanted<'a> {
+struct RangeArgs<'a> {
     span: Span<'a>,
-    is_back: bool,
+    is_reverse: bool,
     has_scores: bool,
     /// `LIMIT`: offset and count; a negative count means all.
     limit: (i64, i64),
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RangeArgs<'a> {
     /// Parses the arguments from the first bound on. Options can't repeat a range kind or order
     /// that the command's name fixes, and ZRANGESTORE (`stores`) always includes the scores.
     fn parse(
         args: Args<'a>,
         from: usize,
-        (by, is_back): (Option<By>, Option<bool>),
+        (by, is_reverse): (Option<By>, Option<bool>),
         stores: bool,
     ) -> Result<Self, Failure> {
-        let (mut said_by, mut said_back) = (by, is_back);
+        let (mut given_by, mut given_reverse) = (by, is_reverse);
         let (mut has_scores, mut limit) = (false, (0, -1));
         let mut words = args.iter().skip(from + 2);
         while let Some(word) = words.next() {
@@ -223,14 +227,14 @@ impl<'a> Wanted<'a> {
                     let offset = integer(words.next().ok_or(Failure::Syntax)?)?;
                     limit = (offset, integer(words.next().ok_or(Failure::Syntax)?)?);
                 }
-                b"rev" if said_back.is_none() => said_back = Some(true),
-                b"bylex" if said_by.is_none() => said_by = Some(By::Member),
-                b"byscore" if said_by.is_none() => said_by = Some(By::Score),
+                b"rev" if given_reverse.is_none() => given_reverse = Some(true),
+                b"bylex" if given_by.is_none() => given_by = Some(By::Member),
+                b"byscore" if given_by.is_none() => given_by = Some(By::Score),
                 _ if !stores && word.eq_ignore_ascii_case(b"withscores") => has_scores = true,
                 _ => return Err(Failure::Syntax),
             }
         }
-        let (by, is_back) = (said_by.unwrap_or(By::Rank), said_back.unwrap_or(false));
+        let (by, is_reverse) = (given_by.unwrap_or(By::Rank), given_reverse.unwrap_or(false));
         if limit.1 != -1 && by == By::Rank {
             return Err(Failure::Text(
                 b"ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
@@ -246,64 +250,64 @@ impl<'a> Wanted<'a> {
             limit.0 = 0;
         }
         let ends = (argument(args, from), argument(args, from + 1));
-        let (min, max) = if is_back && by != By::Rank { (ends.1, ends.0) } else { ends };
-        Ok(Self { span: Span::parse(by, min, max)?, is_back, has_scores, limit })
+        let (min, max) = if is_reverse && by != By::Rank { (ends.1, ends.0) } else { ends };
+        Ok(Self { span: Span::parse(by, min, max)?, is_reverse, has_scores, limit })
     }
 
     /// The positions of the requested members.
     fn positions(&self, set: SortedSet<'_>) -> Range<usize> {
         let (offset, count) = self.limit;
         let all = match usize::try_from(offset) {
-            Ok(skipped) => self.span.positions(set, self.is_back, skipped),
+            Ok(skipped) => self.span.positions(set, self.is_reverse, skipped),
             Err(_) => 0..0,
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len());
-        if self.is_back { all.end - count..all.end } else { all.start..all.start + count }
+        if self.is_reverse { all.end - count..all.end } else { all.start..all.start + count }
     }
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(crate) fn zrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (None, None), out)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(crate) fn zrevrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrevrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (Some(By::Rank), Some(true)), out)
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrangebyscore(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (Some(By::Score), Some(false)), out)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrevrangebyscore(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrevrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (Some(By::Score), Some(true)), out)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(crate) fn zrangebylex(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (Some(By::Member), Some(false)), out)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(crate) fn zrevrangebylex(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zrevrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, (Some(By::Member), Some(true)), out)
 }
 
 fn list(
-    call: &Reading<'_>,
+    call: &ReadCall<'_>,
     named: (Option<By>, Option<bool>),
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let wanted = Wanted::parse(call.args, 2, named, false)?;
+    let parsed = RangeArgs::parse(call.args, 2, named, false)?;
     let Some(set) = call.sorted_set(call.arg(1))? else {
         encode::array_header(out, 0);
         return Ok(());
     };
-    let (positions, shape) = (wanted.positions(set), Shape::of(call.args, wanted.has_scores));
-    if wanted.is_back {
+    let (positions, shape) = (parsed.positions(set), Shape::of(call.args, parsed.has_scores));
+    if parsed.is_reverse {
         shape.write(positions.len(), set.entries_back(positions.end), out)
     } else {
         shape.write(positions.len(), set.entries(positions.start), out)
@@ -311,12 +315,12 @@ fn list(
 }
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(crate) fn zrangestore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let wanted = Wanted::parse(call.args, 3, (None, None), true)?;
+pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = RangeArgs::parse(call.args, 3, (None, None), true)?;
     let found = match call.sorted_set(call.arg(2))? {
         None => SortedSetEdit::empty(call.keyspace.hasher()),
         Some(set) => {
-            let positions = wanted.positions(set);
+            let positions = parsed.positions(set);
             check_work(positions.len())?;
             SortedSetEdit::part_of(set, positions)
         }
@@ -327,16 +331,16 @@ pub(crate) fn zrangestore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(
 }
 
 /// `ZCOUNT key min max`
-pub(crate) fn zcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     count(call, By::Score, out)
 }
 
 /// `ZLEXCOUNT key min max`
-pub(crate) fn zlexcount(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zlexcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     count(call, By::Member, out)
 }
 
-fn count(call: &Reading<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn count(call: &ReadCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let span = Span::parse(by, call.arg(2), call.arg(3))?;
     let set = call.sorted_set(call.arg(1))?;
     encode::integer(out, set.map_or(0, |set| span.positions(set, false, 0).len()) as i64);
@@ -344,21 +348,21 @@ fn count(call: &Reading<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
 }
 
 /// `ZREMRANGEBYRANK key start stop`
-pub(crate) fn zremrangebyrank(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zremrangebyrank(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     remove(call, By::Rank, out)
 }
 
 /// `ZREMRANGEBYSCORE key min max`
-pub(crate) fn zremrangebyscore(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zremrangebyscore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     remove(call, By::Score, out)
 }
 
 /// `ZREMRANGEBYLEX key min max`
-pub(crate) fn zremrangebylex(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn zremrangebylex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     remove(call, By::Member, out)
 }
 
-fn remove(call: &mut Writing<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn remove(call: &mut WriteCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, span) = (call.arg(1), Span::parse(by, call.arg(2), call.arg(3))?);
     let set = call.sorted_set(key)?;
     let (len, positions) = set.map_or((0, 0..0), |set| (set.len(), span.positions(set, false, 0)));

@@ -5,11 +5,11 @@
 use super::ids::{first_of_interval, strict_id};
 use super::no_group;
 use super::reading::{List, write_entry};
-use crate::command::shown;
+use crate::command::until_nul;
 use crate::execute::failure::Failure;
 use crate::execute::number::{integer, parse_i64};
 use crate::execute::options::Keyword;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, Writing};
+use crate::execute::{Lookup, MAX_REPLY_BYTES, WriteCall};
 use crate::values::StreamEdit;
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
 use flotilla_resp::encode;
@@ -47,7 +47,7 @@ enum Claimed {
     /// The entry is no longer in the stream, and was removed from the pending entries.
     Gone,
     /// The reply is full.
-    NoRoom,
+    ReplyFull,
 }
 
 impl Claim<'_> {
@@ -76,15 +76,15 @@ impl Claim<'_> {
         if !before.map_or(self.is_forced, is_idle) {
             return Claimed::No;
         }
-        let is_given = list.push(|out| {
+        let is_added = list.push(|out| {
             if self.has_ids_only {
                 encode::bulk(out, id.to_string());
             } else {
                 write_entry(id, fields, out);
             }
         });
-        if !is_given {
-            return Claimed::NoRoom;
+        if !is_added {
+            return Claimed::ReplyFull;
         }
         let counted = before.map_or(1, |delivery| delivery.count);
         let more = u64::from(!self.has_ids_only);
@@ -94,8 +94,8 @@ impl Claim<'_> {
     }
 
     /// Records the consumer's active time, if the consumer has received entries.
-    fn end(&self, group: &mut Group, has_got_some: bool) {
-        if has_got_some {
+    fn end(&self, group: &mut Group, has_claimed: bool) {
+        if has_claimed {
             group.note_consumer(self.consumer, self.now_ms, Some(self.now_ms));
         }
     }
@@ -103,7 +103,7 @@ impl Claim<'_> {
 
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]`
-pub(crate) fn xclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, name) = (call.arg(1), call.arg(2));
     if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
         return Err(no_group(key, name, ""));
@@ -121,14 +121,15 @@ pub(crate) fn xclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         has_ids_only: false,
         now_ms,
     };
-    let last_id = claim.take_options(call, 5 + ids.len())?;
+    let last_id = claim.parse_options(call, 5 + ids.len())?;
     let mut list = List::new(MAX_REPLY_BYTES / 2);
     call.edit(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             group.last_id = group.last_id.max(last_id);
             let number = claim.begin(group);
             for id in ids {
-                if let Claimed::NoRoom = claim.claim((entries, &mut *group), number, id, &mut list)
+                if let Claimed::ReplyFull =
+                    claim.claim((entries, &mut *group), number, id, &mut list)
                 {
                     break;
                 }
@@ -142,7 +143,7 @@ pub(crate) fn xclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 impl Claim<'_> {
     /// Parses the options from argument `first` on; returns the `LASTID` for the group.
-    fn take_options(&mut self, call: &Writing<'_>, first: usize) -> Result<StreamId, Failure> {
+    fn parse_options(&mut self, call: &WriteCall<'_>, first: usize) -> Result<StreamId, Failure> {
         let mut last_id = StreamId::ZERO;
         let mut delivered_ms = None;
         let mut words = call.args.iter().skip(first);
@@ -169,7 +170,7 @@ impl Claim<'_> {
                 b"lastid" if has_value => last_id = strict_id(words.next().unwrap_or_default())?,
                 _ => {
                     let start = &b"ERR Unrecognized XCLAIM option '"[..];
-                    return Err(Failure::Rejected([start, shown(word), b"'"].concat()));
+                    return Err(Failure::Rejected([start, until_nul(word), b"'"].concat()));
                 }
             }
         }
@@ -181,7 +182,7 @@ impl Claim<'_> {
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
-pub(crate) fn xautoclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let wrong = Failure::Text(b"ERR Invalid min-idle-time argument for XAUTOCLAIM");
     let min_idle_ms = parse_i64(call.arg(4)).ok_or(wrong)?;
     let start = first_of_interval(call.arg(5))?;
@@ -231,7 +232,7 @@ pub(crate) fn xautoclaim(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<()
                         gone.push(|out| encode::bulk(out, id.to_string()));
                         left -= 1;
                     }
-                    Claimed::NoRoom => {
+                    Claimed::ReplyFull => {
                         next = id;
                         break;
                     }

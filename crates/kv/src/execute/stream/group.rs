@@ -3,10 +3,12 @@
 use super::ids::{any_id, first_of_interval, last_of_interval, strict_id};
 use super::reading::List;
 use super::{count_of, no_group};
-use crate::command::shown;
+use crate::command::until_nul;
 use crate::execute::failure::Failure;
 use crate::execute::number::integer;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, Reading, WORK_MAX, Writing, check_work, null_array};
+use crate::execute::{
+    Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, check_work, null_array,
+};
 use crate::values::StreamEdit;
 use crate::values::stream::{Group, StreamId, StreamTree};
 use flotilla_resp::encode;
@@ -17,7 +19,7 @@ const NO_STREAM: Failure = Failure::Text(
 );
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
-pub(crate) fn create(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (may_create, entries_read) = options(call, true)?;
     let (key, name) = (call.arg(2), call.arg(3));
     let stream = call.stream(key)?;
@@ -38,7 +40,7 @@ pub(crate) fn create(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD entries-read]`
-pub(crate) fn setid(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn setid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (_, entries_read) = options(call, false)?;
     let (key, name) = (call.arg(2), call.arg(3));
     let stream = stream_with_group(call, key, name)?;
@@ -56,7 +58,7 @@ pub(crate) fn setid(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 }
 
 /// Parses the options after the id: whether to create the stream, and the number of entries read.
-fn options(call: &Writing<'_>, is_create: bool) -> Result<(bool, Option<u64>), Failure> {
+fn options(call: &WriteCall<'_>, is_create: bool) -> Result<(bool, Option<u64>), Failure> {
     let (mut may_create, mut entries_read) = (false, None);
     let mut words = call.args.iter().skip(5);
     while let Some(word) = words.next() {
@@ -69,7 +71,7 @@ fn options(call: &Writing<'_>, is_create: bool) -> Result<(bool, Option<u64>), F
             }
             entries_read = u64::try_from(read).ok();
         } else {
-            let verb = String::from_utf8_lossy(shown(call.arg(1))).into_owned();
+            let verb = String::from_utf8_lossy(until_nul(call.arg(1))).into_owned();
             let text = format!(
                 "ERR unknown subcommand or wrong number of arguments for '{verb}'. Try XGROUP HELP."
             );
@@ -96,12 +98,12 @@ fn stream_with_group<'a>(
 /// The error for a missing group of an existing stream.
 pub(super) fn no_such_group(key: &[u8], group: &[u8]) -> Failure {
     let start = &b"NOGROUP No such consumer group '"[..];
-    let parts = [start, shown(group), b"' for key name '", shown(key), b"'"];
+    let parts = [start, until_nul(group), b"' for key name '", until_nul(key), b"'"];
     Failure::Rejected(parts.concat())
 }
 
 /// `XGROUP DESTROY key group`
-pub(crate) fn destroy(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn destroy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, name) = (call.arg(2), call.arg(3));
     call.stream(key)?.ok_or(NO_STREAM)?;
     let was_there = call.edit(key, |stream: &mut StreamEdit| stream.remove_group(name))?;
@@ -110,7 +112,7 @@ pub(crate) fn destroy(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), F
 }
 
 /// `XGROUP CREATECONSUMER key group consumer`
-pub(crate) fn createconsumer(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn createconsumer(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, name, consumer) = (call.arg(2), call.arg(3), call.arg(4));
     let stream = stream_with_group(call, key, name)?;
     let is_new = stream.group(name).is_some_and(|group| group.consumer(consumer).is_none());
@@ -125,7 +127,7 @@ pub(crate) fn createconsumer(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Resul
 }
 
 /// `XGROUP DELCONSUMER key group consumer`
-pub(crate) fn delconsumer(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn delconsumer(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, name, consumer) = (call.arg(2), call.arg(3), call.arg(4));
     let group = stream_with_group(call, key, name)?.group(name);
     let found = group.and_then(|group| Some((group, group.consumer(consumer)?)));
@@ -140,7 +142,7 @@ pub(crate) fn delconsumer(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(
 }
 
 /// `XACK key group id [id ...]`
-pub(crate) fn xack(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xack(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, name) = (call.arg(1), call.arg(2));
     if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
         encode::integer(out, 0);
@@ -157,19 +159,19 @@ pub(crate) fn xack(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
-pub(crate) fn xpending(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let asked = PendingRange::parse(call)?;
+pub(crate) fn xpending(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let range = PendingRange::parse(call)?;
     let (key, name) = (call.arg(1), call.arg(2));
     let group = call.stream(key)?.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| no_group(key, name, ""))?;
-    match asked {
+    match range {
         None => summary(call, group, out),
-        Some(asked) => asked.list(group, call.scope.ttl_clock_ms, out),
+        Some(range) => range.list(group, call.scope.ttl_clock_ms, out),
     }
 }
 
 /// Replies with the number of pending entries, the first and last id, and each consumer's count.
-fn summary(call: &Reading<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn summary(call: &ReadCall<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::array_header(out, 4);
     encode::integer(out, group.pending_len() as i64);
     let first = group.pending(StreamId::ZERO).next().map(|(id, _)| id);
@@ -184,7 +186,7 @@ fn summary(call: &Reading<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), F
     check_work(group.consumers_len())?;
     let mut list = List::new(MAX_REPLY_BYTES);
     let owners = group.consumers().map(|it| (it.name, group.owned_len(it.number)));
-    let are_all_given = owners.filter(|(_, count)| *count > 0).all(|(name, count)| {
+    let are_all_added = owners.filter(|(_, count)| *count > 0).all(|(name, count)| {
         list.push(|out| {
             encode::array_header(out, 2);
             encode::bulk(out, name);
@@ -192,7 +194,7 @@ fn summary(call: &Reading<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), F
         })
     });
     list.write_to(out);
-    if are_all_given { Ok(()) } else { Err(Failure::ReplyTooLong) }
+    if are_all_added { Ok(()) } else { Err(Failure::ReplyTooLong) }
 }
 
 /// The range and the filters of the pending entries that `XPENDING` lists.
@@ -205,7 +207,7 @@ struct PendingRange<'a> {
 }
 
 impl<'a> PendingRange<'a> {
-    fn parse(call: &Reading<'a>) -> Result<Option<Self>, Failure> {
+    fn parse(call: &ReadCall<'a>) -> Result<Option<Self>, Failure> {
         let argc = call.args.len();
         if argc == 3 {
             return Ok(None);
@@ -231,7 +233,7 @@ impl<'a> PendingRange<'a> {
     fn list(self, group: &Group, now_ms: u64, out: &mut Vec<u8>) -> Result<(), Failure> {
         let mut list = List::new(MAX_REPLY_BYTES);
         let (mut seen, mut is_too_long) = (0, false);
-        let mut give = |(id, delivery): (StreamId, crate::values::stream::Delivery)| {
+        let mut append = |(id, delivery): (StreamId, crate::values::stream::Delivery)| {
             seen += 1;
             if id > self.last || list.len == self.count || seen > WORK_MAX {
                 return false;
@@ -252,8 +254,8 @@ impl<'a> PendingRange<'a> {
             !is_too_long
         };
         match self.consumer.map(|name| group.consumer(name)) {
-            None => _ = group.pending(self.first).all(&mut give),
-            Some(Some(consumer)) => _ = group.owned(consumer.number, self.first).all(&mut give),
+            None => _ = group.pending(self.first).all(&mut append),
+            Some(Some(consumer)) => _ = group.owned(consumer.number, self.first).all(&mut append),
             Some(None) => {}
         }
         if is_too_long {

@@ -1,6 +1,6 @@
 //! Ids as clients write them: `ms-seq`, `ms` alone, `-` and `+` for the ends.
 
-use crate::command::shown;
+use crate::command::until_nul;
 use crate::execute::failure::Failure;
 use crate::execute::number::parse_i64;
 use crate::values::stream::StreamId;
@@ -24,7 +24,7 @@ pub(super) enum NewId {
 
 impl NewId {
     /// The id for a new entry after `last`; `None` if there is no valid one.
-    pub(super) fn behind(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
+    pub(super) fn after(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         match self {
             Self::Next if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
             Self::Next => last.next(),
@@ -35,10 +35,10 @@ impl NewId {
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Self, Failure> {
-        if shown(text) == b"*" {
+        if until_nul(text) == b"*" {
             return Ok(Self::Next);
         }
-        match shown(text).strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
+        match until_nul(text).strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
             Some(ms) if text.len() <= BYTES_MAX => number(ms).map(Self::NextOf).ok_or(INVALID),
             _ => strict_id(text).map(Self::Whole),
         }
@@ -50,7 +50,7 @@ fn id(text: &[u8], missing_seq: u64) -> Result<StreamId, Failure> {
     if text.len() > BYTES_MAX {
         return Err(INVALID);
     }
-    let text = shown(text);
+    let text = until_nul(text);
     match text {
         b"-" => return Ok(StreamId::ZERO),
         b"+" => return Ok(StreamId::MAX),
@@ -66,7 +66,7 @@ fn id(text: &[u8], missing_seq: u64) -> Result<StreamId, Failure> {
 
 /// Parses an id other than `-` and `+`. A missing sequence part is 0.
 pub(super) fn strict_id(text: &[u8]) -> Result<StreamId, Failure> {
-    if matches!(shown(text), b"-" | b"+") { Err(INVALID) } else { id(text, 0) }
+    if matches!(until_nul(text), b"-" | b"+") { Err(INVALID) } else { id(text, 0) }
 }
 
 /// Parses an id, `-` or `+`. A missing sequence part is 0.
@@ -90,7 +90,7 @@ pub(super) fn last_of_interval(text: &[u8]) -> Result<StreamId, Failure> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => {
             let wrong = Failure::Text(b"ERR invalid end ID for the interval");
-            if matches!(shown(text), b"-" | b"+") {
+            if matches!(until_nul(text), b"-" | b"+") {
                 return Err(INVALID);
             }
             id(text, u64::MAX)?.previous().ok_or(wrong)
@@ -134,7 +134,7 @@ mod tests {
     fn new_ids_never_go_back() {
         let id = |ms, seq| StreamId { ms, seq };
         let new = |text: &str, last| {
-            NewId::parse(text.as_bytes()).ok().and_then(|new| new.behind(last, 100))
+            NewId::parse(text.as_bytes()).ok().and_then(|new| new.after(last, 100))
         };
         assert_eq!(new("*", id(99, 5)), Some(id(100, 0)));
         assert_eq!(new("*", id(100, 5)), Some(id(100, 6)));

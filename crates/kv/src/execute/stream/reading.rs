@@ -5,9 +5,9 @@ use super::{count_of, no_group};
 use crate::args::Args;
 use crate::execute::failure::Failure;
 use crate::execute::options::Keyword;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, Reading, WORK_MAX, Writing, null_array, timeout};
-use crate::supply::Supply;
-use crate::values::stream::{Delivery, Entries, Fields, Group, Reads, StreamId, stream_of};
+use crate::execute::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, null_array, timeout};
+use crate::readiness::Readiness;
+use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
 
@@ -15,17 +15,17 @@ use flotilla_resp::encode;
 const DELIVERED_MAX: usize = WORK_MAX / 16;
 
 /// `XRANGE key start end [COUNT count]`
-pub(crate) fn xrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     range(call, call.arg(2), call.arg(3), false, out)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(crate) fn xrevrange(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn xrevrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     range(call, call.arg(3), call.arg(2), true, out)
 }
 
 fn range(
-    call: &Reading<'_>,
+    call: &ReadCall<'_>,
     first: &[u8],
     last: &[u8],
     is_backwards: bool,
@@ -47,7 +47,7 @@ fn range(
         return Ok(());
     }
     let entries = stream.entries();
-    let (start, end) = (entries.position(first), entries.position_behind(last));
+    let (start, end) = (entries.position(first), entries.position_after(last));
     let count = count.min(end.saturating_sub(start));
     encode::array_header(out, count);
     if is_backwards {
@@ -82,7 +82,7 @@ pub(super) fn write_entry(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
 
 /// The parsed arguments of `XREAD` or `XREADGROUP`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct XreadArgs<'a> {
     /// Maximum number of entries per stream.
     count: usize,
     /// Milliseconds to wait for an entry, 0 for ever; `None` if the command does not block.
@@ -95,11 +95,11 @@ pub(crate) struct Asked<'a> {
     keys: (usize, usize),
 }
 
-impl<'a> Asked<'a> {
+impl<'a> XreadArgs<'a> {
     /// Reads the arguments; all but the ids are checked.
     pub(crate) fn parse(args: Args<'a>) -> Result<Self, Failure> {
         let has_group = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"));
-        let mut asked = Self {
+        let mut parsed = Self {
             count: usize::MAX,
             timeout_ms: None,
             group: None,
@@ -113,30 +113,30 @@ impl<'a> Asked<'a> {
             match Keyword::of(word).as_slice() {
                 b"block" if more > 0 => {
                     let ms = timeout::milliseconds(words.next().unwrap_or_default())?;
-                    asked.timeout_ms = Some(ms);
+                    parsed.timeout_ms = Some(ms);
                 }
                 b"count" if more > 0 => {
                     let count = count_of(words.next().unwrap_or_default())?;
-                    asked.count = if count == 0 { usize::MAX } else { count };
+                    parsed.count = if count == 0 { usize::MAX } else { count };
                 }
                 b"streams" if more > 0 => {
                     if !more.is_multiple_of(2) {
                         return Err(unbalanced(has_group));
                     }
-                    asked.keys = (args.len() - more, more / 2);
-                    return if has_group && asked.group.is_none() {
+                    parsed.keys = (args.len() - more, more / 2);
+                    return if has_group && parsed.group.is_none() {
                         Err(NO_GROUP)
                     } else {
-                        Ok(asked)
+                        Ok(parsed)
                     };
                 }
                 b"group" if more > 1 => {
                     if !has_group {
                         return Err(GROUP_OF_XREAD);
                     }
-                    asked.group = words.next().zip(words.next());
+                    parsed.group = words.next().zip(words.next());
                 }
-                b"noack" if has_group => asked.is_acknowledged = true,
+                b"noack" if has_group => parsed.is_acknowledged = true,
                 b"noack" => return Err(NOACK_OF_XREAD),
                 _ => return Err(Failure::Syntax),
             }
@@ -205,48 +205,48 @@ fn meaningless(id: &str) -> Failure {
 }
 
 /// The error for `XREAD` or `XREADGROUP` arguments that are invalid whatever the data.
-pub(crate) fn flaw(args: Args<'_>) -> Option<Vec<u8>> {
-    Asked::parse(args).err().map(Failure::into_text)
+pub(crate) fn argument_error(args: Args<'_>) -> Option<Vec<u8>> {
+    XreadArgs::parse(args).err().map(Failure::into_text)
 }
 
 /// Whether a key with this value can serve a client that is blocked on a stream read.
-pub(crate) fn supply(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Supply {
-    let Ok(asked) = Asked::parse(args) else { return Supply::Nothing };
-    if !asked.streams().all(|(.., id)| asked.accepts(id)) {
-        return Supply::WrongKind;
+pub(crate) fn readiness(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Readiness {
+    let Ok(parsed) = XreadArgs::parse(args) else { return Readiness::Nothing };
+    if !parsed.streams().all(|(.., id)| parsed.accepts(id)) {
+        return Readiness::WrongKind;
     }
     let stream = value.and_then(stream_of);
-    let id = asked.streams().find(|(name, ..)| *name == key).map(|(.., id)| id);
+    let id = parsed.streams().find(|(name, ..)| *name == key).map(|(.., id)| id);
     let (Some(stream), Some(id)) = (stream, id) else {
-        return match (asked.group, value) {
+        return match (parsed.group, value) {
             // Without its stream a consumer gets an error, even if the consumer is blocked.
-            (Some(_), _) => Supply::For(usize::MAX),
-            (None, Some(_)) => Supply::WrongKind,
-            (None, None) => Supply::Nothing,
+            (Some(_), _) => Readiness::For(usize::MAX),
+            (None, Some(_)) => Readiness::WrongKind,
+            (None, None) => Readiness::Nothing,
         };
     };
     let entries = stream.entries();
-    let Some((group, _)) = asked.group else {
+    let Some((group, _)) = parsed.group else {
         let last_id = strict_id(id).unwrap_or(entries.head().last_id);
-        let has_more = entries.position_behind(last_id) < entries.len();
-        return if has_more { Supply::For(usize::MAX) } else { Supply::WrongKind };
+        let has_more = entries.position_after(last_id) < entries.len();
+        return if has_more { Readiness::For(usize::MAX) } else { Readiness::WrongKind };
     };
     match stream.group(group) {
         Some(group) if id == b">" => {
-            let new = entries.len() - entries.position_behind(group.last_id);
-            if new == 0 { Supply::WrongKind } else { Supply::For(new.div_ceil(asked.count)) }
+            let new = entries.len() - entries.position_after(group.last_id);
+            if new == 0 { Readiness::WrongKind } else { Readiness::For(new.div_ceil(parsed.count)) }
         }
         // The reply is an error, or the consumer's pending entries.
-        _ => Supply::For(usize::MAX),
+        _ => Readiness::For(usize::MAX),
     }
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`: one attempt, which
 /// never waits.
-pub(crate) fn xread(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let asked = Asked::parse(call.args)?;
+pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = XreadArgs::parse(call.args)?;
     let mut starts = Vec::new();
-    for (key, _, id) in asked.streams() {
+    for (key, _, id) in parsed.streams() {
         let entries = call.stream(key)?.map(StreamTree::entries);
         let last_id = || entries.map_or(StreamId::ZERO, |entries| entries.head().last_id);
         starts.push(match id {
@@ -261,13 +261,13 @@ pub(crate) fn xread(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         });
     }
     let mut reply = Reply::new(call.args);
-    for ((key, ..), start) in asked.streams().zip(starts) {
+    for ((key, ..), start) in parsed.streams().zip(starts) {
         let Some(stream) = call.stream(key)? else { continue };
         let entries = stream.entries();
-        let position = entries.position_behind(start);
+        let position = entries.position_after(start);
         if position < entries.len() && !reply.is_full() {
             reply.stream(key, |list| {
-                let mut entries = entries.from(position).take(asked.count);
+                let mut entries = entries.from(position).take(parsed.count);
                 entries.all(|(id, fields)| list.push(|out| write_entry(id, fields, out)));
             });
         }
@@ -278,11 +278,11 @@ pub(crate) fn xread(call: &Reading<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key
 /// [key ...] id [id ...]`: one attempt, which never waits.
-pub(crate) fn xreadgroup(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let asked = Asked::parse(call.args)?;
-    let (group, consumer) = asked.group.ok_or(NO_GROUP)?;
+pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = XreadArgs::parse(call.args)?;
+    let (group, consumer) = parsed.group.ok_or(NO_GROUP)?;
     let mut starts = Vec::new();
-    for (key, _, id) in asked.streams() {
+    for (key, _, id) in parsed.streams() {
         if call.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
             return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
         }
@@ -295,13 +295,13 @@ pub(crate) fn xreadgroup(call: &mut Writing<'_>, out: &mut Vec<u8>) -> Result<()
     }
     let now_ms = call.scope.now_ms;
     let mut reply = Reply::new(call.args);
-    for ((key, ..), start) in asked.streams().zip(starts) {
+    for ((key, ..), start) in parsed.streams().zip(starts) {
         call.edit(key, |stream: &mut StreamEdit| {
             stream.change_group(group, |entries, group| {
                 let mut reader = Reader { entries, group, consumer, now_ms };
                 match start.next() {
-                    Some(first) => reader.give_again(key, first, asked, &mut reply),
-                    None => reader.give_new(key, asked, &mut reply),
+                    Some(first) => reader.redeliver(key, first, parsed, &mut reply),
+                    None => reader.deliver_new(key, parsed, &mut reply),
                 }
             });
         })?;
@@ -320,49 +320,55 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Delivers the entries that no consumer of the group has received yet, if any.
-    fn give_new(&mut self, key: &[u8], asked: Asked<'_>, reply: &mut Reply<'_>) {
+    fn deliver_new(&mut self, key: &[u8], parsed: XreadArgs<'_>, reply: &mut Reply<'_>) {
         let now_ms = self.now_ms;
         let known = self.group.consumer(self.consumer);
         let active_ms = known.and_then(|consumer| consumer.active_ms);
         let number = self.group.note_consumer(self.consumer, now_ms, active_ms);
-        let position = self.entries.position_behind(self.group.last_id);
+        let position = self.entries.position_after(self.group.last_id);
         if position == self.entries.len() || reply.is_full() {
             return;
         }
-        let reads = Reads::of(self.entries);
+        let reads = ReadCounter::of(self.entries);
         reply.stream(key, |list| {
-            let new = self.entries.from(position).take(asked.count.min(DELIVERED_MAX));
+            let new = self.entries.from(position).take(parsed.count.min(DELIVERED_MAX));
             for (id, fields) in new {
                 if !list.push(|out| write_entry(id, fields, out)) {
                     break;
                 }
                 reads.advance(self.group, id);
-                if !asked.is_acknowledged {
+                if !parsed.is_acknowledged {
                     self.group.deliver(id, Delivery { consumer: number, at_ms: now_ms, count: 1 });
                 }
             }
         });
-        if !asked.is_acknowledged {
+        if !parsed.is_acknowledged {
             self.group.note_consumer(self.consumer, now_ms, Some(now_ms));
         }
     }
 
     /// Redelivers the entries that the consumer has not acknowledged.
-    fn give_again(&mut self, key: &[u8], first: StreamId, asked: Asked<'_>, reply: &mut Reply<'_>) {
+    fn redeliver(
+        &mut self,
+        key: &[u8],
+        first: StreamId,
+        parsed: XreadArgs<'_>,
+        reply: &mut Reply<'_>,
+    ) {
         let known = self.group.consumer(self.consumer);
         let active_ms = known.and_then(|consumer| consumer.active_ms);
         let number = self.group.note_consumer(self.consumer, self.now_ms, active_ms);
         if reply.is_full() {
             return;
         }
-        let count = asked.count.min(DELIVERED_MAX);
+        let count = parsed.count.min(DELIVERED_MAX);
         let owned: Vec<_> = self.group.owned(number, first).take(count).collect();
-        let args = asked.args;
+        let args = parsed.args;
         reply.stream(key, |list| {
             for (id, delivery) in owned {
                 let fields = self.entries.get(id);
-                let is_there = fields.is_some();
-                let is_given = list.push(|out| {
+                let exists = fields.is_some();
+                let is_added = list.push(|out| {
                     if let Some(fields) = fields {
                         return write_entry(id, fields, out);
                     }
@@ -370,10 +376,10 @@ impl Reader<'_> {
                     encode::bulk(out, id.to_string());
                     null_array(args, out);
                 });
-                if !is_given {
+                if !is_added {
                     break;
                 }
-                if is_there {
+                if exists {
                     let count = delivery.count.saturating_add(1);
                     self.group.deliver(id, Delivery { at_ms: self.now_ms, count, ..delivery });
                 }
@@ -401,8 +407,8 @@ impl<'a> Reply<'a> {
 
     /// Adds a stream with the entries that `fill` lists.
     fn stream(&mut self, key: &[u8], fill: impl FnOnce(&mut List)) {
-        let room = (MAX_REPLY_BYTES / 2).saturating_sub(self.bytes.len());
-        let mut list = List::new(room);
+        let bytes_max = (MAX_REPLY_BYTES / 2).saturating_sub(self.bytes.len());
+        let mut list = List::new(bytes_max);
         fill(&mut list);
         if self.args.is_resp2() {
             encode::array_header(&mut self.bytes, 2);
@@ -428,22 +434,22 @@ pub(super) struct List {
     pub(super) len: usize,
     bytes: Vec<u8>,
     /// The byte limit, at which the list accepts no more elements.
-    room: usize,
+    bytes_max: usize,
 }
 
 impl List {
-    pub(super) fn new(room: usize) -> Self {
-        Self { room, ..Self::default() }
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
     }
 
     /// Adds the element that `write` writes, or returns `false` if full. The first always fits.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let has_room = self.len == 0 || self.bytes.len() < self.room;
-        if has_room {
+        let fits = self.len == 0 || self.bytes.len() < self.bytes_max;
+        if fits {
             write(&mut self.bytes);
             self.len += 1;
         }
-        has_room
+        fits
     }
 
     /// Appends the array to `out`.

@@ -17,13 +17,13 @@ pub(super) const BLOCK: usize = 100;
 /// The default limit on the entries that approximate trimming removes.
 const LIMIT: usize = 100 * BLOCK;
 
-const TWO_BORDERS: Failure = Failure::Text(
+const TWO_THRESHOLDS: Failure = Failure::Text(
     b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 
 /// The entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Border {
+enum Threshold {
     /// `MAXLEN`: this number of entries.
     Len(usize),
     /// `MINID`: the entries from this id on.
@@ -33,7 +33,7 @@ enum Border {
 /// The trimming options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Trimming {
-    border: Option<Border>,
+    threshold: Option<Threshold>,
     /// Whether only whole blocks are removed.
     is_approximate: bool,
     /// Maximum number of entries to remove; 0 means no limit.
@@ -72,7 +72,7 @@ impl Trimming {
                 return Err(Failure::Syntax);
             }
         }
-        if options.border.is_none() && matches!(options.limit, None | Some(0)) {
+        if options.threshold.is_none() && matches!(options.limit, None | Some(0)) {
             return Err(Failure::Text(
                 b"ERR syntax error, XTRIM must be called with a trimming strategy",
             ));
@@ -87,8 +87,8 @@ impl Trimming {
         }
         let is_len = word.eq_ignore_ascii_case(b"maxlen");
         if is_len || word.eq_ignore_ascii_case(b"minid") {
-            if self.border.is_some() {
-                return Err(TWO_BORDERS);
+            if self.threshold.is_some() {
+                return Err(TWO_THRESHOLDS);
             }
             let has_more = words.len() > 1;
             let mut value = words.next().unwrap_or_default();
@@ -96,12 +96,12 @@ impl Trimming {
             if has_more && matches!(value, b"~" | b"=") {
                 value = words.next().unwrap_or_default();
             }
-            self.border = Some(if is_len {
+            self.threshold = Some(if is_len {
                 let len = usize::try_from(integer(value)?);
                 let wrong = Failure::Text(b"ERR The MAXLEN argument must be >= 0.");
-                Border::Len(len.map_err(|_| wrong)?)
+                Threshold::Len(len.map_err(|_| wrong)?)
             } else {
-                Border::Id(strict_id(value)?)
+                Threshold::Id(strict_id(value)?)
             });
             return Ok(true);
         }
@@ -117,7 +117,7 @@ impl Trimming {
     }
 
     fn check(self) -> Result<(), Failure> {
-        match (self.border, self.limit) {
+        match (self.threshold, self.limit) {
             (None, Some(1..)) => Err(Failure::Text(
                 b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             )),
@@ -131,10 +131,10 @@ impl Trimming {
     /// The number of entries to remove from the front.
     pub(super) fn excess(self, entries: &Entries) -> usize {
         let len = entries.len();
-        let all = match self.border {
+        let all = match self.threshold {
             None => 0,
-            Some(Border::Len(kept)) => len.saturating_sub(kept),
-            Some(Border::Id(id)) => entries.position(id),
+            Some(Threshold::Len(kept)) => len.saturating_sub(kept),
+            Some(Threshold::Id(id)) => entries.position(id),
         };
         if !self.is_approximate {
             return all;

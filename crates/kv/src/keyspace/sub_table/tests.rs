@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::words::of_words;
+use crate::hashing::hash_words;
 
 /// A reference model of a sub-table's contents.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
@@ -33,11 +33,11 @@ fn contents<'a>(items: impl Iterator<Item = ItemView<'a>>) -> Model {
 fn change(table: &mut SubTable, model: &mut Model, hasher: &KeyHasher, word: u64) {
     let key = key_of(word % 60);
     let hash = hasher.hash(&key);
-    let value = value_of(of_words(word, 1, 0) >> 8);
+    let value = value_of(hash_words(word, 1, 0) >> 8);
     let expiry = (word % 7 < 3).then_some(word % 1_000 + 1);
     let found = table.find(hash, &key);
     assert_eq!(found.is_some(), model.contains_key(&key));
-    match (of_words(word, 2, 0) % 8, found) {
+    match (hash_words(word, 2, 0) % 8, found) {
         (0..4, None) => {
             table.insert(hasher, hash, &key, Flat::string(&value), expiry);
             model.insert(key, (value, expiry));
@@ -77,7 +77,7 @@ fn random_changes_agree_with_a_dumb_twin() {
     for seed in 0..40 {
         let (mut table, mut model) = (SubTable::default(), Model::new());
         for step in 0..600 {
-            change(&mut table, &mut model, &hasher, of_words(seed, step, 0) >> 8);
+            change(&mut table, &mut model, &hasher, hash_words(seed, step, 0) >> 8);
             assert!(!table.arena.is_sparse(), "holes are a bounded part");
             assert_eq!(table.len(), model.len());
         }
@@ -96,7 +96,7 @@ fn a_table_is_split_by_hash_and_joined_with_small_and_large_items() {
     let hasher = KeyHasher::new(5);
     let (mut table, mut model) = (SubTable::default(), Model::new());
     for step in 0..1_000 {
-        change(&mut table, &mut model, &hasher, of_words(9, step, 0) >> 8);
+        change(&mut table, &mut model, &hasher, hash_words(9, step, 0) >> 8);
     }
     let large = |table: &SubTable| table.large.len();
     let larges = large(&table);

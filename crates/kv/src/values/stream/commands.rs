@@ -1,22 +1,22 @@
 //! The commands that recreate a stream.
 
 use super::{Group, StreamId, StreamTree};
+use crate::hashing::{chain, hash_words};
 use crate::values::element::Element;
-use crate::words::{chain, of_words};
 
 impl StreamTree {
-    /// Passes to `give` the commands that recreate this stream at a new key. `wall_ms` converts the
+    /// Passes to `emit` the commands that recreate this stream at a new key. `wall_ms` converts the
     /// shard's clock to wall-clock time. Omits the state that commands can't express: when
     /// consumers were last seen, and pending entries that are no longer in the stream.
     pub(crate) fn commands(
         &self,
         key: &[u8],
         wall_ms: impl Fn(u64) -> u64,
-        give: &mut dyn FnMut(&[&[u8]]),
+        emit: &mut dyn FnMut(&[&[u8]]),
     ) {
         let entries = self.entries();
         if entries.len() == 0 {
-            give(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""]);
+            emit(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""]);
         }
         for (id, fields) in entries.from(0) {
             let id = id.to_string();
@@ -24,7 +24,7 @@ impl StreamTree {
                 fields.flat_map(|(name, value)| [name, value]).map(Element::to_vec).collect();
             let mut words = vec![&b"XADD"[..], key, id.as_bytes()];
             words.extend(texts.iter().map(Vec::as_slice));
-            give(&words);
+            emit(&words);
         }
         let head = entries.head();
         let [last_id, max_deleted_id] =
@@ -35,9 +35,9 @@ impl StreamTree {
         if head.max_deleted_id != StreamId::ZERO {
             words.extend([&b"MAXDELETEDID"[..], max_deleted_id.as_bytes()]);
         }
-        give(&words);
+        emit(&words);
         self.groups()
-            .for_each(|(name, group)| self.group_commands([key, name], group, &wall_ms, give));
+            .for_each(|(name, group)| self.group_commands([key, name], group, &wall_ms, emit));
     }
 
     fn group_commands(
@@ -45,13 +45,13 @@ impl StreamTree {
         [key, name]: [&[u8]; 2],
         group: &Group,
         wall_ms: &impl Fn(u64) -> u64,
-        give: &mut dyn FnMut(&[&[u8]]),
+        emit: &mut dyn FnMut(&[&[u8]]),
     ) {
         let read = group.entries_read.map_or("-1".into(), |read| read.to_string());
         let (last_id, read) = (group.last_id.to_string(), read.as_bytes());
-        give(&[b"XGROUP", b"CREATE", key, name, last_id.as_bytes(), b"ENTRIESREAD", read]);
+        emit(&[b"XGROUP", b"CREATE", key, name, last_id.as_bytes(), b"ENTRIESREAD", read]);
         for consumer in group.consumers() {
-            give(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name]);
+            emit(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name]);
         }
         for (id, delivery) in group.pending(StreamId::ZERO) {
             let consumer = group.consumer_at(delivery.consumer);
@@ -61,7 +61,7 @@ impl StreamTree {
             let (id, at_ms) = (id.to_string(), wall_ms(delivery.at_ms).to_string());
             let (id, at_ms, count) = (id.as_bytes(), at_ms.as_bytes(), delivery.count.to_string());
             let claim = [&b"XCLAIM"[..], key, name, consumer.name, b"0", id, b"TIME", at_ms];
-            give(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
+            emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
         }
     }
 
@@ -69,7 +69,7 @@ impl StreamTree {
     pub(crate) fn contents_digest(&self) -> u64 {
         let mut sum = 0;
         self.commands(b"", |_| 0, &mut |words| {
-            sum = of_words(sum, words.iter().fold(1, |word, text| chain(word, text)), 0);
+            sum = hash_words(sum, words.iter().fold(1, |word, text| chain(word, text)), 0);
         });
         sum
     }

@@ -71,7 +71,7 @@ impl Entries {
     }
 
     /// Returns the number of entries with this id or a lower one.
-    pub(crate) fn position_behind(&self, id: StreamId) -> usize {
+    pub(crate) fn position_after(&self, id: StreamId) -> usize {
         id.next().map_or(self.len(), |next| self.position(next))
     }
 
@@ -165,7 +165,7 @@ impl Entries {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        self.records.dismantle()
+    pub(super) fn free_step(&mut self) -> bool {
+        self.records.free_step()
     }
 }

@@ -149,9 +149,9 @@ impl Group {
     fn add_number(&mut self, name: &[u8], number: u64) -> bool {
         let (word, name) = (word_of(name), Element::Text(name));
         let entry = [name, Element::Integer(number as i64)];
-        self.numbers.edit(Place::Key(word, name), |leaf, at, is_there| {
-            leaf.put(at, is_there, Some(word), entry);
-            (isize::from(!is_there), !is_there)
+        self.numbers.edit(Place::Key(word, name), |leaf, at, exists| {
+            leaf.put(at, exists, Some(word), entry);
+            (isize::from(!exists), !exists)
         })
     }
 
@@ -219,19 +219,19 @@ impl Group {
     fn own(&mut self, consumer: u64, id: StreamId) {
         let id = write([id.ms, id.seq]);
         let entry = [Element::Text(&id)];
-        self.owned.edit(Place::Key(consumer, entry[0]), |leaf, at, is_there| {
-            leaf.put(at, is_there, Some(consumer), entry);
-            (isize::from(!is_there), ())
+        self.owned.edit(Place::Key(consumer, entry[0]), |leaf, at, exists| {
+            leaf.put(at, exists, Some(consumer), entry);
+            (isize::from(!exists), ())
         });
     }
 
     fn disown(&mut self, consumer: u64, id: StreamId) {
         let id = write([id.ms, id.seq]);
-        self.owned.edit(Place::Key(consumer, Element::Text(&id)), |leaf, at, is_there| {
-            if is_there {
+        self.owned.edit(Place::Key(consumer, Element::Text(&id)), |leaf, at, exists| {
+            if exists {
                 leaf.remove(at);
             }
-            (-isize::from(is_there), ())
+            (-isize::from(exists), ())
         });
     }
 
@@ -261,18 +261,18 @@ impl Group {
         } else if owned > 0 {
             let pending = self.pending.retain(|it| Delivery::of(it).consumer != number);
             let (start, _) = self.owned.rank(Place::Key(number, Element::Text(b"")));
-            let behind = self.owned.split_off(start + owned);
+            let after = self.owned.split_off(start + owned);
             let gone = self.owned.split_off(start);
-            let rest = Rows::Tree(&behind).entries(0);
+            let rest = Rows::Tree(&after).entries(0);
             self.owned.extend(rest.map(|(word, entry)| (Some(word), entry)));
             garbage = Some(Self { pending, owned: gone, ..Self::default() });
         }
         self.consumers.remove(Place::Key(number, Element::Text(name)), |_| {});
-        self.numbers.edit(Place::Key(word_of(name), Element::Text(name)), |leaf, at, is_there| {
-            if is_there {
+        self.numbers.edit(Place::Key(word_of(name), Element::Text(name)), |leaf, at, exists| {
+            if exists {
                 leaf.remove(at);
             }
-            (-isize::from(is_there), ())
+            (-isize::from(exists), ())
         });
         garbage
     }
@@ -350,10 +350,10 @@ impl Group {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        self.pending.dismantle()
-            && self.owned.dismantle()
-            && self.consumers.dismantle()
-            && self.numbers.dismantle()
+    pub(super) fn free_step(&mut self) -> bool {
+        self.pending.free_step()
+            && self.owned.free_step()
+            && self.consumers.free_step()
+            && self.numbers.free_step()
     }
 }

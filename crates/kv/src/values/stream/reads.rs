@@ -7,14 +7,14 @@ use super::{Entries, Group, Head, StreamId};
 
 /// The inputs for computing the number of entries that were added up to a given id.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reads {
+pub(crate) struct ReadCounter {
     head: Head,
     len: u64,
     /// The id of the first existing entry, or zero.
     first_id: StreamId,
 }
 
-impl Reads {
+impl ReadCounter {
     /// Collects the inputs from a stream's entries.
     pub(crate) fn of(entries: &Entries) -> Self {
         let first_id = entries.first_id().unwrap_or(StreamId::ZERO);

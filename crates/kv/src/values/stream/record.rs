@@ -209,8 +209,8 @@ impl<'a> Iterator for Elements<'a> {
 }
 
 fn put(element: Element<'_>, out: &mut Vec<u8>) {
-    let mut room = [0; 8];
-    let (code, payload) = element.encode(&mut room);
+    let mut buffer = [0; 8];
+    let (code, payload) = element.encode(&mut buffer);
     out.push(code);
     if code == LONG {
         let len = u32::try_from(payload.len()).expect("values are limited far below 4 GiB (P15)");
@@ -223,8 +223,8 @@ fn put(element: Element<'_>, out: &mut Vec<u8>) {
 fn take(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
     let (&code, mut rest) = bytes.split_first()?;
     let len = if code == LONG {
-        let (len, behind) = rest.split_first_chunk()?;
-        rest = behind;
+        let (len, after) = rest.split_first_chunk()?;
+        rest = after;
         u32::from_le_bytes(*len) as usize
     } else {
         payload_len(code)

@@ -38,10 +38,10 @@ impl Summed {
     /// Sets the value of a key; returns whether the key is new.
     pub(super) fn put(&mut self, word: u64, key: &[u8], value: &[u8]) -> bool {
         let entry = [Element::Text(key), Element::Text(value)];
-        let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, is_there| {
-            let old = sums_at(leaf, at, is_there);
-            leaf.put(at, is_there, Some(word), entry);
-            (isize::from(!is_there), old)
+        let old = self.tree.edit(Place::Key(word, entry[0]), |leaf, at, exists| {
+            let old = sums_at(leaf, at, exists);
+            leaf.put(at, exists, Some(word), entry);
+            (isize::from(!exists), old)
         });
         let new = Sums::of(word, &entry);
         self.sums = self.sums.changed(old.unwrap_or_default(), new);
@@ -68,15 +68,15 @@ impl Summed {
         Some(())
     }
 
-    /// Removes an entry, if it exists, after passing its value to `see`.
+    /// Removes an entry, if it exists, after passing its value to `visitor`.
     pub(super) fn remove<R>(
         &mut self,
         place: Place<'_>,
-        see: impl FnOnce(&[u8]) -> R,
+        visitor: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        let removed = self.tree.edit(place, |leaf, at, is_there| {
-            let Some(old) = sums_at(leaf, at, is_there) else { return (0, None) };
-            let seen = leaf.entries(at).next().map(|(_, [_, value])| see(text(value)));
+        let removed = self.tree.edit(place, |leaf, at, exists| {
+            let Some(old) = sums_at(leaf, at, exists) else { return (0, None) };
+            let seen = leaf.entries(at).next().map(|(_, [_, value])| visitor(text(value)));
             leaf.remove(at);
             (-1, seen.map(|seen| (old, seen)))
         });
@@ -110,8 +110,8 @@ impl Summed {
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
-    pub(super) fn dismantle(&mut self) -> bool {
-        self.tree.dismantle()
+    pub(super) fn free_step(&mut self) -> bool {
+        self.tree.free_step()
     }
 }
 
@@ -123,8 +123,8 @@ pub(super) fn text(element: Element<'_>) -> &[u8] {
     }
 }
 
-fn sums_at(leaf: &Leaf<2>, at: usize, is_there: bool) -> Option<Sums> {
-    let found = leaf.entries(at).next().filter(|_| is_there);
+fn sums_at(leaf: &Leaf<2>, at: usize, exists: bool) -> Option<Sums> {
+    let found = leaf.entries(at).next().filter(|_| exists);
     found.map(|(word, entry)| Sums::of(word, &entry))
 }
 

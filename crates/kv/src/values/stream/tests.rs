@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::words::of_words;
+use crate::hashing::hash_words;
 
 struct Random(u64);
 
 impl Random {
     fn below(&mut self, end: u64) -> u64 {
         self.0 += 1;
-        of_words(self.0, 0, 0) % end
+        hash_words(self.0, 0, 0) % end
     }
 
     fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
@@ -147,7 +147,7 @@ fn a_stream_is_as_its_model() {
             change(&mut stream, &mut model, &mut random, step);
             let mut garbage = stream.take_garbage();
             for large in &mut garbage {
-                while !large.dismantle() {}
+                while !large.free_step() {}
             }
             let (Form::Tree(changed), _) = stream.close() else { unreachable!("always a tree") };
             if step % 500 == 0 {
@@ -164,7 +164,7 @@ fn a_stream_is_as_its_model() {
         assert!(most > 30, "at most {most} entries were pending");
         for (mut tree, model) in kept {
             assert_eq!(model_of(&tree), model);
-            while !tree.dismantle() {}
+            while !tree.free_step() {}
         }
     }
 }

@@ -1,15 +1,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
+use crate::hashing::hash_words;
 use crate::values::rows::Rows;
-use crate::words::of_words;
 
 struct Random(u64);
 
 impl Random {
     fn below(&mut self, end: u64) -> u64 {
         self.0 += 1;
-        of_words(self.0, 0, 0) % end
+        hash_words(self.0, 0, 0) % end
     }
 
     /// Integers, short texts, texts with an allocation of their own, and longer keys.
@@ -57,21 +57,21 @@ fn a_tree_is_as_its_model() {
             let word = word(&field, words);
             let key = Element::new(&field);
             let is_put = random.below(10) < [8, 5, 1][step / 5_000 % 3];
-            let was_there = tree.edit(Place::Key(word, key), |leaf, index, is_there| {
+            let existed = tree.edit(Place::Key(word, key), |leaf, index, exists| {
                 if is_put {
-                    leaf.put(index, is_there, Some(word), [key, Element::new(&value)]);
-                    return (isize::from(!is_there), is_there);
+                    leaf.put(index, exists, Some(word), [key, Element::new(&value)]);
+                    return (isize::from(!exists), exists);
                 }
-                if is_there {
+                if exists {
                     leaf.remove(index);
                 }
-                (-isize::from(is_there), is_there)
+                (-isize::from(exists), exists)
             });
             let is_integer = matches!(key, Element::Integer(_));
             let number = if let Element::Integer(number) = key { number } else { 0 };
             let sorted_as = (word, is_integer, number, field.clone());
             let old = model.remove(&sorted_as);
-            assert_eq!(was_there, old.is_some());
+            assert_eq!(existed, old.is_some());
             if is_put {
                 model.insert(sorted_as, value);
             }
@@ -92,7 +92,7 @@ fn a_tree_is_as_its_model() {
             for (rank, (word, key, _)) in listed.iter().enumerate().step_by(97) {
                 assert_eq!(tree.rank(Place::Key(*word, Element::new(key))), (rank, true));
             }
-            while !tree.dismantle() {}
+            while !tree.free_step() {}
         }
     }
 }

@@ -8,10 +8,10 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
 use flotilla_resp::encode;
 
-use crate::clients::access::following::UserChange;
+use crate::clients::access::replication::UserChange;
 
 use super::local::{Change, error_about, integer, ok};
-use super::{Client, Order, View};
+use super::{Client, NodeAction, View};
 
 /// The most bits in a password from `ACL GENPASS`.
 const PASSWORD_BITS_MAX: i64 = 4_096;
@@ -24,7 +24,7 @@ const NO_FILE: &[u8] =
     to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you \
     have a Redis configuration file set) in order to store users in the Redis configuration.";
 /// The default number of entries for `ACL LOG`.
-const LOGGED: i64 = 10;
+const LOG_COUNT_DEFAULT: i64 = 10;
 
 /// Answers any subcommand except `HELP`.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
@@ -43,15 +43,15 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
         },
         ("cat", []) => strings(&CATEGORIES, out),
         ("cat", [name]) => list_category(name, out),
-        ("genpass", [] | [_]) => generate(words.first().copied(), view, out),
-        ("dryrun", [name, request @ ..]) => try_out(name, request, view, out),
+        ("genpass", [] | [_]) => generate_password(words.first().copied(), view, out),
+        ("dryrun", [name, request @ ..]) => reply_dry_run(name, request, view, out),
         ("setuser", [name, rules @ ..]) => return set_user(name, rules, out),
         ("deluser", names) => return delete_users(names, out),
         ("log", [word]) if word.eq_ignore_ascii_case(b"reset") => {
             ok(out);
-            return Change::of_node(Order::ForgetDenials);
+            return Change::with_action(NodeAction::ResetAclLog);
         }
-        ("log", [] | [_]) => tell_log(words.first().copied(), view, out),
+        ("log", [] | [_]) => reply_log(words.first().copied(), view, out),
         ("load" | "save", []) => encode::error(out, NO_FILE),
         _ => {
             let before = "ERR unknown subcommand or wrong number of arguments for '";
@@ -105,7 +105,7 @@ fn permissions(selector: &SelectorDescription, out: &mut Vec<u8>) {
     }
 }
 
-fn generate(bits: Option<&[u8]>, view: &dyn View, out: &mut Vec<u8>) {
+fn generate_password(bits: Option<&[u8]>, view: &dyn View, out: &mut Vec<u8>) {
     match bits.map_or(Some(PASSWORD_BITS), integer) {
         None => encode::error(out, b"ERR value is not an integer or out of range"),
         Some(bits @ 1..=PASSWORD_BITS_MAX) => {
@@ -116,7 +116,7 @@ fn generate(bits: Option<&[u8]>, view: &dyn View, out: &mut Vec<u8>) {
     }
 }
 
-fn try_out(name: &[u8], request: &[&[u8]], view: &dyn View, out: &mut Vec<u8>) {
+fn reply_dry_run(name: &[u8], request: &[&[u8]], view: &dyn View, out: &mut Vec<u8>) {
     let Some(user) = view.users().find(name) else {
         return encode::error(out, error_about("ERR User '", name, "' not found"));
     };
@@ -158,8 +158,8 @@ fn delete_users(names: &[&[u8]], out: &mut Vec<u8>) -> Change {
 }
 
 /// `ACL LOG [count]`
-fn tell_log(count: Option<&[u8]>, view: &dyn View, out: &mut Vec<u8>) {
-    let Some(count) = count.map_or(Some(LOGGED), integer) else {
+fn reply_log(count: Option<&[u8]>, view: &dyn View, out: &mut Vec<u8>) {
+    let Some(count) = count.map_or(Some(LOG_COUNT_DEFAULT), integer) else {
         return encode::error(out, b"ERR value is not an integer or out of range");
     };
     let log: &AccessLog = view.access_log();

@@ -20,7 +20,7 @@ use flotilla_shard::{META, SLOTS, Slot, slot_of};
 
 use super::local::{error_about, integer, text};
 use super::{Client, View};
-use crate::{Face, NodeStatus, ShardStatus, Status};
+use crate::{NodeStatus, PortKind, ShardStatus, Status};
 
 /// `CLUSTER` and its subcommands, except `HELP`.
 pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) {
@@ -30,7 +30,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
             return encode::integer(out, slot_of(key).0.into());
         }
         "countkeysinslot" => return count_keys_in_slot(client, view, out),
-        "nodes" if client.face() == Face::Plain => {
+        "nodes" if client.port_kind() == PortKind::Plain => {
             return encode::error(out, "ERR This instance has cluster support disabled");
         }
         _ => {}
@@ -82,8 +82,8 @@ impl<'a> Topology<'a> {
         let nodes: BTreeMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
         let known = |node: &u32| nodes.contains_key(node);
         let master = |shard: &ShardStatus| {
-            let stand_in = || shard.voters.iter().chain(&shard.learners).copied().find(known);
-            shard.leader.filter(known).or_else(stand_in)
+            let fallback = || shard.voters.iter().chain(&shard.learners).copied().find(known);
+            shard.leader.filter(known).or_else(fallback)
         };
         let masters: BTreeMap<_, _> = data_shards(status)
             .filter_map(|shard| master(shard).map(|node| (shard.id, node)))

@@ -8,8 +8,8 @@ use flotilla_resp::encode;
 use super::local::{error_about, ok};
 use super::settings::{Changed, Settings};
 use super::{Client, View};
-use crate::clients::access::following::UserChange;
-use crate::{Face, memory_bytes};
+use crate::clients::access::replication::UserChange;
+use crate::{PortKind, memory_bytes};
 
 /// Limits the patterns of `CONFIG GET`: compiling one is slow, and a request can hold a million.
 const PATTERNS_MAX: usize = 1_024;
@@ -17,9 +17,12 @@ const PATTERNS_MAX: usize = 1_024;
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
 pub(super) fn get(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     if client.args().len() > 2 + PATTERNS_MAX {
-        return encode::error(out, format!("ERR more than {PATTERNS_MAX} patterns: split the call"));
+        return encode::error(
+            out,
+            format!("ERR more than {PATTERNS_MAX} patterns: split the call"),
+        );
     }
-    let table = parameters(client.face(), view);
+    let table = parameters(client.port_kind(), view);
     let longest = table.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let mut wanted = vec![false; table.len()];
     for pattern in client.args().iter().skip(2) {
@@ -33,7 +36,7 @@ pub(super) fn get(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     encode::map_header(out, found.len());
     for (name, value) in found {
         // Echo the client's spelling, which clients look for in the reply.
-        let same = |asked: &&[u8]| asked.eq_ignore_ascii_case(name.as_bytes());
+        let same = |requested: &&[u8]| requested.eq_ignore_ascii_case(name.as_bytes());
         encode::bulk(out, client.args().iter().skip(2).find(same).unwrap_or(name.as_bytes()));
         encode::bulk(out, value);
     }
@@ -59,7 +62,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
         encode::error(out, b"ERR wrong number of arguments for 'config|set' command");
         return Reconfigured::default();
     }
-    let table = parameters(client.face(), view);
+    let table = parameters(client.port_kind(), view);
     let mut changes = Reconfigured::default();
     for (place, [name, value]) in pairs.iter().enumerate() {
         let known = table.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
@@ -98,9 +101,10 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
 }
 
 /// Every parameter and its value, by name.
-fn parameters(face: Face, view: &dyn View) -> Vec<(&'static str, String)> {
+fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String)> {
     let options = view.options();
-    let (cluster, databases) = if face == Face::Cluster { ("yes", "1") } else { ("no", "16") };
+    let (cluster, databases) =
+        if port_kind == PortKind::Cluster { ("yes", "1") } else { ("no", "16") };
     // The node keeps only a hash of the password.
     let needs_none = view.users().default_user().needs_no_password();
     let password = if needs_none { "" } else { "(redacted)" };
@@ -121,11 +125,11 @@ fn parameters(face: Face, view: &dyn View) -> Vec<(&'static str, String)> {
         ("cluster-node-timeout", options.election_timeout_ms),
         ("election-timeout-ms", options.election_timeout_ms),
         ("heartbeat-ms", options.heartbeat_ms),
-        ("hold-ms", options.hold_ms),
+        ("hold-ms", options.request_timeout_ms),
         ("max-client-pipeline", options.max_client_pipeline as u64),
         ("max-request-bytes", options.max_request_bytes as u64),
-        ("max-unsettled-bytes", options.max_unsettled_bytes as u64),
-        ("max-unsettled-commands", options.max_unsettled_commands as u64),
+        ("max-unsettled-bytes", options.max_pending_bytes as u64),
+        ("max-unsettled-commands", options.max_pending_commands as u64),
         ("maxmemory", view.status().max_memory),
         ("max-value-bytes", options.max_value_bytes as u64),
         ("proto-max-bulk-len", options.max_value_bytes as u64),

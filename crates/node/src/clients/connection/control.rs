@@ -5,7 +5,7 @@ use flotilla_resp::encode;
 
 use super::local::{Change, error_about, integer, ok};
 use super::session_commands::{Kind, kind_named};
-use super::{Client, Order, View};
+use super::{Client, NodeAction, View};
 use crate::event::ConnId;
 
 /// Writes the reply and returns the action for the node.
@@ -17,12 +17,12 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
             Ok((millis, writes_only)) => {
                 ok(out);
                 let until = view.now().time + millis.saturating_mul(1_000);
-                return Change::of_node(Order::Pause { until, writes_only });
+                return Change::with_action(NodeAction::Pause { until, writes_only });
             }
         },
         _ => {
             ok(out);
-            return Change::of_node(Order::EndPause);
+            return Change::with_action(NodeAction::EndPause);
         }
     }
     Change::default()
@@ -48,7 +48,7 @@ fn pause(client: &Client) -> Result<(u64, bool), &'static str> {
 
 /// The filter of `CLIENT KILL`. A client must match every field.
 #[derive(Debug, Default)]
-struct Wanted<'a> {
+struct KillFilter<'a> {
     id: Option<u64>,
     remote: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
@@ -60,7 +60,7 @@ struct Wanted<'a> {
     includes_me: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> KillFilter<'a> {
     /// `CLIENT KILL option value [option value …]`
     fn of(words: &[&'a [u8]], users: &Users) -> Result<Self, Vec<u8>> {
         let (pairs, rest) = words.as_chunks::<2>();
@@ -111,8 +111,10 @@ impl<'a> Wanted<'a> {
 fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let wanted = match words.as_slice() {
-        [address] => Wanted { remote: Some(address), includes_me: true, ..Wanted::default() },
-        options => match Wanted::of(options, view.users()) {
+        [address] => {
+            KillFilter { remote: Some(address), includes_me: true, ..KillFilter::default() }
+        }
+        options => match KillFilter::of(options, view.users()) {
             Ok(wanted) => wanted,
             Err(error) => {
                 encode::error(out, error);
@@ -133,5 +135,5 @@ fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
         (1, _) => ok(out),
         _ => encode::integer(out, count as i64),
     }
-    Change { closes, ..Change::of_node(Order::Close(others)) }
+    Change { closes, ..Change::with_action(NodeAction::Close(others)) }
 }

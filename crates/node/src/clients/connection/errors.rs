@@ -7,7 +7,7 @@ const CODE_MAX: usize = 32;
 
 /// The counter that an error increments.
 #[derive(Clone, Debug)]
-pub(crate) enum Counted {
+pub(crate) enum ErrorCounter {
     /// The command was rejected before it started: wrong arity, permissions or feature level.
     Rejected(&'static Spec),
     /// The command started and failed.
@@ -18,7 +18,7 @@ pub(crate) enum Counted {
 
 /// A client's error counts.
 #[derive(Debug, Default)]
-pub(crate) struct Errors(Vec<(Counted, u64)>);
+pub(crate) struct Errors(Vec<(ErrorCounter, u64)>);
 
 impl Errors {
     /// Whether any error was counted.
@@ -30,15 +30,17 @@ impl Errors {
     /// Counts a command that was rejected before it started.
     #[cold]
     pub(super) fn add_rejected(&mut self, spec: &'static Spec) {
-        let is_same = |it: &Counted| matches!(it, Counted::Rejected(it) if std::ptr::eq(*it, spec));
-        self.add(is_same, || Counted::Rejected(spec));
+        let is_same =
+            |it: &ErrorCounter| matches!(it, ErrorCounter::Rejected(it) if std::ptr::eq(*it, spec));
+        self.add(is_same, || ErrorCounter::Rejected(spec));
     }
 
     /// Counts a command that failed.
     #[cold]
     pub(super) fn add_failed(&mut self, spec: &'static Spec) {
-        let is_same = |it: &Counted| matches!(it, Counted::Failed(it) if std::ptr::eq(*it, spec));
-        self.add(is_same, || Counted::Failed(spec));
+        let is_same =
+            |it: &ErrorCounter| matches!(it, ErrorCounter::Failed(it) if std::ptr::eq(*it, spec));
+        self.add(is_same, || ErrorCounter::Failed(spec));
     }
 
     /// Counts an error reply by its code.
@@ -47,11 +49,11 @@ impl Errors {
         let start = &reply[1..reply.len().min(CODE_MAX)];
         let end = start.iter().position(|byte| *byte == b' ');
         let code = end.map_or(&b"ERR"[..], |end| &start[..end]);
-        let is_same = |it: &Counted| matches!(it, Counted::Code(it) if it == code);
-        self.add(is_same, || Counted::Code(code.to_vec()));
+        let is_same = |it: &ErrorCounter| matches!(it, ErrorCounter::Code(it) if it == code);
+        self.add(is_same, || ErrorCounter::Code(code.to_vec()));
     }
 
-    fn add(&mut self, is_same: impl Fn(&Counted) -> bool, new: impl FnOnce() -> Counted) {
+    fn add(&mut self, is_same: impl Fn(&ErrorCounter) -> bool, new: impl FnOnce() -> ErrorCounter) {
         match self.0.iter_mut().find(|(it, _)| is_same(it)) {
             Some((_, count)) => *count += 1,
             None => self.0.push((new(), 1)),
@@ -60,8 +62,8 @@ impl Errors {
 }
 
 impl IntoIterator for Errors {
-    type Item = (Counted, u64);
-    type IntoIter = std::vec::IntoIter<(Counted, u64)>;
+    type Item = (ErrorCounter, u64);
+    type IntoIter = std::vec::IntoIter<(ErrorCounter, u64)>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()

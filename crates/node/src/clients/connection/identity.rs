@@ -7,13 +7,13 @@ use flotilla_kv::Args;
 use flotilla_kv::command::Spec;
 use flotilla_resp::Limits;
 
-use super::{Client, Held};
+use super::{Client, PendingSession};
 
 /// The error for a command that requires authentication.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 
 /// The most arguments per request, and bytes per argument, for an unauthenticated client.
-const STRANGERS_LIMITS: (usize, usize) = (10, 16 << 10);
+const UNAUTHENTICATED_LIMITS: (usize, usize) = (10, 16 << 10);
 
 /// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
@@ -40,7 +40,7 @@ pub(super) struct Refusal {
 
 impl Identity {
     /// The identity of a client that has not authenticated.
-    pub(super) fn unnamed(users: &Users) -> Self {
+    pub(super) fn anonymous(users: &Users) -> Self {
         let user = users.default_user();
         Self::new(Arc::clone(user), user.is_on() && user.needs_no_password())
     }
@@ -52,7 +52,7 @@ impl Identity {
 
     fn new(user: Arc<User>, has_logged_in: bool) -> Self {
         let mut identity = Self { user, has_logged_in, may_everything: false };
-        identity.may_everything = identity.is_known() && identity.user.may_everything();
+        identity.may_everything = identity.is_authenticated() && identity.user.may_everything();
         identity
     }
 
@@ -61,7 +61,7 @@ impl Identity {
     }
 
     /// Whether the client may send more than authentication commands.
-    pub(super) fn is_known(&self) -> bool {
+    pub(super) fn is_authenticated(&self) -> bool {
         self.has_logged_in || (self.user.is_on() && self.user.needs_no_password())
     }
 
@@ -78,7 +78,7 @@ impl Identity {
 
     /// The reason why the client may not execute a request, if any.
     pub(super) fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Refusal> {
-        if !self.is_known() && !spec.has_flag("no_auth") {
+        if !self.is_authenticated() && !spec.has_flag("no_auth") {
             return Some(Refusal { text: NOT_LOGGED_IN.to_owned(), denied: None });
         }
         match self.user.check(spec, args) {
@@ -97,8 +97,8 @@ impl Identity {
 impl Client {
     /// Whether the client is this user, now or after its transaction in flight.
     pub(crate) fn is_user(&self, name: &[u8]) -> bool {
-        let after = match self.held.as_deref() {
-            Some(Held::Waits(_, after)) => Some(after),
+        let after = match self.pending_session.as_deref() {
+            Some(PendingSession::Waiting(_, after)) => Some(after),
             _ => None,
         };
         let mut sessions = std::iter::once(&self.session).chain(after);
@@ -106,17 +106,17 @@ impl Client {
     }
 
     /// Revokes the client's authentication, if any.
-    pub(crate) fn forget_login(&mut self, users: &Users) {
+    pub(crate) fn revoke_login(&mut self, users: &Users) {
         if self.session.identity.has_logged_in {
-            self.session.identity = Identity::unnamed(users);
+            self.session.identity = Identity::anonymous(users);
             self.limit_requests();
         }
     }
 
     /// Applies a user's new rules to the client's sessions of that user.
     pub(crate) fn set_rules(&mut self, user: &Arc<User>) {
-        let after = match self.held.as_deref_mut() {
-            Some(Held::Waits(_, after)) => Some(after),
+        let after = match self.pending_session.as_deref_mut() {
+            Some(PendingSession::Waiting(_, after)) => Some(after),
             _ => None,
         };
         for session in std::iter::once(&mut self.session).chain(after) {
@@ -129,10 +129,10 @@ impl Client {
 
     /// Sets the decoder's limits, which are lower for an unauthenticated client.
     pub(super) fn limit_requests(&mut self) {
-        let limits = if self.session.identity.is_known() {
+        let limits = if self.session.identity.is_authenticated() {
             self.limits
         } else {
-            let (max_elements, max_bulk) = STRANGERS_LIMITS;
+            let (max_elements, max_bulk) = UNAUTHENTICATED_LIMITS;
             Limits { max_elements, max_bulk, ..self.limits }
         };
         self.decoder.set_limits(limits);

@@ -9,10 +9,10 @@ use std::fmt::Write;
 use super::cluster::Topology;
 use super::session_commands::REDIS_VERSION;
 use super::{Client, View, local};
-use crate::{CommandCount, Face, ReplicaStatus, Status};
+use crate::{CommandCount, PortKind, ReplicaStatus, Status};
 
 /// A section's argument name, heading and writer function.
-type Section = (&'static str, &'static str, fn(&Facts<'_>, &mut Lines));
+type Section = (&'static str, &'static str, fn(&Inputs<'_>, &mut Lines));
 
 const SECTIONS: [Section; 14] = [
     ("server", "Server", server),
@@ -36,8 +36,8 @@ const COMMANDSTATS: &str = "commandstats";
 const LATENCYSTATS: &str = "latencystats";
 
 /// The inputs of the sections.
-struct Facts<'a> {
-    face: Face,
+struct Inputs<'a> {
+    port_kind: PortKind,
     /// The address that the client connected to, `ip:port`.
     dialled: &'a str,
     view: &'a dyn View,
@@ -67,40 +67,42 @@ impl Lines {
 
 /// `INFO [section …]`.
 pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
-    let asked: Vec<Vec<u8>> =
+    let requested: Vec<Vec<u8>> =
         client.args().iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let has = |names: &[&str]| {
-        asked.iter().any(|asked| names.iter().any(|name| asked == name.as_bytes()))
+        requested.iter().any(|requested| names.iter().any(|name| requested == name.as_bytes()))
     };
-    let (wants_all, wants_most) = (has(&["all", "everything"]), has(&["default"]));
-    let wants_most = wants_most || asked.is_empty();
-    let is_asked = |name: &str| {
-        wants_all || (wants_most && ![COMMANDSTATS, LATENCYSTATS].contains(&name)) || has(&[name])
+    let (wants_all, wants_default) = (has(&["all", "everything"]), has(&["default"]));
+    let wants_default = wants_default || requested.is_empty();
+    let is_requested = |name: &str| {
+        wants_all
+            || (wants_default && ![COMMANDSTATS, LATENCYSTATS].contains(&name))
+            || has(&[name])
     };
-    if !SECTIONS.iter().any(|(name, ..)| is_asked(name)) {
+    if !SECTIONS.iter().any(|(name, ..)| is_requested(name)) {
         return local::text(out, "");
     }
     let status = view.status();
     let dialled = client.connected.local.as_str();
-    let facts = Facts { face: client.face(), dialled, view, status: &status };
+    let inputs = Inputs { port_kind: client.port_kind(), dialled, view, status: &status };
     let mut lines = Lines::default();
     for (name, heading, section) in SECTIONS {
-        if is_asked(name) {
+        if is_requested(name) {
             if !lines.0.is_empty() {
                 lines.0.push_str("\r\n");
             }
             write!(lines.0, "# {heading}\r\n").expect("writing to a String cannot fail");
-            section(&facts, &mut lines);
+            section(&inputs, &mut lines);
         }
     }
     local::text(out, &lines.0);
 }
 
-fn server(facts: &Facts<'_>, lines: &mut Lines) {
-    let status = facts.status;
+fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let status = inputs.status;
     lines.field("redis_version", REDIS_VERSION);
     lines.field("flotilla_version", env!("CARGO_PKG_VERSION"));
-    let mode = if facts.face == Face::Cluster { "cluster" } else { "standalone" };
+    let mode = if inputs.port_kind == PortKind::Cluster { "cluster" } else { "standalone" };
     lines.field("redis_mode", mode);
     if status.process != 0 {
         lines.field("process_id", status.process);
@@ -111,51 +113,52 @@ fn server(facts: &Facts<'_>, lines: &mut Lines) {
         lines.field("node_name", &node.name);
         // Changes with each start, as monitoring tools expect.
         lines.field("run_id", format_args!("{:.32}{:08x}", node.name, status.incarnation));
-        let port = if facts.face == Face::Cluster { node.cluster_port } else { node.port };
+        let port =
+            if inputs.port_kind == PortKind::Cluster { node.cluster_port } else { node.port };
         lines.field("tcp_port", port);
     }
-    lines.field("server_time_usec", facts.view.now().wall_ms * 1_000);
+    lines.field("server_time_usec", inputs.view.now().wall_ms * 1_000);
     lines.field("wall_clock_shift_ms", status.wall_clock_shift_ms);
     lines.field("shard_clock_ahead_ms", status.shard_clock_ahead_ms);
     lines.field("uptime_in_seconds", status.uptime_ms / 1_000);
     lines.field("uptime_in_days", status.uptime_ms / 86_400_000);
 }
 
-fn clients(facts: &Facts<'_>, lines: &mut Lines) {
-    lines.field("connected_clients", facts.status.clients);
-    lines.field("blocked_clients", facts.view.waiting_clients().len());
+fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
+    lines.field("connected_clients", inputs.status.clients);
+    lines.field("blocked_clients", inputs.view.blocked_clients().len());
     lines.field("tracking_clients", 0);
-    let (mut listeners, mut watching, mut watched) = (0, 0, 0);
-    facts.view.each_client(&mut |client| {
-        listeners += u64::from(client.is_listening);
+    let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
+    inputs.view.each_client(&mut |client| {
+        subscribers += u64::from(client.is_subscribed);
         watching += u64::from(client.watched_keys > 0);
         watched += client.watched_keys;
     });
-    lines.field("pubsub_clients", listeners);
+    lines.field("pubsub_clients", subscribers);
     lines.field("watching_clients", watching);
     lines.field("total_watched_keys", watched);
 }
 
-fn memory(facts: &Facts<'_>, lines: &mut Lines) {
-    let bytes: u64 = facts.status.data_replicas().map(|replica| replica.bytes).sum();
-    let used = facts.status.used_memory.max(bytes);
+fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let bytes: u64 = inputs.status.data_replicas().map(|replica| replica.bytes).sum();
+    let used = inputs.status.used_memory.max(bytes);
     lines.size("used_memory", used);
-    if let resident @ 1.. = facts.view.process().resident_bytes {
+    if let resident @ 1.. = inputs.view.process().resident_bytes {
         lines.size("used_memory_rss", resident);
         let ratio = resident as f64 / used.max(1) as f64;
         lines.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     }
-    lines.size("used_memory_peak", facts.status.used_memory_peak.max(used));
+    lines.size("used_memory_peak", inputs.status.used_memory_peak.max(used));
     lines.field("used_memory_dataset", bytes);
-    lines.size("maxmemory", facts.status.max_memory);
+    lines.size("maxmemory", inputs.status.max_memory);
     lines.field("maxmemory_policy", "noeviction");
 }
 
-fn persistence(facts: &Facts<'_>, lines: &mut Lines) {
-    let loaded = facts.status.loaded_percent;
+fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let loaded = inputs.status.loaded_percent;
     // Clients wait while `loading` is 1, but a follower that catches up can serve them through the
     // leaders.
-    lines.field("loading", u8::from(loaded.is_some() && !facts.status.serves));
+    lines.field("loading", u8::from(loaded.is_some() && !inputs.status.serves));
     if let Some(percent) = loaded {
         lines.field("loading_loaded_perc", percent);
     }
@@ -165,45 +168,45 @@ fn persistence(facts: &Facts<'_>, lines: &mut Lines) {
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
     // Redis's field for a log that cannot be written; clients and monitoring tools know it.
-    lines.field("aof_last_write_status", if facts.status.disk_full { "err" } else { "ok" });
-    lines.field("disk_full", if facts.status.disk_full { "yes" } else { "no" });
-    lines.field("durable", facts.view.durability().name());
+    lines.field("aof_last_write_status", if inputs.status.disk_full { "err" } else { "ok" });
+    lines.field("disk_full", if inputs.status.disk_full { "yes" } else { "no" });
+    lines.field("durable", inputs.view.durability().name());
 }
 
-fn stats(facts: &Facts<'_>, lines: &mut Lines) {
-    lines.field("total_connections_received", facts.status.connections);
-    lines.field("total_commands_processed", facts.status.commands);
-    let (total, rate) = facts.view.traffic();
+fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
+    lines.field("total_connections_received", inputs.status.connections);
+    lines.field("total_commands_processed", inputs.status.commands);
+    let (total, rate) = inputs.view.traffic();
     lines.field("instantaneous_ops_per_sec", rate.commands);
     lines.field("total_net_input_bytes", total.input_bytes);
     lines.field("total_net_output_bytes", total.output_bytes);
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("instantaneous_input_kbps", kilobytes(rate.input_bytes));
     lines.field("instantaneous_output_kbps", kilobytes(rate.output_bytes));
-    lines.field("total_error_replies", facts.status.errors);
-    let (lookups, found) = facts
+    lines.field("total_error_replies", inputs.status.errors);
+    let (lookups, found) = inputs
         .status
         .data_replicas()
         .fold((0, 0), |sum, replica| (sum.0 + replica.lookups, sum.1 + replica.found));
     lines.field("keyspace_hits", found);
     lines.field("keyspace_misses", lookups - found);
-    let expired: u64 = facts.status.data_replicas().map(|replica| replica.expired).sum();
+    let expired: u64 = inputs.status.data_replicas().map(|replica| replica.expired).sum();
     lines.field("expired_keys", expired);
     // The node rejects writes instead of evicting keys, and never forks.
     lines.field("evicted_keys", 0);
     lines.field("latest_fork_usec", 0);
     lines.field("total_forks", 0);
-    let [channels, patterns, shard_channels] = facts.view.channels();
+    let [channels, patterns, shard_channels] = inputs.view.channels();
     lines.field("pubsub_channels", channels);
     lines.field("pubsub_patterns", patterns);
     lines.field("pubsubshard_channels", shard_channels);
-    lines.field("longest_turn_usec", facts.status.longest_turn_micros);
-    lines.field("longest_turn_lately_usec", facts.status.longest_turn_lately_micros);
+    lines.field("longest_turn_usec", inputs.status.longest_turn_micros);
+    lines.field("longest_turn_lately_usec", inputs.status.longest_turn_lately_micros);
 }
 
 /// The CPU time of the process, in seconds. Nodes in one process report the same values.
-fn cpu(facts: &Facts<'_>, lines: &mut Lines) {
-    let process = facts.view.process();
+fn cpu(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let process = inputs.view.process();
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     lines.field("used_cpu_sys", seconds(process.system_micros));
     lines.field("used_cpu_user", seconds(process.user_micros));
@@ -212,8 +215,8 @@ fn cpu(facts: &Facts<'_>, lines: &mut Lines) {
 }
 
 /// One line for each command received.
-fn commandstats(facts: &Facts<'_>, lines: &mut Lines) {
-    for count in facts.view.commands() {
+fn commandstats(inputs: &Inputs<'_>, lines: &mut Lines) {
+    for count in inputs.view.commands() {
         let CommandCount { spec, calls, micros, rejected, failed, .. } = count;
         let each = micros as f64 / calls.max(1) as f64;
         let counted = format_args!(
@@ -225,26 +228,27 @@ fn commandstats(facts: &Facts<'_>, lines: &mut Lines) {
 }
 
 /// One line for each error code.
-fn errorstats(facts: &Facts<'_>, lines: &mut Lines) {
-    for (code, count) in facts.view.error_codes() {
+fn errorstats(inputs: &Inputs<'_>, lines: &mut Lines) {
+    for (code, count) in inputs.view.error_codes() {
         let code = String::from_utf8_lossy(&code).into_owned();
         lines.field(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
 /// One line of latency percentiles for each answered command.
-fn latencystats(facts: &Facts<'_>, lines: &mut Lines) {
-    for (spec, times) in facts.view.timing().by_name() {
-        let [half, most, nearly_all] = [500, 990, 999].map(|part| times.percentile(part));
-        let percentiles = format_args!("p50={half}.000,p99={most}.000,p99.9={nearly_all}.000");
+fn latencystats(inputs: &Inputs<'_>, lines: &mut Lines) {
+    for (spec, times) in inputs.view.timing().by_name() {
+        let [p50, p99, p999] = [500, 990, 999].map(|part| times.percentile(part));
+        let percentiles = format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
         lines.field(&format!("latency_percentiles_usec_{}", spec.name), percentiles);
     }
 }
 
-fn replication(facts: &Facts<'_>, lines: &mut Lines) {
-    let applied: u64 = facts.status.data_replicas().map(|replica| replica.applied).sum();
-    let topology = Topology::new(facts.status, facts.dialled);
-    let master = topology.master_of(facts.status.me).filter(|_| facts.face == Face::Cluster);
+fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let applied: u64 = inputs.status.data_replicas().map(|replica| replica.applied).sum();
+    let topology = Topology::new(inputs.status, inputs.dialled);
+    let master =
+        topology.master_of(inputs.status.me).filter(|_| inputs.port_kind == PortKind::Cluster);
     lines.field("role", if master.is_some() { "slave" } else { "master" });
     if let Some(master) = master {
         lines.field("master_host", topology.ip(master));
@@ -253,18 +257,18 @@ fn replication(facts: &Facts<'_>, lines: &mut Lines) {
     }
     lines.field("connected_slaves", 0);
     lines.field("master_failover_state", "no-failover");
-    lines.field("master_replid", format_args!("{:0<40.40}", facts.status.cluster));
+    lines.field("master_replid", format_args!("{:0<40.40}", inputs.status.cluster));
     lines.field("master_repl_offset", applied);
 }
 
-fn cluster(facts: &Facts<'_>, lines: &mut Lines) {
-    lines.field("cluster_enabled", u8::from(facts.face == Face::Cluster));
+fn cluster(inputs: &Inputs<'_>, lines: &mut Lines) {
+    lines.field("cluster_enabled", u8::from(inputs.port_kind == PortKind::Cluster));
 }
 
-fn keyspace(facts: &Facts<'_>, lines: &mut Lines) {
+fn keyspace(inputs: &Inputs<'_>, lines: &mut Lines) {
     let is_counted =
-        |replica: &ReplicaStatus| facts.face == Face::Plain || replica.role == "leader";
-    let databases = facts.status.databases(is_counted);
+        |replica: &ReplicaStatus| inputs.port_kind == PortKind::Plain || replica.role == "leader";
+    let databases = inputs.status.databases(is_counted);
     for (database, (keys, expires)) in databases {
         // Monitoring tools expect all three fields. Redis also reports 0 for an unknown average.
         let line = format_args!("keys={keys},expires={expires},avg_ttl=0");
@@ -273,8 +277,8 @@ fn keyspace(facts: &Facts<'_>, lines: &mut Lines) {
 }
 
 /// The node, then a line per shard: the replica on this node, or `role=none`.
-fn raft(facts: &Facts<'_>, lines: &mut Lines) {
-    let status = facts.status;
+fn raft(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let status = inputs.status;
     lines.field("cluster_id", &status.cluster);
     lines.field("map_epoch", status.epoch);
     lines.field("node", status.me);

@@ -7,7 +7,7 @@ use flotilla_kv::command::{self, Spec};
 use flotilla_resp::encode;
 
 use super::local::{Change, error_about, text};
-use super::{Client, Order, View};
+use super::{Client, NodeAction, View};
 use crate::clients::timing::{Histogram, Sample, Series, Timing};
 
 /// The number of samples per line of a graph.
@@ -50,14 +50,15 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
         "doctor" => text(out, &diagnosis(view)),
         "histogram" => histograms(client, timing, out),
         _ => {
-            let is_meant = |event: &str| {
+            let is_selected = |event: &str| {
                 let mut events = client.args().iter().skip(2);
-                client.args().len() == 2 || events.any(|asked| asked == event.as_bytes())
+                client.args().len() == 2 || events.any(|requested| requested == event.as_bytes())
             };
-            let forgotten = timing.spikes.all().map(|(event, _)| event).filter(|it| is_meant(it));
-            let forgotten: Vec<&'static str> = forgotten.collect();
-            encode::integer(out, forgotten.len() as i64);
-            return Change::of_node(Order::ForgetSpikes(forgotten));
+            let reset_events =
+                timing.spikes.all().map(|(event, _)| event).filter(|it| is_selected(it));
+            let reset_events: Vec<&'static str> = reset_events.collect();
+            encode::integer(out, reset_events.len() as i64);
+            return Change::with_action(NodeAction::ResetSpikes(reset_events));
         }
     }
     Change::default()
@@ -123,14 +124,14 @@ fn ago(seconds: u64) -> String {
 /// The report of `LATENCY DOCTOR`: a summary of the samples, with advice.
 fn diagnosis(view: &dyn View) -> String {
     let spikes = &view.timing().spikes;
-    if spikes.least_millis() == 0 {
+    if spikes.threshold_millis() == 0 {
         return "Latency monitoring is disabled on this node. Use 'CONFIG SET \
                 latency-monitor-threshold <milliseconds>' to record latency spikes of at least \
                 that length.\n"
             .to_owned();
     }
     if spikes.all().len() == 0 {
-        let least = spikes.least_millis();
+        let least = spikes.threshold_millis();
         return format!("No latency spike of {least} ms or more was recorded on this node.\n");
     }
     let mut lines = String::from("Latency spikes on this node, by event:\n\n");
@@ -157,15 +158,15 @@ fn diagnosis(view: &dyn View) -> String {
 /// `LATENCY HISTOGRAM [command …]`: the named commands, or all that were called. A container
 /// command stands for its subcommands.
 fn histograms(client: &Client, timing: &Timing, out: &mut Vec<u8>) {
-    let mut asked = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     for name in client.args().iter().skip(2) {
         let Some(spec) = command::by_full_name(name) else { continue };
-        asked.insert(spec.name);
-        asked.extend(spec.subcommands.iter().map(|sub| sub.name));
+        requested.insert(spec.name);
+        requested.extend(spec.subcommands.iter().map(|sub| sub.name));
     }
-    let is_asked = |spec: &Spec| client.args().len() == 2 || asked.contains(spec.name);
+    let is_requested = |spec: &Spec| client.args().len() == 2 || requested.contains(spec.name);
     let all = timing.by_name();
-    let all: Vec<_> = all.into_iter().filter(|(spec, _)| is_asked(spec)).collect();
+    let all: Vec<_> = all.into_iter().filter(|(spec, _)| is_requested(spec)).collect();
     encode::map_header(out, all.len());
     for (spec, histogram) in all {
         encode::bulk(out, spec.name);
@@ -174,7 +175,7 @@ fn histograms(client: &Client, timing: &Timing, out: &mut Vec<u8>) {
 }
 
 fn distribution(histogram: &Histogram, out: &mut Vec<u8>) {
-    let below = histogram.below_powers();
+    let below = histogram.cumulative_counts();
     encode::map_header(out, 2);
     encode::bulk(out, "calls");
     encode::integer(out, histogram.total() as i64);

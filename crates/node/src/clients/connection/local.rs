@@ -4,15 +4,15 @@
 //! in RESP3 and converted to the connection's protocol like all others. Sources: the Redis 7 manual
 //! and the replies of Redis 7 itself.
 
-use flotilla_kv::command::{self, Spec, shown};
+use flotilla_kv::command::{self, Spec, until_nul};
 use flotilla_resp::encode;
 
 use crate::ConnId;
-use crate::clients::access::following::UserChange;
+use crate::clients::access::replication::UserChange;
 
 use super::config::Reconfigured;
 use super::{
-    Client, Order, Session, View, acl, cluster, config, control, debug, info, latency, memory,
+    Client, NodeAction, Session, View, acl, cluster, config, control, debug, info, latency, memory,
     session_commands, slow_log, tracking, wait,
 };
 
@@ -34,13 +34,13 @@ pub struct Change {
     /// The id of a client to unblock, and whether that client gets an error.
     pub(crate) unblocks: Option<(u64, bool)>,
     /// Whether an operator has requested the next feature level.
-    pub(crate) wishes_next_level: bool,
+    pub(crate) requests_next_level: bool,
     /// The user name and the command of a failed authentication.
     pub(super) wrong_password: Option<(Vec<u8>, Vec<u8>)>,
     /// The node settings that `CONFIG SET` changes.
     pub(crate) reconfigured: Reconfigured,
     /// A further action for the node.
-    pub(crate) order: Option<Order>,
+    pub(crate) action: Option<NodeAction>,
     /// A change of users. The reply comes when that change completes.
     pub(crate) users: Option<UserChange>,
 }
@@ -55,16 +55,16 @@ impl Change {
         ends_transaction: true,
         ends_watch: true,
         unblocks: None,
-        wishes_next_level: false,
+        requests_next_level: false,
         wrong_password: None,
         reconfigured: Reconfigured { max_memory: None, settings: Vec::new(), default_user: None },
-        order: None,
+        action: None,
         users: None,
     };
 
     /// An action for the node, with no change to the connection.
-    pub(super) fn of_node(order: Order) -> Self {
-        Self { order: Some(order), ..Self::default() }
+    pub(super) fn with_action(action: NodeAction) -> Self {
+        Self { action: Some(action), ..Self::default() }
     }
 }
 
@@ -78,7 +78,7 @@ const PREVIOUS_ERRORS: &[u8] = b"EXECABORT Transaction discarded because of prev
 
 /// Answers the node-local command that [`Client::next`] just returned: appends exactly one RESP3
 /// reply to `out`. Nothing changes until the reply and the returned change go to
-/// [`Client::conclude`], so the view may borrow all clients, including this one.
+/// [`Client::complete_local`], so the view may borrow all clients, including this one.
 pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match spec.name {
         "ping" => session_commands::ping(client, out),
@@ -123,13 +123,13 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
         "lolwut" => debug::lolwut(client, out),
         "monitor" => {
             ok(out);
-            return Change::of_node(Order::Monitor(ConnId(client.id())));
+            return Change::with_action(NodeAction::Monitor(ConnId(client.id())));
         }
         "info" => info::reply(client, view, out),
         "flotilla|status" => status_json(client, view, out),
         "flotilla|upgrade" => {
             encode::bulk(out, view.level_waits_for());
-            return Change { wishes_next_level: true, ..Change::default() };
+            return Change { requests_next_level: true, ..Change::default() };
         }
         // The node handles changes of the cluster itself, since it runs the planner.
         "flotilla|change" => encode::error(out, b"ERR this connection cannot change the cluster"),
@@ -159,7 +159,7 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
             }
             Some(("config", "resetstat")) => {
                 ok(out);
-                return Change::of_node(Order::ForgetCounts);
+                return Change::with_action(NodeAction::ResetStats);
             }
             Some(("memory", verb)) => return memory::reply(verb, view, out),
             Some(("debug", verb)) => debug::reply(client, verb, out),
@@ -212,7 +212,7 @@ pub(super) fn integer(text: &[u8]) -> Option<i64> {
 
 /// Builds an error text that quotes a client's argument between `before` and `after`.
 pub(super) fn error_about(before: &str, word: &[u8], after: &str) -> Vec<u8> {
-    [before.as_bytes(), shown(word), after.as_bytes()].concat()
+    [before.as_bytes(), until_nul(word), after.as_bytes()].concat()
 }
 
 /// Writes text as RESP3's verbatim string, RESP2's bulk string.

@@ -6,7 +6,7 @@ use flotilla_resp::encode;
 use flotilla_shard::META;
 
 use super::local::{Change, ok, text};
-use super::{Client, Order, View};
+use super::{Client, NodeAction, View};
 
 /// Answers a `MEMORY` subcommand. `PURGE` returns an action for the node.
 pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
@@ -16,7 +16,7 @@ pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
         "malloc-stats" => text(out, "Stats not supported for the current allocator"),
         _ => {
             ok(out);
-            return Change::of_node(Order::GiveMemoryBack);
+            return Change::with_action(NodeAction::PurgeMemory);
         }
     }
     Change::default()

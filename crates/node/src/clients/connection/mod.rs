@@ -1,21 +1,21 @@
 //! The protocol state of one client connection: decodes commands and encodes replies.
 //!
-//! A [`Client`] is one connection of either [`Face`]. The node feeds in received bytes and polls
+//! A [`Client`] is one connection of either [`PortKind`]. The node feeds in received bytes and polls
 //! for the next command. The connection itself rejects protocol errors, unknown commands, wrong
 //! arity and exceeded limits. [`answer_local`] answers every command whose
-//! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::conclude`] applies the result.
+//! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::complete_local`] applies the result.
 //! All other commands are deferred: the node reserves a place in the reply queue and fills it when
 //! the shards have answered.
 //!
 //! ```
 //! use flotilla_access::Users;
 //! use flotilla_node::client::{Client, Connected, Next};
-//! use flotilla_node::{Face, Now, Options};
+//! use flotilla_node::{PortKind, Now, Options};
 //! use flotilla_raft::Time;
 //!
 //! let now = Now { time: Time(0), wall_ms: 0 };
 //! let addresses = ("10.0.0.9:40000".to_owned(), "10.0.0.1:7001".to_owned());
-//! let connected = Connected { id: 1, face: Face::Plain, remote: addresses.0, local: addresses.1 };
+//! let connected = Connected { id: 1, port_kind: PortKind::Plain, remote: addresses.0, local: addresses.1 };
 //! let options = Options::default();
 //! let mut client = Client::new(connected, &options, &Users::default(), now);
 //!
@@ -71,22 +71,22 @@ use flotilla_raft::Time;
 use flotilla_resp::{Limits, RequestDecoder, encode};
 use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
-use crate::{Face, Now, Options};
+use crate::{Now, Options, PortKind};
 
 pub use crate::Connected;
-use crate::clients::orders::Order;
+use crate::clients::node_actions::NodeAction;
 pub use crate::clients::timing::Timing;
-use crate::clients::timing::{Asked, line_of, shortened};
+use crate::clients::timing::{TimedCommand, line_of, shortened};
 pub(crate) use config::Reconfigured;
 pub use local::{Change, answer as answer_local};
 pub use settings::Settings;
 pub use view::View;
 
-pub(crate) use errors::Counted;
+pub(crate) use errors::ErrorCounter;
 pub(crate) use errors::Errors;
 use identity::Identity;
 pub(crate) use identity::reason_of;
-use replies::{Form, Replies};
+use replies::{Encoding, Replies};
 use session_commands::Kind;
 pub(crate) use transaction::Queued;
 use transaction::Transaction;
@@ -100,7 +100,7 @@ pub const REPLY_BYTES_MAX: usize = 1 << 20;
 const EXPECTED_BYTES_MAX: usize = 1 << 20;
 
 /// The expected size of a connection's first reply, bytes.
-const EXPECTED_AT_FIRST_BYTES: usize = 64 << 10;
+const EXPECTED_INITIAL_BYTES: usize = 64 << 10;
 
 /// The least expected reply size, bytes. Long replies may follow many short ones, and all commands
 /// in flight by then are executed.
@@ -122,7 +122,7 @@ pub const INLINE_BYTES_MAX: usize = 64 << 10;
 const QUEUED_SHOWN_MAX: usize = 30;
 
 /// A retained argument buffer with more capacity than this is shrunk to fit, bytes.
-const SPARE_ARGS_BYTES_MAX: usize = 1 << 10;
+const POOLED_ARGS_BYTES_MAX: usize = 1 << 10;
 
 /// A buffer that grew beyond this many bytes for one big request is released afterwards.
 const IDLE_BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -168,7 +168,7 @@ pub enum Next {
 pub struct Client {
     connected: Connected,
     since: Time,
-    heard: Time,
+    last_input_at: Time,
     session: Session,
     limits: Limits,
     decoder: RequestDecoder,
@@ -179,7 +179,7 @@ pub struct Client {
     last: Option<&'static Spec>,
     replies: Replies,
     /// The encoding of the next reply.
-    form: Form,
+    encoding: Encoding,
     /// The number of replies still to suppress for `CLIENT REPLY SKIP`.
     skipped: u8,
     /// The expected size of a reply from the shards, bytes: a maximum that decays by a quarter with
@@ -188,7 +188,7 @@ pub struct Client {
     /// A reusable buffer for encoding local replies.
     scratch: Vec<u8>,
     transaction: Transaction,
-    held: Option<Box<Held>>,
+    pending_session: Option<Box<PendingSession>>,
     /// The shards in which the client watches keys, and the number of those keys.
     watched_shards: Vec<ShardId>,
     watched_keys: usize,
@@ -199,9 +199,9 @@ pub struct Client {
     /// The ACL denials since the node last collected them.
     denials: Vec<Denial>,
     /// Whether the client has subscriptions.
-    is_listening: bool,
+    is_subscribed: bool,
     /// The number of subscribed channels, patterns and shard channels.
-    listens_to: [usize; 3],
+    subscription_counts: [usize; 3],
     is_monitor: bool,
     closing: bool,
 }
@@ -226,7 +226,7 @@ impl Session {
     /// The session of a new connection.
     fn new(users: &Users) -> Self {
         Self {
-            identity: Identity::unnamed(users),
+            identity: Identity::anonymous(users),
             protocol: Protocol::default(),
             database: 0,
             name: Vec::new(),
@@ -240,17 +240,17 @@ impl Session {
     }
 }
 
-/// A copy of the connection's session, for [`Client::hold`].
+/// A copy of the connection's session, for [`Client::defer_session_change`].
 #[derive(Debug)]
-pub(crate) struct Spoken(Session);
+pub(crate) struct SavedSession(Session);
 
 /// The pending session change of a transaction that may abort.
 #[derive(Debug)]
-enum Held {
+enum PendingSession {
     /// The reply's place, and the session to adopt if the transaction commits.
-    Waits(u64, Session),
+    Waiting(u64, Session),
     /// The reply has arrived; true if the transaction committed.
-    Over(bool),
+    Resolved(bool),
 }
 
 impl Client {
@@ -265,7 +265,7 @@ impl Client {
         let mut client = Self {
             connected,
             since: now.time,
-            heard: now.time,
+            last_input_at: now.time,
             session: Session::new(users),
             limits,
             decoder: RequestDecoder::new(limits),
@@ -274,19 +274,19 @@ impl Client {
             args: ArgsBuf::new(),
             last: None,
             replies: Replies::default(),
-            form: Form::default(),
+            encoding: Encoding::default(),
             skipped: 0,
-            expected_bytes: EXPECTED_AT_FIRST_BYTES,
+            expected_bytes: EXPECTED_INITIAL_BYTES,
             scratch: Vec::new(),
             transaction: Transaction::default(),
-            held: None,
+            pending_session: None,
             watched_shards: Vec::new(),
             watched_keys: 0,
             watched_since: now.time,
             errors: Errors::default(),
             denials: Vec::new(),
-            is_listening: false,
-            listens_to: [0; 3],
+            is_subscribed: false,
+            subscription_counts: [0; 3],
             is_monitor: false,
             closing: false,
         };
@@ -296,7 +296,7 @@ impl Client {
 
     /// Buffers received bytes. After a protocol error or `QUIT` they are dropped.
     pub fn feed(&mut self, bytes: &[u8], now: Now) {
-        self.heard = now.time;
+        self.last_input_at = now.time;
         if self.closing {
             return;
         }
@@ -343,44 +343,44 @@ impl Client {
         if resp3.starts_with(b"-") {
             self.errors.add_code(resp3);
         }
-        let form = self.next_form();
-        self.replies.push(form, resp3);
+        let encoding = self.next_encoding();
+        self.replies.push(encoding, resp3);
     }
 
     /// The encoding of the reply that is being written or deferred.
     #[inline]
-    fn next_form(&mut self) -> Form {
-        if self.form == Form::Silent {
+    fn next_encoding(&mut self) -> Encoding {
+        if self.encoding == Encoding::Silent {
             self.skip_reply();
-            return Form::Silent;
+            return Encoding::Silent;
         }
-        self.form
+        self.encoding
     }
 
     #[cold]
     fn skip_reply(&mut self) {
         self.skipped = self.skipped.saturating_sub(1);
         if self.skipped == 0 {
-            self.form = self.usual_form();
+            self.encoding = self.default_encoding();
         }
     }
 
     /// The encoding of replies outside `CLIENT REPLY SKIP`.
-    fn usual_form(&self) -> Form {
-        if self.session.is_silent { Form::Silent } else { self.session.protocol.into() }
+    fn default_encoding(&self) -> Encoding {
+        if self.session.is_silent { Encoding::Silent } else { self.session.protocol.into() }
     }
 
     fn set_session(&mut self, session: Session) {
         self.session = session;
         self.limit_requests();
         if self.skipped == 0 {
-            self.form = self.usual_form();
+            self.encoding = self.default_encoding();
         }
     }
 
     /// Sends the client a push message, given in RESP3.
     pub(crate) fn push(&mut self, resp3: &[u8]) {
-        self.replies.push_aside(self.session.protocol, resp3);
+        self.replies.push_out_of_band(self.session.protocol, resp3);
     }
 
     /// Sends the client unsolicited lines that are identical in both protocols.
@@ -390,9 +390,9 @@ impl Client {
 
     /// Sets the number of subscribed channels, patterns and shard channels. A RESP2 subscriber may
     /// use only a few commands.
-    pub(crate) fn set_listening(&mut self, listens_to: [usize; 3]) {
-        self.listens_to = listens_to;
-        self.is_listening = listens_to != [0; 3];
+    pub(crate) fn set_subscription_counts(&mut self, subscription_counts: [usize; 3]) {
+        self.subscription_counts = subscription_counts;
+        self.is_subscribed = subscription_counts != [0; 3];
     }
 
     /// Sets whether the client is in `MONITOR` mode.
@@ -402,15 +402,15 @@ impl Client {
 
     /// The client's type for `CLIENT LIST TYPE`.
     fn kind(&self) -> Kind {
-        if self.is_listening { Kind::Listener } else { Kind::Normal }
+        if self.is_subscribed { Kind::Subscriber } else { Kind::Normal }
     }
 
     /// Completes a node-local command: applies its change to the connection, then replies.
-    pub fn conclude(&mut self, change: Change, resp3: &[u8]) {
+    pub fn complete_local(&mut self, change: Change, resp3: &[u8]) {
         let closes = change.closes;
         // The command's own reply is the first to be suppressed.
         let skipped = u8::from(change.skips_reply && !self.session.is_silent);
-        self.take_change(change, resp3);
+        self.apply_change(change, resp3);
         self.skipped += skipped;
         self.reply(resp3);
         if closes {
@@ -419,7 +419,7 @@ impl Client {
     }
 
     /// Applies a node-local command's change to the connection, without replying yet.
-    pub(crate) fn take_change(&mut self, change: Change, resp3: &[u8]) {
+    pub(crate) fn apply_change(&mut self, change: Change, resp3: &[u8]) {
         if let Some(session) = change.session {
             self.set_session(session);
         }
@@ -428,7 +428,7 @@ impl Client {
             identity::add(&mut self.denials, place, (Reason::Auth, command), &name);
         }
         if change.skips_reply && !self.session.is_silent {
-            (self.skipped, self.form) = (1, Form::Silent);
+            (self.skipped, self.encoding) = (1, Encoding::Silent);
         }
         if resp3.starts_with(b"-")
             && let Some(spec) = self.last
@@ -439,7 +439,7 @@ impl Client {
             self.transaction = Transaction::begin();
         }
         if change.ends_transaction {
-            self.transaction = Transaction::Over;
+            self.transaction = Transaction::Closed;
         }
     }
 
@@ -448,26 +448,27 @@ impl Client {
         if self.transaction.is_open() { Place::Multi } else { Place::TopLevel }
     }
 
-    /// Copies the session, for [`Client::hold`] to restore.
-    pub(crate) fn spoken(&self) -> Spoken {
-        Spoken(self.session.clone())
+    /// Copies the session, for [`Client::defer_session_change`] to restore.
+    pub(crate) fn save_session(&self) -> SavedSession {
+        SavedSession(self.session.clone())
     }
 
     /// Restores the session from `before` a transaction that may abort. The transaction's changes
     /// take effect with its reply at `place`, so the client must wait for that reply.
-    pub(crate) fn hold(&mut self, place: u64, before: Spoken) {
+    pub(crate) fn defer_session_change(&mut self, place: u64, before: SavedSession) {
         let after = self.session.clone();
         self.set_session(before.0);
-        self.held = Some(Box::new(Held::Waits(place, after)));
+        self.pending_session = Some(Box::new(PendingSession::Waiting(place, after)));
     }
 
     /// Resolves the session change that waits for the reply at `place`: a commit applies it.
-    pub(crate) fn end_hold(&mut self, place: u64, resp3: &[u8]) {
-        if let Some(held) = &mut self.held
-            && matches!(**held, Held::Waits(waited, _) if waited == place)
-            && let is_done = resp3.starts_with(b"*")
-            && let Held::Waits(_, after) = std::mem::replace(&mut **held, Held::Over(is_done))
-            && is_done
+    pub(crate) fn resolve_session_change(&mut self, place: u64, resp3: &[u8]) {
+        if let Some(pending_session) = &mut self.pending_session
+            && matches!(**pending_session, PendingSession::Waiting(waited, _) if waited == place)
+            && let is_committed = resp3.starts_with(b"*")
+            && let PendingSession::Waiting(_, after) =
+                std::mem::replace(&mut **pending_session, PendingSession::Resolved(is_committed))
+            && is_committed
         {
             self.set_session(after);
         }
@@ -475,16 +476,20 @@ impl Client {
 
     /// Whether the transaction with a pending session change committed; `None` if there is no such
     /// transaction or its reply is outstanding.
-    pub(crate) fn has_executed(&self) -> Option<bool> {
-        if let Held::Over(is_done) = **self.held.as_ref()? { Some(is_done) } else { None }
+    pub(crate) fn has_committed(&self) -> Option<bool> {
+        if let PendingSession::Resolved(is_committed) = **self.pending_session.as_ref()? {
+            Some(is_committed)
+        } else {
+            None
+        }
     }
 
     /// Whether a pending session change still awaits its transaction's reply; `None` without such a
     /// change. Clears a resolved change.
-    pub(crate) fn is_held(&mut self) -> Option<bool> {
-        let waits = matches!(**self.held.as_ref()?, Held::Waits(..));
+    pub(crate) fn awaits_transaction(&mut self) -> Option<bool> {
+        let waits = matches!(**self.pending_session.as_ref()?, PendingSession::Waiting(..));
         if !waits {
-            self.held = None;
+            self.pending_session = None;
         }
         Some(waits)
     }
@@ -497,7 +502,7 @@ impl Client {
     /// Records that the client watches `keys` more keys in `shard`.
     pub(crate) fn note_watch(&mut self, shard: ShardId, keys: usize) {
         if self.watched_keys == 0 {
-            self.watched_since = self.heard;
+            self.watched_since = self.last_input_at;
         }
         self.watched_keys += keys;
         if !self.watched_shards.contains(&shard) {
@@ -546,7 +551,7 @@ impl Client {
     }
 
     /// Sends this error after the outstanding replies, then closes the connection.
-    pub(crate) fn end(&mut self, text: &str) {
+    pub(crate) fn close_with_error(&mut self, text: &str) {
         if !self.closing {
             self.reply_error(text);
             self.close();
@@ -555,13 +560,13 @@ impl Client {
 
     /// Reserves a place in the reply queue for the current command; pass it to [`Client::fill`].
     pub fn defer(&mut self) -> u64 {
-        let form = self.next_form();
-        self.replies.defer(form, self.asked())
+        let encoding = self.next_encoding();
+        self.replies.defer(encoding, self.timed_command())
     }
 
     /// Like `defer`, for a command that is executed in parts. Stores a shortened copy of the
     /// command for [`Client::take_command`].
-    pub(crate) fn defer_whole(&mut self) -> u64 {
+    pub(crate) fn defer_with_command(&mut self) -> u64 {
         let place = self.defer();
         let queued = self.transaction.commands().unwrap_or_default();
         let mut command = shortened(self.args());
@@ -570,19 +575,19 @@ impl Client {
         if let Some(more) = queued.len().checked_sub(QUEUED_SHOWN_MAX).filter(|more| *more > 0) {
             command.push(format!("... ({more} more commands)").as_bytes());
         }
-        self.replies.remember(place, command);
+        self.replies.store_command(place, command);
         place
     }
 
-    /// Takes the command that `defer_whole` stored for `place`.
+    /// Takes the command that `defer_with_command` stored for `place`.
     pub(crate) fn take_command(&mut self, place: u64) -> Option<ArgsBuf> {
         self.replies.take_command(place)
     }
 
     /// The command that [`Client::next`] returned, and its arrival time.
     #[inline]
-    pub(crate) fn asked(&self) -> Asked {
-        Asked { spec: self.last, since: self.heard }
+    pub(crate) fn timed_command(&self) -> TimedCommand {
+        TimedCommand { spec: self.last, since: self.last_input_at }
     }
 
     /// Sets the reply of a deferred command, given in RESP3. Does nothing if the place is unknown
@@ -593,30 +598,30 @@ impl Client {
 
     /// Like `fill`, and returns the command that the reply belongs to.
     #[inline(always)]
-    pub(crate) fn answer(&mut self, place: u64, resp3: &[u8]) -> Asked {
-        let forgotten = self.expected_bytes - self.expected_bytes / 4;
-        self.expected_bytes = resp3.len().max(forgotten).max(EXPECTED_MIN_BYTES);
-        let asked = self.replies.fill(place, resp3);
+    pub(crate) fn answer(&mut self, place: u64, resp3: &[u8]) -> TimedCommand {
+        let decayed = self.expected_bytes - self.expected_bytes / 4;
+        self.expected_bytes = resp3.len().max(decayed).max(EXPECTED_MIN_BYTES);
+        let timed_command = self.replies.fill(place, resp3);
         if resp3.starts_with(b"-") {
             self.errors.add_code(resp3);
-            asked.spec.inspect(|spec| self.errors.add_failed(spec));
+            timed_command.spec.inspect(|spec| self.errors.add_failed(spec));
         }
-        asked
+        timed_command
     }
 
     /// Makes the next command wait for the reply of the command deferred last. Returns the previous
-    /// expected reply size, for [`Client::go_on`].
-    pub(crate) fn wait_alone(&mut self) -> usize {
+    /// expected reply size, for [`Client::resume_pipeline`].
+    pub(crate) fn pause_pipeline(&mut self) -> usize {
         std::mem::replace(&mut self.expected_bytes, EXPECTED_BYTES_MAX)
     }
 
-    /// Whether the client waits for a reply after `wait_alone`.
-    pub(crate) fn waits_alone(&self) -> bool {
+    /// Whether the client waits for a reply after `pause_pipeline`.
+    pub(crate) fn is_pipeline_paused(&self) -> bool {
         self.expected_bytes >= EXPECTED_BYTES_MAX && self.replies.pending() > 0
     }
 
-    /// Ends `wait_alone` and restores the expected reply size.
-    pub(crate) fn go_on(&mut self, usual_bytes: usize) {
+    /// Ends `pause_pipeline` and restores the expected reply size.
+    pub(crate) fn resume_pipeline(&mut self, usual_bytes: usize) {
         self.expected_bytes = usual_bytes;
     }
 
@@ -650,7 +655,7 @@ impl Client {
     /// Takes the current arguments, and keeps `memory` as the buffer for the next request.
     pub(crate) fn take_args(&mut self, memory: ArgsBuf) -> ArgsBuf {
         let mut args = std::mem::replace(&mut self.args, memory);
-        if args.capacity() > SPARE_ARGS_BYTES_MAX {
+        if args.capacity() > POOLED_ARGS_BYTES_MAX {
             args.shrink_to_fit();
         }
         args
@@ -707,8 +712,8 @@ impl Client {
     }
 
     /// The port that the client connected to.
-    pub fn face(&self) -> Face {
-        self.connected.face
+    pub fn port_kind(&self) -> PortKind {
+        self.connected.port_kind
     }
 
     /// The protocol in force for the next request.
@@ -727,7 +732,7 @@ impl Client {
     }
 
     /// Frees the buffers of an idle connection. Does nothing while requests or replies are pending.
-    pub fn rest(&mut self) {
+    pub fn release_buffers(&mut self) {
         if self.unread() > 0 || self.replies.pending() > 0 || self.replies.bytes() > 0 {
             return;
         }
@@ -736,12 +741,12 @@ impl Client {
         self.args = ArgsBuf::new();
         self.scratch = Vec::new();
         self.decoder.rest();
-        self.replies.rest();
+        self.replies.release_buffers();
     }
 
     /// The time at which the client last sent bytes.
-    pub fn heard(&self) -> Time {
-        self.heard
+    pub fn last_input_at(&self) -> Time {
+        self.last_input_at
     }
 
     fn is_full(&self, options: &Options) -> bool {
@@ -787,20 +792,20 @@ impl Client {
                 if !is_long
                     && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
                     && !self.transaction.is_open()
-                    && !self.only_listens()
-                    && spec.flaw(args).is_none()
+                    && !self.is_resp2_subscriber()
+                    && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
-                self.note_context(spec);
+                self.add_context(spec);
                 Some(spec)
             }
-            _ => self.refuse(options, level).inspect(|spec| self.note_context(spec)),
+            _ => self.refuse(options, level).inspect(|spec| self.add_context(spec)),
         }
     }
 
     /// Adds the client's context for the shard to the arguments: the database, and the protocol if
     /// the reply depends on it.
-    fn note_context(&mut self, spec: &Spec) {
+    fn add_context(&mut self, spec: &Spec) {
         if self.session.database > 0 {
             self.args.set_database(self.session.database);
         }
@@ -811,8 +816,8 @@ impl Client {
 
     /// Whether the client is a RESP2 subscriber, which cannot tell replies from messages.
     #[inline]
-    fn only_listens(&self) -> bool {
-        self.is_listening && self.session.protocol == Protocol::Resp2
+    fn is_resp2_subscriber(&self) -> bool {
+        self.is_subscribed && self.session.protocol == Protocol::Resp2
     }
 
     /// Stops decoding. The connection closes once the replies are sent.

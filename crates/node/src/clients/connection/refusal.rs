@@ -7,13 +7,13 @@ use flotilla_resp::encode;
 
 use super::identity::Refusal;
 use super::{Client, Options, needs_level};
-use crate::Face;
+use crate::PortKind;
 
 /// The prefix of the error for a rejected `EXEC`.
 const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// A subscription has several replies, but a transaction allows only one per command.
-const LISTENS_IN_TRANSACTION: &[u8] =
+const SUBSCRIBE_IN_TRANSACTION: &[u8] =
     b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
 
 impl Client {
@@ -66,26 +66,26 @@ impl Client {
                     encode::error(&mut out, needs_level(&what, spec.level_of(args), level));
                     self.transaction.on_refused(None);
                 }
-                Ok(spec) if self.only_listens() && !is_for_listeners(spec) => {
-                    encode::error(&mut out, listens_only(spec));
+                Ok(spec) if self.is_resp2_subscriber() && !is_allowed_for_subscribers(spec) => {
+                    encode::error(&mut out, subscriber_error(spec));
                 }
-                Ok(spec) if spec.group == "pubsub" && self.transaction.refuses_to_listen(spec) => {
-                    encode::error(&mut out, LISTENS_IN_TRANSACTION);
+                Ok(spec) if spec.group == "pubsub" && self.transaction.rejects_subscribe(spec) => {
+                    encode::error(&mut out, SUBSCRIBE_IN_TRANSACTION);
                 }
-                Ok(spec) if self.transaction.answers(spec, &mut out) => {}
-                Ok(spec) if self.transaction.takes(spec) => {
-                    self.note_context(spec);
+                Ok(spec) if self.transaction.rejects_in_multi(spec, &mut out) => {}
+                Ok(spec) if self.transaction.should_queue(spec) => {
+                    self.add_context(spec);
                     if let Some(database) = self.transaction.database() {
                         self.args.set_database(database);
                     }
-                    let databases = match self.connected.face {
-                        Face::Plain if level > 0 => DATABASES,
+                    let databases = match self.connected.port_kind {
+                        PortKind::Plain if level > 0 => DATABASES,
                         _ => 1,
                     };
                     let limits = (options.max_request_bytes, databases);
                     self.transaction.queue(spec, self.args.as_args(), limits, &mut out);
                 }
-                Ok(spec) => match spec.flaw(args) {
+                Ok(spec) => match spec.argument_error(args) {
                     Some(error) => encode::error(&mut out, error),
                     None => executed = Some(spec),
                 },
@@ -111,11 +111,11 @@ impl Client {
 }
 
 /// Whether a RESP2 subscriber may send this command.
-fn is_for_listeners(spec: &Spec) -> bool {
+fn is_allowed_for_subscribers(spec: &Spec) -> bool {
     spec.name.ends_with("subscribe") || matches!(spec.name, "ping" | "quit" | "reset")
 }
 
-fn listens_only(spec: &Spec) -> String {
+fn subscriber_error(spec: &Spec) -> String {
     let name = spec.name;
     format!(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \

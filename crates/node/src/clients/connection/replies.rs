@@ -14,11 +14,11 @@ use flotilla_kv::ArgsBuf;
 use flotilla_resp::{downgrade, encode};
 
 use super::Protocol;
-use crate::clients::timing::Asked;
+use crate::clients::timing::TimedCommand;
 
 /// The encoding of a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum Encoding {
     /// Converted to RESP2.
     #[default]
     Resp2,
@@ -28,7 +28,7 @@ pub(super) enum Form {
     Silent,
 }
 
-impl From<Protocol> for Form {
+impl From<Protocol> for Encoding {
     fn from(protocol: Protocol) -> Self {
         match protocol {
             Protocol::Resp2 => Self::Resp2,
@@ -59,41 +59,45 @@ pub(super) struct Replies {
 #[derive(Debug)]
 enum Place {
     /// The command awaits its reply, which will be written in this form.
-    Waiting(Form, Asked),
+    Waiting(Encoding, TimedCommand),
     /// The reply, as a range of the held bytes.
     Held(Range<usize>),
 }
 
 impl Replies {
     /// Appends the next reply, given in RESP3.
-    pub(super) fn push(&mut self, form: impl Into<Form>, resp3: &[u8]) {
-        let form = form.into();
+    pub(super) fn push(&mut self, encoding: impl Into<Encoding>, resp3: &[u8]) {
+        let encoding = encoding.into();
         if self.places.is_empty() {
-            write_as(form, resp3, &mut self.ready);
+            write_as(encoding, resp3, &mut self.ready);
         } else {
-            let range = self.hold(form, resp3);
+            let range = self.hold(encoding, resp3);
             self.places.push_back(Place::Held(range));
         }
     }
 
     /// Appends a push message, which does not wait for outstanding replies.
-    pub(super) fn push_aside(&mut self, protocol: Protocol, resp3: &[u8]) {
+    pub(super) fn push_out_of_band(&mut self, protocol: Protocol, resp3: &[u8]) {
         write_as(protocol.into(), resp3, &mut self.ready);
     }
 
-    /// Like `push_aside`, for bytes that are identical in both protocols.
+    /// Like `push_out_of_band`, for bytes that are identical in both protocols.
     pub(super) fn push_plain(&mut self, bytes: &[u8]) {
         self.ready.extend_from_slice(bytes);
     }
 
     /// Reserves the next place for the reply of a command.
-    pub(super) fn defer(&mut self, form: impl Into<Form>, asked: Asked) -> u64 {
-        self.places.push_back(Place::Waiting(form.into(), asked));
+    pub(super) fn defer(
+        &mut self,
+        encoding: impl Into<Encoding>,
+        timed_command: TimedCommand,
+    ) -> u64 {
+        self.places.push_back(Place::Waiting(encoding.into(), timed_command));
         self.first + self.places.len() as u64 - 1
     }
 
     /// Stores the command of the place that was just reserved.
-    pub(super) fn remember(&mut self, place: u64, command: ArgsBuf) {
+    pub(super) fn store_command(&mut self, place: u64, command: ArgsBuf) {
         while self.commands.front().is_some_and(|(known, _)| *known < self.first) {
             self.commands.pop_front();
         }
@@ -109,21 +113,21 @@ impl Replies {
     /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
     /// unknown or already filled.
     #[inline(always)]
-    pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> Asked {
+    pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> TimedCommand {
         let index = place.wrapping_sub(self.first);
-        let Some(&Place::Waiting(form, asked)) = self.places.get(index as usize) else {
-            return Asked::default();
+        let Some(&Place::Waiting(encoding, timed_command)) = self.places.get(index as usize) else {
+            return TimedCommand::default();
         };
-        let resp3 = if resp3 == b"_\r\n" { nothing_of(form, asked) } else { resp3 };
+        let resp3 = if resp3 == b"_\r\n" { null_reply(encoding, timed_command) } else { resp3 };
         if index > 0 {
-            let range = self.hold(form, resp3);
+            let range = self.hold(encoding, resp3);
             self.places[index as usize] = Place::Held(range);
-            return asked;
+            return timed_command;
         }
-        write_as(form, resp3, &mut self.ready);
-        self.leave_front();
-        self.release();
-        asked
+        write_as(encoding, resp3, &mut self.ready);
+        self.advance_front();
+        self.compact();
+        timed_command
     }
 
     /// The number of places that wait or are queued behind a waiting place.
@@ -151,7 +155,7 @@ impl Replies {
     }
 
     /// Frees the buffers if the queue is empty.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn release_buffers(&mut self) {
         if self.pending() == 0 && self.bytes() == 0 {
             self.ready = Vec::new();
             self.held = Vec::new();
@@ -160,16 +164,16 @@ impl Replies {
         }
     }
 
-    fn hold(&mut self, form: Form, resp3: &[u8]) -> Range<usize> {
+    fn hold(&mut self, encoding: Encoding, resp3: &[u8]) -> Range<usize> {
         let start = self.held.len();
-        write_as(form, resp3, &mut self.held);
+        write_as(encoding, resp3, &mut self.held);
         let range = start..self.held.len();
         self.held_live += range.len();
         range
     }
 
     /// Removes the answered front place, and moves the replies behind it to the ready bytes.
-    fn leave_front(&mut self) {
+    fn advance_front(&mut self) {
         self.places.pop_front();
         self.first += 1;
         while let Some(Place::Held(range)) = self.places.front() {
@@ -182,7 +186,7 @@ impl Replies {
 
     /// Compacts the held buffer once unused bytes outnumber live ones. Copying is then amortized
     /// constant, and the buffer stays bounded under an endless pipeline.
-    fn release(&mut self) {
+    fn compact(&mut self) {
         if self.held.is_empty() {
             return;
         }
@@ -212,13 +216,13 @@ impl Replies {
 const MALFORMED_REPLY: &[u8] = b"UNCERTAIN the reply of the shard's leader was malformed";
 
 #[inline(always)]
-fn write_as(form: Form, resp3: &[u8], out: &mut Vec<u8>) {
-    match form {
-        Form::Resp3 => out.extend_from_slice(resp3),
+fn write_as(encoding: Encoding, resp3: &[u8], out: &mut Vec<u8>) {
+    match encoding {
+        Encoding::Resp3 => out.extend_from_slice(resp3),
         // `+OK`, the reply of most writes, is the same in both protocols.
-        Form::Resp2 if resp3 == encode::OK => encode::ok(out),
-        Form::Silent => {}
-        Form::Resp2 => {
+        Encoding::Resp2 if resp3 == encode::OK => encode::ok(out),
+        Encoding::Silent => {}
+        Encoding::Resp2 => {
             if downgrade(resp3, out).is_err() {
                 encode::error(out, MALFORMED_REPLY);
             }
@@ -228,9 +232,9 @@ fn write_as(form: Form, resp3: &[u8], out: &mut Vec<u8>) {
 
 /// The null reply of a command. For `EXEC`, RESP2 expects a null array.
 #[cold]
-fn nothing_of(form: Form, asked: Asked) -> &'static [u8] {
-    let is_exec = asked.spec.is_some_and(|spec| spec.name == "exec");
-    if is_exec && form == Form::Resp2 { b"*-1\r\n" } else { b"_\r\n" }
+fn null_reply(encoding: Encoding, timed_command: TimedCommand) -> &'static [u8] {
+    let is_exec = timed_command.spec.is_some_and(|spec| spec.name == "exec");
+    if is_exec && encoding == Encoding::Resp2 { b"*-1\r\n" } else { b"_\r\n" }
 }
 
 #[cfg(test)]
@@ -255,9 +259,9 @@ mod tests {
     #[test]
     fn a_waiting_place_holds_all_behind_it() {
         let mut replies = Replies::default();
-        let first = replies.defer(Protocol::Resp2, Asked::default());
+        let first = replies.defer(Protocol::Resp2, TimedCommand::default());
         replies.push(Protocol::Resp2, b"+B\r\n");
-        let third = replies.defer(Protocol::Resp3, Asked::default());
+        let third = replies.defer(Protocol::Resp3, TimedCommand::default());
         replies.push(Protocol::Resp3, b"_\r\n");
         assert_eq!((replies.pending(), taken(&mut replies).as_str()), (4, ""));
         replies.fill(third, b"_\r\n");
@@ -270,8 +274,8 @@ mod tests {
     #[test]
     fn a_place_is_filled_once() {
         let mut replies = Replies::default();
-        let first = replies.defer(Protocol::Resp2, Asked::default());
-        let second = replies.defer(Protocol::Resp2, Asked::default());
+        let first = replies.defer(Protocol::Resp2, TimedCommand::default());
+        let second = replies.defer(Protocol::Resp2, TimedCommand::default());
         replies.fill(second, b"+2\r\n");
         replies.fill(second, b"+again\r\n");
         replies.fill(second + 1, b"+unknown\r\n");
@@ -286,11 +290,11 @@ mod tests {
     fn an_endless_pipeline_needs_bounded_memory() {
         let mut replies = Replies::default();
         let reply = [b"$1024\r\n".as_slice(), &[b'x'; 1024], b"\r\n"].concat();
-        let mut waiting = VecDeque::from([replies.defer(Protocol::Resp3, Asked::default())]);
+        let mut waiting = VecDeque::from([replies.defer(Protocol::Resp3, TimedCommand::default())]);
         let mut out = Vec::new();
         for _ in 0..5_000 {
             replies.push(Protocol::Resp3, &reply);
-            waiting.push_back(replies.defer(Protocol::Resp3, Asked::default()));
+            waiting.push_back(replies.defer(Protocol::Resp3, TimedCommand::default()));
             let front = waiting.pop_front().expect("a place was just pushed");
             replies.fill(front, &reply);
             out.clear();
@@ -316,7 +320,7 @@ mod tests {
                 if state >> 63 == 0 {
                     replies.push(Protocol::Resp2, reply.as_bytes());
                 } else {
-                    open.push((replies.defer(Protocol::Resp2, Asked::default()), reply));
+                    open.push((replies.defer(Protocol::Resp2, TimedCommand::default()), reply));
                 }
                 if (state >> 40) % 4 == 0 && !open.is_empty() {
                     let (place, reply) = open.swap_remove((state >> 33) as usize % open.len());

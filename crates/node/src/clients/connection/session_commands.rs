@@ -10,7 +10,7 @@ use flotilla_resp::encode;
 use super::identity::Identity;
 use super::local::{Change, error_about, integer, ok, syntax_error, text};
 use super::{Client, Protocol, Session, View, needs_level};
-use crate::{Face, Now};
+use crate::{Now, PortKind};
 
 /// The version of Redis whose replies the node imitates.
 pub(super) const REDIS_VERSION: &str = "7.4.0";
@@ -33,7 +33,7 @@ const LONG_NAME: &[u8] = b"ERR Client names have at most 256 bytes";
 /// `PING [message]`.
 pub(super) fn ping(client: &Client, out: &mut Vec<u8>) {
     match (client.args().get(1), client.args().len()) {
-        (message, 1 | 2) if client.only_listens() => {
+        (message, 1 | 2) if client.is_resp2_subscriber() => {
             encode::array_header(out, 2);
             encode::bulk(out, b"pong");
             encode::bulk(out, message.unwrap_or_default());
@@ -82,7 +82,7 @@ pub(super) fn set_read_only(client: &Client, read_only: bool, out: &mut Vec<u8>)
 
 /// `SELECT index`
 pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<Session> {
-    let database = match (client.args().get(1).and_then(integer), client.face()) {
+    let database = match (client.args().get(1).and_then(integer), client.port_kind()) {
         (None, _) => {
             encode::error(out, b"ERR value is not an integer or out of range");
             return None;
@@ -92,11 +92,11 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
             return None;
         }
         (Some(0), _) => 0,
-        (_, Face::Cluster) => {
+        (_, PortKind::Cluster) => {
             encode::error(out, b"ERR SELECT is not allowed in cluster mode");
             return None;
         }
-        (Some(index), Face::Plain) => match u8::try_from(index) {
+        (Some(index), PortKind::Plain) => match u8::try_from(index) {
             Ok(index) if index < DATABASES && view.level() > 0 => index,
             Ok(index) if index < DATABASES && view.status().cluster.is_empty() => {
                 encode::error(out, b"LOADING the cluster is not founded yet");
@@ -133,11 +133,11 @@ pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
             hello_map(client, session.protocol, out);
             Some(session).into()
         }
-        Err(Unanswered::WrongPassword(name)) => {
+        Err(HelloError::WrongPassword(name)) => {
             encode::error(out, WRONG_PASSWORD);
             wrong_password(client, &name)
         }
-        Err(Unanswered::Error(error)) => {
+        Err(HelloError::Error(error)) => {
             encode::error(out, &error);
             Change::default()
         }
@@ -145,20 +145,20 @@ pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
 }
 
 /// The reason why a `HELLO` fails.
-enum Unanswered {
+enum HelloError {
     /// The password for this user is wrong.
     WrongPassword(Vec<u8>),
     /// Any other error.
     Error(Vec<u8>),
 }
 
-impl From<Vec<u8>> for Unanswered {
+impl From<Vec<u8>> for HelloError {
     fn from(text: Vec<u8>) -> Self {
         Self::Error(text)
     }
 }
 
-fn hello_options(client: &Client, view: &dyn View) -> Result<Session, Unanswered> {
+fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError> {
     let mut session = client.session.clone();
     let mut args = client.args().iter().skip(1);
     session.protocol = match args.next().map(integer) {
@@ -176,7 +176,7 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, Unanswered
             let name = args.next().expect("the argument count was checked");
             let password = args.next().expect("the argument count was checked");
             let user = view.users().authenticate(name, password);
-            let user = user.ok_or_else(|| Unanswered::WrongPassword(name.to_vec()))?;
+            let user = user.ok_or_else(|| HelloError::WrongPassword(name.to_vec()))?;
             session.identity = Identity::logged_in(user);
         } else if option.eq_ignore_ascii_case(b"setname") && args.len() >= 1 {
             let value = args.next().expect("the argument count was checked");
@@ -186,7 +186,7 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, Unanswered
             return Err(error_about("ERR Syntax error in HELLO option '", option, "'").into());
         }
     }
-    if !session.identity.is_known() {
+    if !session.identity.is_authenticated() {
         return Err(HELLO_NEEDS_PASSWORD.to_vec().into());
     }
     Ok(session)
@@ -194,7 +194,7 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, Unanswered
 
 fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
     encode::map_header(out, 7);
-    let mode = if client.face() == Face::Cluster { "cluster" } else { "standalone" };
+    let mode = if client.port_kind() == PortKind::Cluster { "cluster" } else { "standalone" };
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         encode::bulk(out, name);
         encode::bulk(out, value);
@@ -252,7 +252,7 @@ pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Op
         encode::error(out, b"ERR value is not an integer or out of range");
         return None;
     };
-    let id = u64::try_from(id).ok().filter(|id| view.waiting_clients().contains(id));
+    let id = u64::try_from(id).ok().filter(|id| view.blocked_clients().contains(id));
     encode::integer(out, i64::from(id.is_some()));
     Some((id?, is(b"error")))
 }
@@ -331,7 +331,7 @@ fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     match selection(client) {
         Err(error) => return encode::error(out, error),
         Ok(selection) => {
-            let (now, blocked) = (view.now(), view.waiting_clients());
+            let (now, blocked) = (view.now(), view.blocked_clients());
             let mut visit = |other: &Client| {
                 if selection.includes(other) {
                     lines.push((other.id(), line(other, blocked.contains(&other.id()), now)));
@@ -359,7 +359,7 @@ fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
 pub(super) enum Kind {
     Normal,
     /// A pub/sub subscriber.
-    Listener,
+    Subscriber,
     /// A master or replica. No client of Flotilla has this type.
     Server,
 }
@@ -368,7 +368,7 @@ pub(super) enum Kind {
 pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Kind::Normal),
-        b"pubsub" => Ok(Kind::Listener),
+        b"pubsub" => Ok(Kind::Subscriber),
         b"master" | b"replica" | b"slave" => Ok(Kind::Server),
         _ => Err(error_about("ERR Unknown client type '", name, "'")),
     }
@@ -414,7 +414,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
     let mut flags = String::new();
     for (flag, set) in [
         ('O', client.is_monitor),
-        ('P', client.is_listening),
+        ('P', client.is_subscribed),
         ('x', client.transaction.is_open()),
         ('b', is_blocked),
         ('r', session.read_only),
@@ -428,7 +428,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
     if flags.is_empty() {
         flags.push('N');
     }
-    let [channels, patterns, shard_channels] = client.listens_to;
+    let [channels, patterns, shard_channels] = client.subscription_counts;
     let mut line = String::new();
     write!(
         line,
@@ -440,7 +440,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         client.connected.local,
         shown(&session.name),
         seconds(now.time.since(client.since)),
-        seconds(now.time.since(client.heard)),
+        seconds(now.time.since(client.last_input_at)),
         session.database,
         channels,
         patterns,

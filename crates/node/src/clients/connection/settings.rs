@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum ValueType {
     /// `yes` or `no`.
     Flag,
     /// An integer in this inclusive range.
@@ -21,45 +21,45 @@ enum Form {
     Events,
 }
 
-const COUNT: Form = Form::Integer(0, i64::MAX);
+const COUNT: ValueType = ValueType::Integer(0, i64::MAX);
 
 /// Each setting's name, default and type.
-const KNOWN: [(&str, &str, Form); 38] = [
-    ("active-defrag-cycle-max", "25", Form::Integer(1, 99)),
-    ("active-defrag-cycle-min", "1", Form::Integer(1, 99)),
-    ("active-defrag-ignore-bytes", "104857600", Form::Integer(1, i64::MAX)),
-    ("active-defrag-threshold-lower", "10", Form::Integer(0, 1000)),
-    ("active-defrag-threshold-upper", "100", Form::Integer(0, 1000)),
-    ("active-expire-effort", "1", Form::Integer(1, 10)),
-    ("activedefrag", "no", Form::Flag),
-    ("activerehashing", "yes", Form::Flag),
-    ("aof-use-rdb-preamble", "yes", Form::Flag),
+const KNOWN: [(&str, &str, ValueType); 38] = [
+    ("active-defrag-cycle-max", "25", ValueType::Integer(1, 99)),
+    ("active-defrag-cycle-min", "1", ValueType::Integer(1, 99)),
+    ("active-defrag-ignore-bytes", "104857600", ValueType::Integer(1, i64::MAX)),
+    ("active-defrag-threshold-lower", "10", ValueType::Integer(0, 1000)),
+    ("active-defrag-threshold-upper", "100", ValueType::Integer(0, 1000)),
+    ("active-expire-effort", "1", ValueType::Integer(1, 10)),
+    ("activedefrag", "no", ValueType::Flag),
+    ("activerehashing", "yes", ValueType::Flag),
+    ("aof-use-rdb-preamble", "yes", ValueType::Flag),
     ("auto-aof-rewrite-min-size", "67108864", COUNT),
-    ("auto-aof-rewrite-percentage", "100", Form::Integer(0, i32::MAX as i64)),
-    ("dynamic-hz", "yes", Form::Flag),
+    ("auto-aof-rewrite-percentage", "100", ValueType::Integer(0, i32::MAX as i64)),
+    ("dynamic-hz", "yes", ValueType::Flag),
     ("hash-max-listpack-entries", "128", COUNT),
     ("hash-max-listpack-value", "64", COUNT),
     ("hll-sparse-max-bytes", "3000", COUNT),
-    ("hz", "10", Form::Integer(0, i32::MAX as i64)),
+    ("hz", "10", ValueType::Integer(0, i32::MAX as i64)),
     ("latency-monitor-threshold", "0", COUNT),
-    ("lazyfree-lazy-eviction", "no", Form::Flag),
-    ("lazyfree-lazy-expire", "no", Form::Flag),
-    ("lazyfree-lazy-server-del", "no", Form::Flag),
-    ("lazyfree-lazy-user-del", "no", Form::Flag),
-    ("lazyfree-lazy-user-flush", "no", Form::Flag),
-    ("list-compress-depth", "0", Form::Integer(0, i32::MAX as i64)),
-    ("list-max-listpack-size", "-2", Form::Integer(i32::MIN as i64, i32::MAX as i64)),
+    ("lazyfree-lazy-eviction", "no", ValueType::Flag),
+    ("lazyfree-lazy-expire", "no", ValueType::Flag),
+    ("lazyfree-lazy-server-del", "no", ValueType::Flag),
+    ("lazyfree-lazy-user-del", "no", ValueType::Flag),
+    ("lazyfree-lazy-user-flush", "no", ValueType::Flag),
+    ("list-compress-depth", "0", ValueType::Integer(0, i32::MAX as i64)),
+    ("list-max-listpack-size", "-2", ValueType::Integer(i32::MIN as i64, i32::MAX as i64)),
     // Keyspace notifications go to all subscribers, regardless of this setting.
-    ("notify-keyspace-events", "", Form::Events),
-    ("rdb-save-incremental-fsync", "yes", Form::Flag),
-    ("rdbcompression", "yes", Form::Flag),
-    ("save", "", Form::Text),
+    ("notify-keyspace-events", "", ValueType::Events),
+    ("rdb-save-incremental-fsync", "yes", ValueType::Flag),
+    ("rdbcompression", "yes", ValueType::Flag),
+    ("save", "", ValueType::Text),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
     ("set-max-listpack-value", "64", COUNT),
-    ("slowlog-log-slower-than", "10000", Form::Integer(-1, i64::MAX)),
+    ("slowlog-log-slower-than", "10000", ValueType::Integer(-1, i64::MAX)),
     ("slowlog-max-len", "128", COUNT),
-    ("stop-writes-on-bgsave-error", "yes", Form::Flag),
+    ("stop-writes-on-bgsave-error", "yes", ValueType::Flag),
     ("stream-node-max-bytes", "4096", COUNT),
     ("stream-node-max-entries", "100", COUNT),
     ("zset-max-listpack-entries", "128", COUNT),
@@ -93,7 +93,7 @@ impl Settings {
         let value =
             |name, first: &str| self.changed.get(name).cloned().unwrap_or_else(|| first.to_owned());
         KNOWN.iter().flat_map(move |(name, first, _)| {
-            let old = OLD_NAMES.iter().find(|(_, today)| today == name);
+            let old = OLD_NAMES.iter().find(|(_, current)| current == name);
             let old = old.map(|(old, _)| (*old, value(name, first)));
             [Some((*name, value(name, first))), old].into_iter().flatten()
         })
@@ -109,9 +109,9 @@ impl Settings {
     /// Parses and validates a new value. Returns `None` if there is no such setting.
     pub(super) fn read(name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
         let old = OLD_NAMES.iter().find(|(old, _)| *old == name);
-        let name = old.map_or(name, |(_, today)| today);
-        let (name, _, form) = KNOWN.iter().find(|(known, ..)| *known == name)?;
-        Some(form.read(value).map(|value| (*name, value)))
+        let name = old.map_or(name, |(_, current)| current);
+        let (name, _, value_type) = KNOWN.iter().find(|(known, ..)| *known == name)?;
+        Some(value_type.read(value).map(|value| (*name, value)))
     }
 
     /// Stores new values.
@@ -136,7 +136,7 @@ fn events(letters: &str) -> Option<String> {
     letters.chars().all(known).then(|| most + &rest)
 }
 
-impl Form {
+impl ValueType {
     fn read(self, value: &[u8]) -> Result<String, String> {
         let text = String::from_utf8_lossy(value);
         match self {

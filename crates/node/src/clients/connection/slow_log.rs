@@ -3,7 +3,7 @@
 use flotilla_resp::encode;
 
 use super::local::{Change, integer, ok};
-use super::{Client, Order, View};
+use super::{Client, NodeAction, View};
 
 /// The default number of entries for `SLOWLOG GET`.
 const COUNT: usize = 10;
@@ -15,7 +15,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
         "len" => encode::integer(out, log.entries().len() as i64),
         "reset" => {
             ok(out);
-            return Change::of_node(Order::ForgetSlowLog);
+            return Change::with_action(NodeAction::ResetSlowLog);
         }
         _ => match count(client) {
             Err(error) => encode::error(out, error),

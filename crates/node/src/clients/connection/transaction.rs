@@ -14,7 +14,7 @@ const COMMAND_BYTES: usize = 128;
 pub(super) enum Transaction {
     /// No transaction is open.
     #[default]
-    Over,
+    Closed,
     /// `MULTI` has opened a transaction.
     Open(Box<Queue>),
 }
@@ -61,7 +61,7 @@ impl Transaction {
     /// The queued commands; `None` without a transaction.
     pub(super) fn commands(&self) -> Option<&[Queued]> {
         match self {
-            Self::Over => None,
+            Self::Closed => None,
             Self::Open(queue) => Some(&queue.commands),
         }
     }
@@ -69,7 +69,7 @@ impl Transaction {
     /// The queued commands, mutably.
     pub(super) fn commands_mut(&mut self) -> &mut [Queued] {
         match self {
-            Self::Over => &mut [],
+            Self::Closed => &mut [],
             Self::Open(queue) => &mut queue.commands,
         }
     }
@@ -77,7 +77,7 @@ impl Transaction {
     /// Ends the transaction and returns its commands.
     pub(super) fn take(&mut self) -> Vec<Queued> {
         match std::mem::take(self) {
-            Self::Over => Vec::new(),
+            Self::Closed => Vec::new(),
             Self::Open(queue) => queue.commands,
         }
     }
@@ -85,7 +85,7 @@ impl Transaction {
     /// The database of the next command, if a queued `SELECT` has chosen one.
     pub(super) fn database(&self) -> Option<u8> {
         match self {
-            Self::Over => None,
+            Self::Closed => None,
             Self::Open(queue) => queue.database,
         }
     }
@@ -94,15 +94,15 @@ impl Transaction {
     /// rejected `EXEC` ends the transaction, and any other request aborts the transaction.
     pub(super) fn on_refused(&mut self, spec: Option<&Spec>) {
         match (spec, self) {
-            (Some(spec), it) if spec.name == "exec" => *it = Self::Over,
+            (Some(spec), it) if spec.name == "exec" => *it = Self::Closed,
             (_, Self::Open(queue)) => queue.refused = true,
-            (_, Self::Over) => {}
+            (_, Self::Closed) => {}
         }
     }
 
     /// Rejects commands that are not allowed inside `MULTI`, and returns true after a rejection.
     /// `RESET` and `QUIT` end the transaction.
-    pub(super) fn answers(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
+    pub(super) fn rejects_in_multi(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
         if !self.is_open() {
             return false;
         }
@@ -114,7 +114,7 @@ impl Transaction {
                 encode::error(out, format!("ERR {name} inside MULTI is not allowed"));
             }
             "reset" | "quit" => {
-                *self = Self::Over;
+                *self = Self::Closed;
                 return false;
             }
             _ => return false,
@@ -123,7 +123,7 @@ impl Transaction {
     }
 
     /// Whether the command would change subscriptions inside a transaction, which then aborts.
-    pub(super) fn refuses_to_listen(&mut self, spec: &Spec) -> bool {
+    pub(super) fn rejects_subscribe(&mut self, spec: &Spec) -> bool {
         let Self::Open(queue) = self else { return false };
         let refuses = spec.name.ends_with("subscribe");
         queue.refused |= refuses;
@@ -131,7 +131,7 @@ impl Transaction {
     }
 
     /// Whether a command is to be queued until `EXEC`.
-    pub(super) fn takes(&self, spec: &Spec) -> bool {
+    pub(super) fn should_queue(&self, spec: &Spec) -> bool {
         self.is_open() && !matches!(spec.name, "exec" | "discard")
     }
 

@@ -40,7 +40,7 @@ pub trait View {
     fn each_client(&self, visit: &mut dyn FnMut(&Client));
 
     /// The ids of the blocked clients, as in `CLIENT ID`.
-    fn waiting_clients(&self) -> Vec<u64>;
+    fn blocked_clients(&self) -> Vec<u64>;
 
     /// The number of keys in a slot; `None` if this node has no replica of the slot's shard.
     fn keys_in_slot(&self, slot: Slot) -> Option<u64>;

@@ -20,7 +20,7 @@ pub(super) fn wait(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     }
     match check_timeout(args.get(2)) {
         Err(error) => encode::error(out, error),
-        Ok(()) => encode::integer(out, replicas_with_all(view)),
+        Ok(()) => encode::integer(out, guaranteed_replicas(view)),
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn wait_for_disks(client: &Client, view: &dyn View, out: &mut Vec<u8>
     // Without syncs, no write is known to be on disk.
     let (own, others) = match view.durability() {
         Durability::No => (0, 0),
-        Durability::Yes | Durability::Unknown => (1, replicas_with_all(view)),
+        Durability::Yes | Durability::Unknown => (1, guaranteed_replicas(view)),
     };
     encode::array_header(out, 2);
     encode::integer(out, own);
@@ -56,7 +56,7 @@ fn check_timeout(word: Option<&[u8]>) -> Result<(), &'static str> {
 }
 
 /// The number of voters, minus one, that certainly hold every acknowledged write in any shard.
-fn replicas_with_all(view: &dyn View) -> i64 {
+fn guaranteed_replicas(view: &dyn View) -> i64 {
     let status = view.status();
     let shards = status.shards.iter().filter(|shard| shard.id != META.0);
     // A majority of 2n or 2n + 1 voters has more than n.

@@ -5,7 +5,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
-use crate::clients::requests::stream::Way;
+use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -27,66 +27,67 @@ impl Clients {
     /// Sends queued requests to the leaders that are known and connected, starting at index `place`
     /// of the active queues. Stops early if a leader's node has long been silent, and returns that
     /// link so that the caller reconnects instead of sending more.
-    pub(crate) fn flush_streams(
+    pub(crate) fn flush_queues(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         place: &mut usize,
         now: Now,
     ) -> Option<ConnId> {
-        while let Some(shard) = self.streams.awake_at(*place) {
+        while let Some(shard) = self.queues.active_at(*place) {
             *place += 1;
             let target = shards.target_of(cx, shard);
-            let Some(stream) = self.streams.get_mut(shard) else { continue };
-            stream.set_target(target, now.time);
-            if stream.lacks_room(now.time) {
-                self.give_up_writes(cx, shards, shard);
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            queue.set_target(target, now.time);
+            if queue.is_disk_full(now.time) {
+                self.fail_writes(cx, shards, shard);
             }
-            let Some(stream) = self.streams.get_mut(shard) else { continue };
-            if stream.is_silent(now.time) {
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            if queue.is_resend_due(now.time) {
                 let node = target.map(|(_, node)| node);
                 // The leader's replies may be in transit.
-                if node.is_some_and(|node| cx.is_hearing(node, now)) {
-                    stream.wait_on(now.time);
+                if node.is_some_and(|node| cx.is_receiving_from(node, now)) {
+                    queue.postpone_resend(now.time);
                     continue;
                 }
-                stream.restart_silent(now.time);
+                queue.restart_after_timeout(now.time);
                 match node.and_then(|node| cx.silent_link(node, now)) {
                     None => continue,
                     silent => return silent,
                 }
             }
-            let Some((_, node)) = target.filter(|_| stream.has_unsent()) else { continue };
+            let Some((_, node)) = target.filter(|_| queue.has_unsent()) else { continue };
             if node == cx.me {
-                self.flush_here(cx, shards, shard, now);
+                self.flush_local(cx, shards, shard, now);
             } else {
-                self.flush_to(cx, shards, shard, node, now);
+                self.flush_remote(cx, shards, shard, node, now);
             }
         }
         None
     }
 
     /// Returns the low-water mark: this origin's lowest pending seq in any shard or transaction.
-    fn floor(&self) -> u64 {
+    fn low_water_mark(&self) -> u64 {
         let lowest = self
-            .streams
-            .awake()
-            .filter_map(crate::clients::requests::stream::Stream::lowest_unsettled);
+            .queues
+            .active()
+            .filter_map(crate::clients::requests::queue::RequestQueue::lowest_pending);
         lowest.chain(self.transactions.lowest()).min().unwrap_or(self.last_seq + 1)
     }
 
-    fn flush_here(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Now) {
-        let (origin, floor, names_senders) = (cx.origin, self.floor(), cx.level > 0);
-        let Some(stream) = self.streams.get_mut(shard) else { return };
+    fn flush_local(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Now) {
+        let (origin, low_water_mark, names_senders) =
+            (cx.origin, self.low_water_mark(), cx.level > 0);
+        let Some(queue) = self.queues.get_mut(shard) else { return };
         let Some(lead) = shards.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut())
         else {
             return;
         };
-        while let Some(chunk) = stream.next_chunk(origin, floor, names_senders, now.time) {
-            lead.take_chunk(shard, origin, chunk, &mut shards.replies);
+        while let Some(chunk) = queue.next_batch(origin, low_water_mark, names_senders, now.time) {
+            lead.stage_batch(shard, origin, chunk, &mut shards.replies);
         }
         let replies = &mut shards.replies;
-        stream.send_reads(now.time, |epoch, read| {
+        queue.send_reads(now.time, |epoch, read| {
             let read = LeaderRead {
                 origin,
                 epoch,
@@ -99,13 +100,13 @@ impl Clients {
                 args: read.args.into(),
                 before: 0,
                 behind: None,
-                word: None,
+                confirming_term: None,
             };
-            lead.take_read(shard, read, replies);
+            lead.queue_read(shard, read, replies);
         });
     }
 
-    fn flush_to(
+    fn flush_remote(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -113,19 +114,21 @@ impl Clients {
         node: NodeId,
         now: Now,
     ) {
-        let (origin, floor, names_senders) = (cx.origin, self.floor(), cx.level > 0);
-        let (word, mut first) = (shards.word_of(shard), true);
-        let Some(stream) = self.streams.get_mut(shard) else { return };
+        let (origin, low_water_mark, names_senders) =
+            (cx.origin, self.low_water_mark(), cx.level > 0);
+        let (confirming_term, mut first) = (shards.confirming_term_of(shard), true);
+        let Some(queue) = self.queues.get_mut(shard) else { return };
         let Some(outbox) = cx.peers.outbox(node) else { return };
-        while let Some(chunk) = stream.next_chunk(origin, floor, names_senders, now.time) {
+        while let Some(chunk) = queue.next_batch(origin, low_water_mark, names_senders, now.time) {
             RequestEncoder::new(&mut outbox.requests)
                 .push(Request::Writes { shard, chunk: &chunk.bytes });
-            outbox.close_long_rows(false);
+            outbox.close_full_bodies(false);
         }
-        stream.send_reads(now.time, |epoch, read| {
+        queue.send_reads(now.time, |epoch, read| {
             let begins_packet = std::mem::take(&mut first) || outbox.requests.is_empty();
-            if let Some(word) = word.filter(|_| begins_packet) {
-                RequestEncoder::new(&mut outbox.requests).push(Request::Word { shard, word });
+            if let Some(confirming_term) = confirming_term.filter(|_| begins_packet) {
+                RequestEncoder::new(&mut outbox.requests)
+                    .push(Request::ConfirmingTerm { shard, confirming_term });
             }
             RequestEncoder::new(&mut outbox.requests).push(Request::Read {
                 shard,
@@ -138,7 +141,7 @@ impl Clients {
                 sender: if names_senders { read.sender } else { 0 },
                 command: read.args.bytes(),
             });
-            outbox.close_long_rows(read.joined);
+            outbox.close_full_bodies(read.joined);
         });
     }
 
@@ -150,9 +153,9 @@ impl Clients {
         body: &[u8],
         now: Now,
     ) -> Result<(), LinkError> {
-        self.release_held();
+        self.release_throttled();
         for reply in ReplyReader::new(body) {
-            let (shard, answer, bytes) = answer_in(reply?);
+            let (shard, answer, bytes) = to_answer(reply?);
             self.on_answer(cx, shards, shard, (&answer, bytes), now);
         }
         Ok(())
@@ -170,41 +173,43 @@ impl Clients {
     ) {
         match answer {
             Answer::Written { seq, .. } | Answer::NotOwner { seq, .. } => {
-                let Some(stream) = self.streams.get_mut(shard) else { return };
-                let Some(write) = stream.settle_write(*seq, now.time) else { return };
+                let Some(queue) = self.queues.get_mut(shard) else { return };
+                let Some(write) = queue.complete_write(*seq, now.time) else { return };
                 let reply = match answer {
                     Answer::Written { reply, .. } => &bytes[reply.clone()],
                     _ => NOT_SERVED,
                 };
-                let is_wanted = self.deliver(cx, shards, shard, write.reply_to, write.way(), reply);
+                let needs_args =
+                    self.deliver(cx, shards, shard, write.reply_to, write.kind(), reply);
                 if write.bytes() >= LONG_BYTES {
-                    let asked_at = write.deadline.0.saturating_sub(cx.options.hold_ms * 1_000);
-                    self.window.on_answer(write.bytes(), Time(asked_at), now.time);
+                    let submitted_at =
+                        write.deadline.0.saturating_sub(cx.options.request_timeout_ms * 1_000);
+                    self.window.on_answer(write.bytes(), Time(submitted_at), now.time);
                 }
-                if is_wanted {
-                    self.timing.keep(write.reply_to.conn(), write.args);
+                if needs_args {
+                    self.timing.set_example(write.reply_to.conn(), write.args);
                 } else {
-                    cx.pool.give(write.args);
+                    cx.pool.put_command(write.args);
                 }
             }
             Answer::Read { id, epoch, reply } => {
-                let Some(stream) = self.streams.get_mut(shard) else { return };
-                let Some(read) = stream.settle_read(*id, *epoch, now.time) else { return };
+                let Some(queue) = self.queues.get_mut(shard) else { return };
+                let Some(read) = queue.complete_read(*id, *epoch, now.time) else { return };
                 let reply = reply.as_ref().map_or(NOT_SERVED, |range| &bytes[range.clone()]);
                 if read.joined {
-                    return stream.keep(*id, read, reply);
+                    return queue.keep(*id, read, reply);
                 }
-                for (reply_to, reply) in stream.take_kept(*id) {
-                    self.deliver(cx, shards, shard, reply_to, Way::Read, &reply);
+                for (reply_to, reply) in queue.take_buffered(*id) {
+                    self.deliver(cx, shards, shard, reply_to, RequestKind::Read, &reply);
                 }
-                if self.deliver(cx, shards, shard, read.reply_to, Way::Read, reply) {
-                    self.timing.keep(read.reply_to.conn(), read.args);
+                if self.deliver(cx, shards, shard, read.reply_to, RequestKind::Read, reply) {
+                    self.timing.set_example(read.reply_to.conn(), read.args);
                 } else {
-                    cx.pool.give(read.args);
+                    cx.pool.put_command(read.args);
                 }
             }
             Answer::Fenced { min_incarnation, .. } => {
-                cx.news.fenced = Some((shard, *min_incarnation));
+                cx.notifications.fenced = Some((shard, *min_incarnation));
             }
             Answer::Refused { epoch, from_seq, reason } => {
                 self.on_refused(cx, shards, shard, (*epoch, *from_seq, *reason), now);
@@ -226,12 +231,12 @@ impl Clients {
             _ => REFUSED_PAUSE_MICROS,
         };
         let pause = pause + cx.jitter(pause);
-        let Some(stream) = self.streams.get_mut(shard) else { return };
-        if reason == RefusalReason::NoRoom {
-            return stream.on_no_room(epoch, from_seq, now.time, pause);
+        let Some(queue) = self.queues.get_mut(shard) else { return };
+        if reason == RefusalReason::DiskFull {
+            return queue.on_disk_full(epoch, from_seq, now.time, pause);
         }
-        let is_present = stream.on_refused(epoch, from_seq, now.time, pause);
-        if is_present && reason == RefusalReason::Loading {
+        let is_current = queue.on_refused(epoch, from_seq, now.time, pause);
+        if is_current && reason == RefusalReason::Loading {
             self.answer_loading(cx, shards, shard, now);
         }
     }
@@ -240,25 +245,26 @@ impl Clients {
     /// will take a while. Requests that have just arrived wait for the next rejection, since the
     /// rest of their pipeline may still be in transit.
     fn answer_loading(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Now) {
-        let Some(stream) = self.streams.get_mut(shard) else { return };
-        let until = now.time + (cx.options.hold_ms * 1_000).saturating_sub(LOADING_PAUSE_MICROS);
-        let mut ended = stream.give_up_certain(until);
-        ended.append(&mut stream.give_up_reads(until));
-        self.end_all(cx, shards, shard, ended, |_| loading_text(shard));
+        let Some(queue) = self.queues.get_mut(shard) else { return };
+        let until =
+            now.time + (cx.options.request_timeout_ms * 1_000).saturating_sub(LOADING_PAUSE_MICROS);
+        let mut failed = queue.fail_unapplied(until);
+        failed.append(&mut queue.fail_reads(until));
+        self.fail_all(cx, shards, shard, failed, |_| loading_text(shard));
     }
 
     /// Fails the writes for a leader whose disk is full. Uncertain writes stay queued: only their
     /// session records show whether an earlier attempt was applied.
-    fn give_up_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
-        let Some(stream) = self.streams.get_mut(shard) else { return };
-        let (reads, ended) = (stream.read_without_log(), stream.give_up_certain(Time::NEVER));
+    fn fail_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
+        let Some(queue) = self.queues.get_mut(shard) else { return };
+        let (reads, failed) = (queue.read_without_log(), queue.fail_unapplied(Time::NEVER));
         for conn in reads {
             if let Some(caller) = self.callers.get_mut(conn) {
-                caller.settle(shard, Way::LoggedRead);
-                caller.open.get_or_insert(shard, OpenRequests::default).begin(Way::Read);
+                caller.complete(shard, RequestKind::LoggedRead);
+                caller.open.get_or_insert(shard, OpenRequests::default).begin(RequestKind::Read);
             }
         }
-        self.end_all(cx, shards, shard, ended, |_| {
+        self.fail_all(cx, shards, shard, failed, |_| {
             format!(
                 "-MISCONF the disk of the node that leads shard {shard} is full: the command was \
                  not applied, and can be tried again when there is room\r\n"
@@ -270,13 +276,13 @@ impl Clients {
     /// all other requests were provably not applied.
     pub(crate) fn expire_requests(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         for place in 0.. {
-            let Some(shard) = self.streams.awake_at(place) else { return };
-            let Some(stream) = self.streams.get_mut(shard) else { continue };
-            let expired = stream.expire(now.time);
+            let Some(shard) = self.queues.active_at(place) else { return };
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let expired = queue.expire(now.time);
             let is_loading = shards.replicas.get(shard).is_some_and(Replica::is_loading);
-            let seconds = cx.options.hold_ms as f64 / 1_000.0;
-            self.end_all(cx, shards, shard, expired, |ended| {
-                if ended.uncertain {
+            let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;
+            self.fail_all(cx, shards, shard, expired, |failed| {
+                if failed.uncertain {
                     format!(
                         "-UNCERTAIN shard {shard} has not answered within {seconds} s: the write \
                          may or may not have been applied\r\n"
@@ -295,7 +301,7 @@ impl Clients {
 }
 
 /// Converts a peer's reply into a local replica's `Answer` and the bytes of the reply.
-fn answer_in(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
+fn to_answer(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
     match reply {
         Reply::Written { shard, seq, epoch, outcome } => match outcome {
             WriteOutcome::Reply(bytes) => {

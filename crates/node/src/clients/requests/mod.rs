@@ -1,6 +1,6 @@
 //! Forwards requests to the leaders of their shards and receives the replies.
 
 pub(crate) mod forward;
-pub(crate) mod stream;
-pub(crate) mod streams;
+pub(crate) mod queue;
+pub(crate) mod queues;
 pub(crate) mod window;

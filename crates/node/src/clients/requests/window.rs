@@ -7,13 +7,13 @@
 
 use flotilla_raft::Time;
 
-use crate::clients::requests::stream::Stream;
-use crate::clients::requests::streams::Streams;
+use crate::clients::requests::queue::RequestQueue;
+use crate::clients::requests::queues::RequestQueues;
 
 /// A command of at least this many bytes is long.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 /// The initial window, bytes.
-const FIRST_BYTES: usize = 8 << 20;
+const INITIAL_BYTES: usize = 8 << 20;
 /// The smallest and the largest window, bytes. A single command is always admitted.
 const MIN_BYTES: usize = 1 << 20;
 const MAX_BYTES: usize = 64 << 20;
@@ -27,31 +27,31 @@ const QUICK_MICROS: u64 = 200_000;
 pub(crate) struct Window {
     bytes: usize,
     /// When the window last shrank. Requests from before then cannot shrink it again.
-    cut_at: Time,
+    shrunk_at: Time,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { bytes: FIRST_BYTES, cut_at: Time(0) }
+        Self { bytes: INITIAL_BYTES, shrunk_at: Time(0) }
     }
 }
 
 impl Window {
     /// Whether a long command of `bytes` may enter a request queue.
-    pub(crate) fn admits(&self, bytes: usize, streams: &Streams) -> bool {
-        self.has_room(bytes, streams.awake().map(Stream::long_bytes).sum())
+    pub(crate) fn admits(&self, bytes: usize, queues: &RequestQueues) -> bool {
+        self.fits(bytes, queues.active().map(RequestQueue::long_bytes).sum())
     }
 
-    fn has_room(&self, bytes: usize, open: usize) -> bool {
+    fn fits(&self, bytes: usize, open: usize) -> bool {
         open == 0 || open + bytes <= self.bytes
     }
 
-    /// Adjusts the window after the reply to a long command submitted at `asked_at`.
-    pub(crate) fn on_answer(&mut self, bytes: usize, asked_at: Time, now: Time) {
-        let took = now.since(asked_at);
-        if took > SLOW_MICROS && asked_at >= self.cut_at {
+    /// Adjusts the window after the reply to a long command submitted at `submitted_at`.
+    pub(crate) fn on_answer(&mut self, bytes: usize, submitted_at: Time, now: Time) {
+        let took = now.since(submitted_at);
+        if took > SLOW_MICROS && submitted_at >= self.shrunk_at {
             self.bytes = (self.bytes / 2).max(MIN_BYTES);
-            self.cut_at = now;
+            self.shrunk_at = now;
         } else if took < QUICK_MICROS {
             self.bytes = (self.bytes + bytes / 2).min(MAX_BYTES);
         }
@@ -74,14 +74,14 @@ mod tests {
         let each = VALUE as u64 * 1_000_000 / bytes_per_second;
         let count = 60_000_000 / each;
         for number in 0..count {
-            while window.has_room(VALUE, open.len() * VALUE) {
+            while window.fits(VALUE, open.len() * VALUE) {
                 open.push_back(now);
             }
             now += each;
-            let asked_at = open.pop_front().expect("one command is always admitted");
-            window.on_answer(VALUE, Time(asked_at), Time(now));
+            let submitted_at = open.pop_front().expect("one command is always admitted");
+            window.on_answer(VALUE, Time(submitted_at), Time(now));
             if number > count / 2 {
-                longest = longest.max(now - asked_at);
+                longest = longest.max(now - submitted_at);
             }
         }
         longest
@@ -96,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_quickly_has_more_room() {
+    fn quick_replies_grow_the_window() {
         let mut window = Window::default();
-        assert!(!window.has_room(VALUE, VALUE) && window.has_room(2 * FIRST_BYTES, 0));
+        assert!(!window.fits(VALUE, VALUE) && window.fits(2 * INITIAL_BYTES, 0));
         (0..2).for_each(|_| window.on_answer(VALUE, Time(0), Time(1_000)));
-        assert!(window.has_room(VALUE, VALUE));
+        assert!(window.fits(VALUE, VALUE));
     }
 }

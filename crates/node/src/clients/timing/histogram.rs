@@ -1,7 +1,7 @@
 //! A log-linear histogram of latencies.
 
 /// Buckets per power of two, so a latency is accurate to a sixteenth.
-const STEPS: u64 = 16;
+const BUCKETS_PER_POWER: u64 = 16;
 /// Longer latencies are clamped to this one, microseconds: a day.
 const MICROS_MAX: u64 = 86_400_000_000;
 
@@ -15,11 +15,11 @@ pub(crate) struct Histogram {
 impl Histogram {
     /// Records `count` commands that took `micros`.
     pub(crate) fn add(&mut self, micros: u64, count: u64) {
-        let place = place_of(micros.min(MICROS_MAX));
-        if place >= self.counts.len() {
-            self.counts.resize(place + 1, 0);
+        let bucket = bucket_of(micros.min(MICROS_MAX));
+        if bucket >= self.counts.len() {
+            self.counts.resize(bucket + 1, 0);
         }
-        self.counts[place] += count;
+        self.counts[bucket] += count;
         self.total += count;
     }
 
@@ -32,20 +32,20 @@ impl Histogram {
     pub(crate) fn percentile(&self, of_thousand: u64) -> u64 {
         let rank = (self.total * of_thousand).div_ceil(1_000).max(1);
         let mut counted = 0;
-        let place = self.counts.iter().position(|count| {
+        let bucket = self.counts.iter().position(|count| {
             counted += count;
             counted >= rank
         });
-        place.map_or(0, longest_at)
+        bucket.map_or(0, bucket_max)
     }
 
     /// Cumulative counts of commands below each power of two of microseconds. Omits powers that add
     /// no commands.
-    pub(crate) fn below_powers(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let (mut below, mut counted, mut power) = (Vec::new(), 0, 1);
-        for (place, count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+        for (bucket, count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
             counted += count;
-            while power <= longest_at(place) {
+            while power <= bucket_max(bucket) {
                 power *= 2;
             }
             match below.last_mut() {
@@ -58,22 +58,23 @@ impl Histogram {
 }
 
 /// The bucket of a latency.
-fn place_of(micros: u64) -> usize {
-    if micros < STEPS {
+fn bucket_of(micros: u64) -> usize {
+    if micros < BUCKETS_PER_POWER {
         return micros as usize;
     }
     let power = u64::from(micros.ilog2());
-    let step = micros >> (power - u64::from(STEPS.ilog2()));
-    ((power - u64::from(STEPS.ilog2())) * STEPS + step) as usize
+    let step = micros >> (power - u64::from(BUCKETS_PER_POWER.ilog2()));
+    ((power - u64::from(BUCKETS_PER_POWER.ilog2())) * BUCKETS_PER_POWER + step) as usize
 }
 
 /// The highest latency in a bucket.
-fn longest_at(place: usize) -> u64 {
-    let place = place as u64;
-    if place < STEPS {
-        return place;
+fn bucket_max(bucket: usize) -> u64 {
+    let bucket = bucket as u64;
+    if bucket < BUCKETS_PER_POWER {
+        return bucket;
     }
-    let (power, step) = (place / STEPS - 1, place % STEPS + STEPS);
+    let (power, step) =
+        (bucket / BUCKETS_PER_POWER - 1, bucket % BUCKETS_PER_POWER + BUCKETS_PER_POWER);
     ((step + 1) << power) - 1
 }
 
@@ -84,20 +85,23 @@ mod tests {
     #[test]
     fn a_time_is_known_to_a_sixteenth() {
         for micros in (0..5_000).chain([1 << 20, (1 << 20) - 1, 123_456_789, MICROS_MAX]) {
-            let longest = longest_at(place_of(micros));
-            assert!((micros..=micros + micros / STEPS).contains(&longest), "{micros}: {longest}");
+            let longest = bucket_max(bucket_of(micros));
+            assert!(
+                (micros..=micros + micros / BUCKETS_PER_POWER).contains(&longest),
+                "{micros}: {longest}"
+            );
         }
     }
 
     #[test]
     fn percentiles_and_powers_of_two() {
         let mut times = Histogram::default();
-        assert_eq!((times.percentile(500), times.below_powers()), (0, Vec::new()));
+        assert_eq!((times.percentile(500), times.cumulative_counts()), (0, Vec::new()));
         for (micros, count) in [(0, 1), (3, 8), (5, 90), (900, 1)] {
             times.add(micros, count);
         }
         assert_eq!(times.total(), 100);
         assert_eq!([1, 90, 500, 990, 999].map(|of| times.percentile(of)), [0, 3, 5, 5, 927]);
-        assert_eq!(times.below_powers(), [(1, 1), (4, 9), (8, 99), (1_024, 100)]);
+        assert_eq!(times.cumulative_counts(), [(1, 1), (4, 9), (8, 99), (1_024, 100)]);
     }
 }

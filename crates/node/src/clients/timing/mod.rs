@@ -20,28 +20,29 @@ use crate::durations::Durations;
 use crate::event::{ConnId, Now};
 
 pub(crate) use histogram::Histogram;
-pub(crate) use shown::{line_of, secrets_left_out, shortened};
+pub(crate) use shown::{line_of, redacted_args, shortened};
 pub(crate) use slow_log::SlowLog;
 pub(crate) use spikes::{Sample, Series, Spikes};
 
 /// The search for a matching group covers this many of the latest groups.
-const LOOKED_AT: usize = 8;
+const GROUP_SEARCH_MAX: usize = 8;
 /// The most groups kept until the driver reports the end of the turn.
 const GROUPS_MAX: usize = 4_096;
 
 /// A command that waits for its reply.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Asked {
+pub(crate) struct TimedCommand {
     /// The command's entry in the command table, if any.
     pub(crate) spec: Option<&'static Spec>,
     /// The command's arrival time.
     pub(crate) since: Time,
 }
 
-impl Asked {
+impl TimedCommand {
     #[inline]
-    fn is_like(self, other: Self) -> bool {
-        let name = |asked: Self| asked.spec.map_or(std::ptr::null(), std::ptr::from_ref);
+    fn is_same_group(self, other: Self) -> bool {
+        let name =
+            |timed_command: Self| timed_command.spec.map_or(std::ptr::null(), std::ptr::from_ref);
         std::ptr::eq(name(self), name(other)) && self.since == other.since
     }
 }
@@ -50,7 +51,7 @@ impl Asked {
 #[derive(Debug, Default)]
 pub struct Timing {
     /// The command and arrival time of the current group.
-    present: Asked,
+    current: TimedCommand,
     /// The current group's commands that are not counted in `groups` yet.
     count: u64,
     /// The current group's index in `groups`.
@@ -97,39 +98,40 @@ impl Timing {
     }
 
     /// Clears the per-command histograms.
-    pub(crate) fn forget_times(&mut self) {
+    pub(crate) fn reset_histograms(&mut self) {
         self.histograms.clear();
     }
 
     /// Counts an answered command. Returns true for the first of a group; the caller then passes
-    /// the command's arguments to [`Timing::keep`].
+    /// the command's arguments to [`Timing::set_example`].
     #[inline]
     #[must_use = "the first command of a group must be stored as its example"]
-    pub(crate) fn note(&mut self, asked: Asked) -> bool {
-        if asked.is_like(self.present) {
+    pub(crate) fn note(&mut self, timed_command: TimedCommand) -> bool {
+        if timed_command.is_same_group(self.current) {
             self.count += 1;
             return false;
         }
-        self.begin_group(asked)
+        self.begin_group(timed_command)
     }
 
     #[inline(never)]
-    fn begin_group(&mut self, asked: Asked) -> bool {
+    fn begin_group(&mut self, timed_command: TimedCommand) -> bool {
         self.end_group();
         // Blocking commands are not timed, since they wait for other clients.
-        let Some(spec) = asked.spec.filter(|spec| !spec.has_flag("blocking")) else {
+        let Some(spec) = timed_command.spec.filter(|spec| !spec.has_flag("blocking")) else {
             return false;
         };
-        let first = self.groups.len().saturating_sub(LOOKED_AT);
-        let is_same = |group: &Group| std::ptr::eq(group.spec, spec) && group.since == asked.since;
+        let first = self.groups.len().saturating_sub(GROUP_SEARCH_MAX);
+        let is_same =
+            |group: &Group| std::ptr::eq(group.spec, spec) && group.since == timed_command.since;
         let known = self.groups[first..].iter().position(is_same);
         if known.is_none() && self.groups.len() == GROUPS_MAX {
             return false;
         }
-        (self.present, self.count) = (asked, 1);
+        (self.current, self.count) = (timed_command, 1);
         self.at = known.map_or(self.groups.len(), |at| first + at);
         if known.is_none() {
-            self.groups.push(Group { spec, since: asked.since, count: 0, example: None });
+            self.groups.push(Group { spec, since: timed_command.since, count: 0, example: None });
         }
         known.is_none()
     }
@@ -138,33 +140,33 @@ impl Timing {
         if let Some(group) = self.groups.get_mut(self.at) {
             group.count += self.count;
         }
-        (self.present, self.count) = (Asked::default(), 0);
+        (self.current, self.count) = (TimedCommand::default(), 0);
     }
 
     /// Stores the arguments and the client of the command counted last.
-    pub(crate) fn keep(&mut self, conn: ConnId, args: ArgsBuf) {
-        self.keep_example(Example { conn, args, is_short: false });
+    pub(crate) fn set_example(&mut self, conn: ConnId, args: ArgsBuf) {
+        self.store_example(Example { conn, args, is_short: false });
     }
 
-    /// Like `keep`, for arguments that have gone through [`shortened`].
-    pub(crate) fn keep_short(&mut self, conn: ConnId, args: ArgsBuf) {
-        self.keep_example(Example { conn, args, is_short: true });
+    /// Like `set_example`, for arguments that have gone through [`shortened`].
+    pub(crate) fn set_shortened_example(&mut self, conn: ConnId, args: ArgsBuf) {
+        self.store_example(Example { conn, args, is_short: true });
     }
 
-    fn keep_example(&mut self, example: Example) {
+    fn store_example(&mut self, example: Example) {
         if let Some(group) = self.groups.last_mut() {
             group.example = Some(example);
         }
     }
 
     /// Records the latencies of the turn that began at `now` and took `micros`. Passes the stored
-    /// arguments to `give_back`.
+    /// arguments to `recycle`.
     pub(crate) fn end_turn(
         &mut self,
         now: Now,
         micros: u64,
         callers: &Callers,
-        mut give_back: impl FnMut(ArgsBuf),
+        mut recycle: impl FnMut(ArgsBuf),
     ) {
         self.end_group();
         self.spikes.note_turn(now, micros);
@@ -176,12 +178,12 @@ impl Timing {
             self.all.add(waited, count);
             self.spikes.note_command(now, spec, waited);
             let Some(Example { conn, args, is_short }) = example else { continue };
-            if self.slow_log.wants(waited) {
+            if self.slow_log.reaches_threshold(waited) {
                 let client = callers.get(conn).map(|caller| &caller.client);
                 let shown = if is_short { args.clone() } else { shortened(args.as_args()) };
                 self.slow_log.add(now, waited, shown, client);
             }
-            give_back(args);
+            recycle(args);
         }
         self.groups = groups;
     }

@@ -14,7 +14,7 @@ const REDACTED: &[u8] = b"(redacted)";
 const SECRET_SETTINGS: [&[u8]; 2] = [b"pass", b"masterauth"];
 
 /// The arguments, with each password redacted.
-pub(crate) fn secrets_left_out(args: Args<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
+pub(crate) fn redacted_args(args: Args<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
     let mut scan = Scan::default();
     args.iter().map(move |word| if scan.is_secret(word) { REDACTED } else { word })
 }
@@ -86,7 +86,7 @@ pub(crate) fn shortened(args: Args<'_>) -> ArgsBuf {
     let more = args.len().saturating_sub(ARGUMENTS_MAX);
     // The last argument shown states the number of omitted ones.
     let count = if more > 0 { ARGUMENTS_MAX - 1 } else { args.len() };
-    for word in secrets_left_out(args).take(count) {
+    for word in redacted_args(args).take(count) {
         shown.push(&shortened_word(word));
     }
     if more > 0 {

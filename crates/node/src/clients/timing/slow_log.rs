@@ -39,21 +39,21 @@ pub(crate) struct SlowLog {
     bytes: usize,
     next_id: u64,
     /// The latency threshold, microseconds; `None` disables the log.
-    least_micros: Option<u64>,
+    threshold_micros: Option<u64>,
     max_len: usize,
 }
 
 impl SlowLog {
     /// Applies changed settings.
     pub(super) fn configure(&mut self, settings: &Settings) {
-        self.least_micros = settings.number("slowlog-log-slower-than").try_into().ok();
+        self.threshold_micros = settings.number("slowlog-log-slower-than").try_into().ok();
         self.max_len = settings.number("slowlog-max-len").try_into().unwrap_or(0);
         self.drop_oldest();
     }
 
     /// Whether a command with this latency is logged.
-    pub(super) fn wants(&self, micros: u64) -> bool {
-        self.least_micros.is_some_and(|least| micros >= least)
+    pub(super) fn reaches_threshold(&self, micros: u64) -> bool {
+        self.threshold_micros.is_some_and(|least| micros >= least)
     }
 
     /// Adds an entry.

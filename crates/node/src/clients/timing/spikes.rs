@@ -37,7 +37,7 @@ pub(crate) struct Series {
 #[derive(Debug, Default)]
 pub(crate) struct Spikes {
     /// The latency threshold, milliseconds; 0 disables recording.
-    least_millis: u64,
+    threshold_millis: u64,
     series: BTreeMap<&'static str, Series>,
 }
 
@@ -45,12 +45,12 @@ impl Spikes {
     /// Applies changed settings.
     pub(super) fn configure(&mut self, settings: &Settings) {
         let least = settings.number("latency-monitor-threshold");
-        self.least_millis = least.try_into().unwrap_or(0);
+        self.threshold_millis = least.try_into().unwrap_or(0);
     }
 
     /// Records a command's latency if it reaches the threshold.
     pub(super) fn note_command(&mut self, now: Now, spec: &Spec, micros: u64) {
-        if self.wants(micros) {
+        if self.reaches_threshold(micros) {
             let is_fast = spec.has_flag("fast");
             self.add(if is_fast { "fast-command" } else { "command" }, now, micros);
         }
@@ -58,13 +58,13 @@ impl Spikes {
 
     /// Records a turn's duration if it reaches the threshold.
     pub(super) fn note_turn(&mut self, now: Now, micros: u64) {
-        if self.wants(micros) {
+        if self.reaches_threshold(micros) {
             self.add(TURN, now, micros);
         }
     }
 
-    fn wants(&self, micros: u64) -> bool {
-        self.least_millis > 0 && micros / 1_000 >= self.least_millis
+    fn reaches_threshold(&self, micros: u64) -> bool {
+        self.threshold_millis > 0 && micros / 1_000 >= self.threshold_millis
     }
 
     fn add(&mut self, event: &'static str, now: Now, micros: u64) {
@@ -83,8 +83,8 @@ impl Spikes {
     }
 
     /// The latency threshold, milliseconds; 0 if recording is disabled.
-    pub(crate) fn least_millis(&self) -> u64 {
-        self.least_millis
+    pub(crate) fn threshold_millis(&self) -> u64 {
+        self.threshold_millis
     }
 
     /// All recorded events, sorted by name.

@@ -74,7 +74,7 @@ fn commands_that_share_their_time_are_one_entry() {
 
 /// A command that times out counts as slow too.
 #[test]
-fn what_is_given_up_has_taken_long() {
+fn a_timed_out_command_is_recorded_as_slow() {
     let mut host = Host::start(None, BTreeMap::new());
     answer(&mut host, "CONFIG SET latency-monitor-threshold 100");
     let me = host.node.cx.me;
@@ -82,14 +82,18 @@ fn what_is_given_up_has_taken_long() {
         host.node.shards.leaders.forget(shard, me);
     }
     answer(&mut host, "GET a");
-    let hold_ms = Options::default().hold_ms;
-    host.wait((hold_ms + 100) * 1_000);
+    let request_timeout_ms = Options::default().request_timeout_ms;
+    host.wait((request_timeout_ms + 100) * 1_000);
     assert!(host.take_answer().starts_with("-CLUSTERDOWN"));
     assert_eq!(logged(&mut host), ["GET a"]);
     let latest = answer(&mut host, "LATENCY LATEST");
     assert!(latest.starts_with("*1 *4 $12 fast-command :17000000"), "{latest}");
     let waited = latest.trim_end().rsplit(':').next().and_then(|millis| millis.parse().ok());
-    assert!(waited.is_some_and(|millis| (hold_ms..hold_ms + 100).contains(&millis)), "{latest}");
+    assert!(
+        waited
+            .is_some_and(|millis| (request_timeout_ms..request_timeout_ms + 100).contains(&millis)),
+        "{latest}"
+    );
     assert!(answer(&mut host, "LATENCY DOCTOR").contains("- fast-command: in 1 different"));
     assert_eq!(answer(&mut host, "LATENCY RESET x\nLATENCY RESET\nLATENCY LATEST"), ":0 :1 *0 ");
 }

@@ -53,7 +53,7 @@ pub(super) fn goes_on_alone(alone: &[ShardId], reason: &str) -> String {
 }
 
 /// The cluster needs this node's former disk: without that disk some shards have no leader.
-pub(super) fn kept_out(
+pub(super) fn replacement_blocked(
     (record, members): (&FoundingRecord, &Membership),
     me: NodeId,
     witness: &Hello,
@@ -198,7 +198,7 @@ pub(super) fn wrong_number(me: NodeId, hello: &Hello) -> String {
 }
 
 /// Two nodes have one disk.
-pub(super) fn twins(layout: &Layout, (one, other): (NodeId, NodeId)) -> String {
+pub(super) fn duplicate_disks(layout: &Layout, (one, other): (NodeId, NodeId)) -> String {
     format!(
         "the cluster can't be founded: {} and {} have the same disk, as one data folder is a copy \
          of the other. Stop one of the two, empty its data folder and start it again",

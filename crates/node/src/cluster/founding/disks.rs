@@ -19,7 +19,7 @@ use flotilla_shard::{FoundingRecord, NodeId, ShardId, StorageId};
 
 use super::state::NewerDisk;
 use super::{Founding, Witness, describe};
-use crate::transport::codec::{Hello, KnownDisk, Sighting};
+use crate::transport::codec::{DiskPosition, Hello, KnownDisk};
 
 /// A disk boots fewer than 2^`BOOTS_BITS` times.
 const BOOTS_BITS: u32 = 32;
@@ -32,7 +32,7 @@ pub(crate) enum Verdict {
     /// Another disk is current and connected: this disk must wait.
     Superseded,
     /// Another disk is current, and a shard needs that disk: this disk must wait.
-    Missed,
+    NewerDiskNeeded,
     /// This disk may have forgotten promises, or shares its number with another disk: it must be
     /// renewed with a number above this one.
     Renew(u64),
@@ -40,7 +40,7 @@ pub(crate) enum Verdict {
 
 /// The replica of a shard on this disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Here {
+pub(crate) enum LocalReplica {
     /// The replica from the founding.
     Founder(ReplicaId),
     /// No replica: the disk never had one, or the replica may have forgotten a promise, or was
@@ -68,29 +68,31 @@ impl Founding {
     }
 
     /// Returns this disk's replica of a shard.
-    pub(crate) fn replica(&self, shard: ShardId) -> Here {
+    pub(crate) fn replica(&self, shard: ShardId) -> LocalReplica {
         match self.state.replicas.get(&shard) {
             None => {
                 let founders = self.record().map_or(&[][..], |record| record.replicas_of(shard));
                 let founder = founders.iter().find(|founder| founder.node == self.state.me);
-                founder.map_or(Here::Dead, |founder| Here::Founder(ReplicaId(founder.id)))
+                founder.map_or(LocalReplica::Dead, |founder| {
+                    LocalReplica::Founder(ReplicaId(founder.id))
+                })
             }
-            Some(None) => Here::Dead,
-            Some(Some(id)) => Here::Later(ReplicaId(*id)),
+            Some(None) => LocalReplica::Dead,
+            Some(Some(id)) => LocalReplica::Later(ReplicaId(*id)),
         }
     }
 
     /// Returns the id of this disk's live replica of a shard.
     pub(crate) fn living(&self, shard: ShardId) -> Option<ReplicaId> {
         match self.replica(shard) {
-            Here::Founder(id) | Here::Later(id) => Some(id),
-            Here::Dead => None,
+            LocalReplica::Founder(id) | LocalReplica::Later(id) => Some(id),
+            LocalReplica::Dead => None,
         }
     }
 
     /// Returns all live replicas on this disk, ordered by shard.
-    pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
-        self.state.living_replicas()
+    pub(crate) fn live_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+        self.state.live_replicas()
     }
 
     /// Returns the shards of which only this node has a replica.
@@ -120,27 +122,27 @@ impl Founding {
     }
 
     /// Returns the observed position of another node's disk.
-    pub(crate) fn seen(&self, node: NodeId) -> Option<Sighting> {
-        self.sightings.get(&node).copied()
+    pub(crate) fn seen(&self, node: NodeId) -> Option<DiskPosition> {
+        self.disk_positions.get(&node).copied()
     }
 
     /// Stores the observed position of another node's disk.
-    pub(crate) fn set_seen(&mut self, node: NodeId, seen: Sighting) {
-        self.sightings.insert(node, seen);
-        self.remember();
+    pub(crate) fn set_position(&mut self, node: NodeId, seen: DiskPosition) {
+        self.disk_positions.insert(node, seen);
+        self.persist_positions();
     }
 
     /// Records that a peer's log is durable up to this frame. The position is kept in memory and
     /// persisted periodically.
     pub(crate) fn note_durable(&mut self, node: NodeId, durable_through: u64) {
-        if let Some(seen) = self.sightings.get_mut(&node) {
+        if let Some(seen) = self.disk_positions.get_mut(&node) {
             seen.durable_through = seen.durable_through.max(durable_through);
         }
     }
 
     /// Persists the observed disk positions.
-    pub(crate) fn remember(&mut self) {
-        self.state.seen.clone_from(&self.sightings);
+    pub(crate) fn persist_positions(&mut self) {
+        self.state.seen.clone_from(&self.disk_positions);
         self.log();
     }
 
@@ -151,7 +153,7 @@ impl Founding {
             std::cmp::Ordering::Less => Verdict::Fine,
             std::cmp::Ordering::Equal if known.storage_id == id => Verdict::Fine,
             _ if known.alive => Verdict::Superseded,
-            std::cmp::Ordering::Greater if known.needed => Verdict::Missed,
+            std::cmp::Ordering::Greater if known.needed => Verdict::NewerDiskNeeded,
             _ => Verdict::Renew(known.number),
         }
     }
@@ -171,7 +173,7 @@ impl Founding {
             return;
         }
         let alone = self.sole_replicas();
-        let here = self.living_replicas().into_iter().map(|(shard, _)| shard);
+        let here = self.live_replicas().into_iter().map(|(shard, _)| shard);
         let others: Vec<ShardId> = here.filter(|shard| !alone.contains(shard)).collect();
         if !alone.is_empty() {
             self.warn(describe::goes_on_alone(&alone, &reason));
@@ -230,10 +232,11 @@ impl Founding {
         let stuck: Vec<ShardId> =
             members.votes_of(me).filter(|it| leaderless.contains(it)).collect();
         if !stuck.is_empty() {
-            self.kept_out = Some(describe::kept_out((&record, &members), me, hello, &stuck));
+            self.replacement_blocked =
+                Some(describe::replacement_blocked((&record, &members), me, hello, &stuck));
             return;
         }
-        self.kept_out = None;
+        self.replacement_blocked = None;
         self.renewing =
             Some(describe::wiped((&record, &members), me, self.state.storage_id, hello));
         let known = hello.known.as_ref().filter(|_| hello.to == me);
@@ -263,7 +266,7 @@ impl Founding {
             let newer = NewerDisk { number: hello.disk, storage_id: hello.storage_id };
             self.warn(describe::newer_disk(hello));
             self.state.disks.insert(hello.from, newer);
-            self.sightings.remove(&hello.from);
+            self.disk_positions.remove(&hello.from);
             self.state.seen.remove(&hello.from);
             self.log();
         }

@@ -22,8 +22,8 @@ impl Founding {
     }
 
     /// Makes the disk reject binaries below `level` from now on.
-    pub(crate) fn take_no_less_than(&mut self, level: u8) {
-        self.state.take_no_less_than(level);
+    pub(crate) fn require_level(&mut self, level: u8) {
+        self.state.require_level(level);
         self.log();
     }
 
@@ -34,7 +34,7 @@ impl Founding {
 
     /// Stores a newer cluster map.
     pub(crate) fn store_map(&mut self, map: ClusterMap) {
-        self.state.take_no_less_than(map.level);
+        self.state.require_level(map.level);
         self.state.map = Some(map);
         self.log();
     }

@@ -18,7 +18,7 @@
 //!   remember the first cluster never agree to the second.
 //! - [`Founding::message`] returns only durable state, so a crash never undoes a message.
 //! - Node numbers are comparable only between nodes with the same layout. Any other node is a
-//!   [`Standing::Stranger`], from which only a founded record is accepted, matched by address.
+//!   [`PeerRole::Stranger`], from which only a founded record is accepted, matched by address.
 //!
 //! Differs: in one point from P1. A blank node that receives a proposal with other disks than the
 //! present ones stays blank, instead of adding a second proposal that could never succeed either.
@@ -42,10 +42,10 @@ use flotilla_shard::{
     ClusterId, FoundingRecord, Layout, MemberState, Membership, NodeId, ShardId, StorageId,
 };
 
-use crate::transport::codec::{Hello, Purpose, Sighting};
+use crate::transport::codec::{DiskPosition, Hello, Purpose};
 
 pub(crate) use crate::transport::codec::FoundingMessage;
-pub(crate) use disks::{Here, Verdict};
+pub(crate) use disks::{LocalReplica, Verdict};
 pub(crate) use start::{Start, Witness, is_name};
 pub(crate) use state::NodeState;
 
@@ -73,12 +73,12 @@ pub(crate) struct Founding {
     wants_to_join: bool,
     stopped: bool,
     /// The observed positions of the other nodes' disks; copied to `state` periodically.
-    sightings: BTreeMap<NodeId, Sighting>,
+    disk_positions: BTreeMap<NodeId, DiskPosition>,
     /// The reason for a pending renewal of this disk, which must be durable before anything else
     /// happens.
     renewing: Option<String>,
     /// The reason why this disk can't replace the former disk now.
-    kept_out: Option<String>,
+    replacement_blocked: Option<String>,
     /// The cached id of the founded record: every hello and every packet of a link is checked
     /// against this id, which is a hash of the whole record.
     cluster: OnceCell<ClusterId>,
@@ -108,7 +108,7 @@ pub(crate) enum Output {
 
 /// The role of a link's other end, which decides the packets that may pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum PeerRole {
     /// The other end is the node that its hello names. Founding messages may pass, and all other
     /// packets once [`Founding::admits`] allows them.
     Peer,
@@ -127,11 +127,11 @@ struct Peer {
     /// The highest feature level of the peer's binary, from the same hello.
     known_level: u8,
     /// The founding phase that this disk has reported.
-    claim: Option<Claim>,
+    reported_phase: Option<Phase>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Claim {
+enum Phase {
     Blank,
     Proposed(FoundingRecord),
 }
@@ -139,13 +139,13 @@ enum Claim {
 impl Peer {
     /// Returns the peer's disk, if the peer is connected and has reported its phase.
     fn answered(&self) -> Option<StorageId> {
-        self.storage_id.filter(|_| self.links > 0 && self.claim.is_some())
+        self.storage_id.filter(|_| self.links > 0 && self.reported_phase.is_some())
     }
 
     fn proposal(&self) -> Option<&FoundingRecord> {
-        match &self.claim {
-            Some(Claim::Proposed(record)) => Some(record),
-            Some(Claim::Blank) | None => None,
+        match &self.reported_phase {
+            Some(Phase::Proposed(record)) => Some(record),
+            Some(Phase::Blank) | None => None,
         }
     }
 }
@@ -170,9 +170,9 @@ impl Founding {
             start: Start::listed(state.address.clone()),
             wants_to_join: false,
             stopped: false,
-            sightings: state.seen.clone(),
+            disk_positions: state.seen.clone(),
             renewing: None,
-            kept_out: None,
+            replacement_blocked: None,
             cluster: OnceCell::new(),
             outputs: Vec::new(),
             warned: VecDeque::new(),
@@ -208,28 +208,28 @@ impl Founding {
     }
 
     /// Handles the first packet of a link. An error says why the link must be closed.
-    pub(crate) fn on_hello(&mut self, hello: &Hello) -> Result<Standing, String> {
+    pub(crate) fn on_hello(&mut self, hello: &Hello) -> Result<PeerRole, String> {
         self.take_newer_disk(hello);
-        let standing = self.standing(hello)?;
-        if standing == Standing::Stranger
+        let role = self.role(hello)?;
+        if role == PeerRole::Stranger
             && self.record().is_some()
             && hello.purpose != Purpose::Introduction
             && !self.is_joining(hello)
         {
             self.warn(describe::stranger(&self.layout, hello));
         }
-        if standing == Standing::Peer
+        if role == PeerRole::Peer
             && let Some(peer) = self.peers.get_mut(&hello.from)
         {
             peer.links += 1;
             peer.known_level = hello.levels.known;
             if peer.storage_id != Some(hello.storage_id) {
                 peer.storage_id = Some(hello.storage_id);
-                peer.claim = None;
+                peer.reported_phase = None;
             }
             self.advance();
         }
-        Ok(standing)
+        Ok(role)
     }
 
     /// Handles the loss of a link that [`Founding::on_hello`] accepted with this hello.
@@ -250,11 +250,11 @@ impl Founding {
         witness: &Witness,
     ) {
         self.objection = None;
-        if !self.listens() {
+        if !self.accepts_messages() {
             return;
         }
         if let FoundingMessage::Founded(record, leaderless) = message {
-            self.meet_founded((hello, witness), record, &leaderless);
+            self.adopt_founded((hello, witness), record, &leaderless);
             return;
         }
         if *message.layout() != self.layout {
@@ -264,17 +264,17 @@ impl Founding {
             return;
         }
         let Some(peer) = self.peers.get_mut(&hello.from) else { return };
-        let claim = match message {
-            FoundingMessage::Proposed(record) => Claim::Proposed(record),
-            FoundingMessage::Blank(_) | FoundingMessage::Founded(..) => Claim::Blank,
+        let reported_phase = match message {
+            FoundingMessage::Proposed(record) => Phase::Proposed(record),
+            FoundingMessage::Blank(_) | FoundingMessage::Founded(..) => Phase::Blank,
         };
-        let of_its_disk = match &claim {
-            Claim::Proposed(record) => record.storage_id(hello.from) == Some(hello.storage_id),
-            Claim::Blank => true,
+        let of_its_disk = match &reported_phase {
+            Phase::Proposed(record) => record.storage_id(hello.from) == Some(hello.storage_id),
+            Phase::Blank => true,
         };
         // A stale link of a replaced disk says nothing about the current disk.
         if of_its_disk && peer.storage_id == Some(hello.storage_id) {
-            peer.claim = Some(claim);
+            peer.reported_phase = Some(reported_phase);
             self.advance();
         }
     }
@@ -317,7 +317,7 @@ impl Founding {
     }
 
     /// Whether a founding message can still change this node's state.
-    pub(crate) fn listens(&self) -> bool {
+    pub(crate) fn accepts_messages(&self) -> bool {
         !self.stopped && self.record().is_none()
     }
 
@@ -374,15 +374,15 @@ impl Founding {
         if self.state.founded || self.durable.is_none() {
             return None;
         }
-        if let Some(reason) = &self.kept_out {
+        if let Some(reason) = &self.replacement_blocked {
             return Some(reason.clone());
         }
         if self.state.forgot {
             return Some(describe::forgot(&self.layout, self.state.me));
         }
         let ids = self.storage_ids()?;
-        if let Some(twins) = twins(&ids) {
-            return Some(describe::twins(&self.layout, twins));
+        if let Some(duplicate_disks) = duplicate_disks(&ids) {
+            return Some(describe::duplicate_disks(&self.layout, duplicate_disks));
         }
         let peers = self.peers.iter().filter_map(|(&node, peer)| Some((node, peer.proposal()?)));
         let own = self.state.proposed.as_ref().map(|record| (self.state.me, record));
@@ -402,7 +402,7 @@ impl Founding {
         }
         if self.state.proposed.is_none()
             && self.start.may_found
-            && let Some(ids) = self.storage_ids().filter(|ids| twins(ids).is_none())
+            && let Some(ids) = self.storage_ids().filter(|ids| duplicate_disks(ids).is_none())
         {
             let record = FoundingRecord::build(self.layout.clone(), ids);
             let record = record.at_level(self.founding_level());
@@ -420,7 +420,7 @@ impl Founding {
     }
 
     /// Adopts a founded peer's record if the record names this disk.
-    fn meet_founded(
+    fn adopt_founded(
         &mut self,
         (hello, witness): (&Hello, &Witness),
         record: FoundingRecord,
@@ -468,7 +468,7 @@ impl Founding {
     }
 
     /// Classifies the other end of a link. An error says why the link must be closed.
-    fn standing(&self, hello: &Hello) -> Result<Standing, String> {
+    fn role(&self, hello: &Hello) -> Result<PeerRole, String> {
         if hello.storage_id == self.state.storage_id {
             return Err(describe::own_disk(&self.layout, hello));
         }
@@ -478,7 +478,7 @@ impl Founding {
             return Err(describe::other_cluster(self.cluster_of(record), cluster, hello));
         }
         if hello.layout_digest != self.layout_digest() || hello.purpose == Purpose::Introduction {
-            return Ok(Standing::Stranger);
+            return Ok(PeerRole::Stranger);
         }
         let is_peer = match self.state.map.as_ref().and_then(|map| map.membership.as_ref()) {
             Some(members) => members.state_of(hello.from) != MemberState::Left,
@@ -488,13 +488,13 @@ impl Founding {
             // A blank node has its numbers from its list, and the cluster may have others by now.
             let is_one_blank = hello.cluster.is_some() != self.record().is_some();
             let wrong = || describe::wrong_number(self.state.me, hello);
-            return is_one_blank.then_some(Standing::Stranger).ok_or_else(wrong);
+            return is_one_blank.then_some(PeerRole::Stranger).ok_or_else(wrong);
         }
         let known = self.record().and_then(|_| self.disk_of(hello.from));
         match known {
-            Some(known) if known != (hello.disk, hello.storage_id) => Ok(Standing::Stranger),
-            Some(_) if self.is_older_boot(hello) => Ok(Standing::Stranger),
-            _ => Ok(Standing::Peer),
+            Some(known) if known != (hello.disk, hello.storage_id) => Ok(PeerRole::Stranger),
+            Some(_) if self.is_older_boot(hello) => Ok(PeerRole::Stranger),
+            _ => Ok(PeerRole::Peer),
         }
     }
 
@@ -523,7 +523,7 @@ impl Founding {
 }
 
 /// Returns two nodes with the same disk id, which means that a data folder was copied.
-fn twins(ids: &[StorageId]) -> Option<(NodeId, NodeId)> {
+fn duplicate_disks(ids: &[StorageId]) -> Option<(NodeId, NodeId)> {
     let mut seen = BTreeMap::new();
     ids.iter().enumerate().find_map(|(position, &id)| {
         let node = NodeId::at(position);

@@ -143,7 +143,7 @@ impl Founding {
         self.layout = record.layout.clone();
         self.state.agree_to(record);
         if let Some(map) = witness.directory.map.clone().filter(|map| map.version > 1) {
-            self.state.take_no_less_than(map.level);
+            self.state.require_level(map.level);
             self.state.map = Some(map);
         }
         self.state.clears = self.state.forgot;

@@ -9,7 +9,7 @@ use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, Sha
 
 use super::start::address_in;
 use crate::Boot;
-use crate::transport::codec::{Announced, Sighting};
+use crate::transport::codec::{Announced, DiskPosition};
 
 /// The format of a disk that accepts every binary: that of feature level 0.
 const FORMAT: u32 = 2;
@@ -51,7 +51,7 @@ pub(crate) struct NodeState {
     /// The other nodes' newest disks, where they are not those of the record.
     pub(crate) disks: BTreeMap<NodeId, NewerDisk>,
     /// The observed positions of the other nodes' disks; the copy in memory is newer.
-    pub(crate) seen: BTreeMap<NodeId, Sighting>,
+    pub(crate) seen: BTreeMap<NodeId, DiskPosition>,
     /// The minimum feature level of binaries that may use this disk or link with this node.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) least_level: u8,
@@ -114,12 +114,12 @@ impl NodeState {
 
     /// Agrees to a record: from now on the disk rejects binaries below the record's level.
     pub(crate) fn agree_to(&mut self, record: FoundingRecord) {
-        self.take_no_less_than(record.level);
+        self.require_level(record.level);
         self.proposed = Some(record);
     }
 
     /// Makes the disk reject binaries below `level` from now on.
-    pub(crate) fn take_no_less_than(&mut self, level: u8) {
+    pub(crate) fn require_level(&mut self, level: u8) {
         self.least_level = self.least_level.max(level);
         self.format = if self.least_level == 0 { FORMAT } else { LEVELLED_FORMAT };
     }
@@ -150,7 +150,7 @@ impl NodeState {
     }
 
     /// Returns the live replicas on this disk, ordered by shard.
-    pub(crate) fn living_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+    pub(crate) fn live_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         let founders = self.record().into_iter().flat_map(|record| record.replicas_on(self.me));
         let mut all: BTreeMap<_, _> = founders.map(|(shard, it)| (shard, Some(it.id))).collect();
         all.extend(&self.replicas);
@@ -202,8 +202,8 @@ impl NodeState {
 
     /// Marks as dead the replicas that may have forgotten a promise: lost replicas and, if the log
     /// is incomplete, replicas without any remaining data.
-    pub(crate) fn bury(&mut self, boot: &Boot) {
-        let here = self.living_replicas().into_iter().map(|(shard, _)| shard);
+    pub(crate) fn mark_lost_replicas(&mut self, boot: &Boot) {
+        let here = self.live_replicas().into_iter().map(|(shard, _)| shard);
         for shard in here.filter(|shard| is_lost(boot, *shard)) {
             self.replicas.insert(shard, None);
         }
@@ -213,7 +213,7 @@ impl NodeState {
     /// and the data may be readable later, or from a copy of the disk.
     pub(crate) fn check_sole_replicas(&self, boot: &Boot) -> Result<(), String> {
         let members = self.members().unwrap_or_default();
-        for (shard, _) in self.living_replicas() {
+        for (shard, _) in self.live_replicas() {
             let damaged = boot.shards.get(&shard).map_or(0, |found| found.damaged.len());
             let hurt = damaged > 0 || boot.stateless.contains(&shard) || is_lost(boot, shard);
             if hurt && members.has_one_replica(shard) && members.voters_of(shard) == [self.me] {
@@ -380,7 +380,7 @@ mod tests {
         assert!(far.contains("at feature level 0 and this program knows 1 and 2"), "{far}");
         assert!(far.contains("whose highest level is 1"), "{far}");
 
-        state.take_no_less_than(1);
+        state.require_level(1);
         assert_eq!(said(&state, 1), Ok(()));
         let old = said(&state, 0).expect_err("the disk requires level 1");
         assert_eq!(

@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::state::NodeState;
-use super::{FoundingMessage, Here, Standing, Verdict, Witness};
+use super::{FoundingMessage, LocalReplica, PeerRole, Verdict, Witness};
 use crate::transport::codec::{KnownDisk, LinkError};
 use world::{Step, World, layout};
 
@@ -32,7 +32,7 @@ impl World {
     }
 
     /// Delivers all packets and completes all writes, without starting or linking nodes.
-    fn settle(&mut self) {
+    fn deliver_all(&mut self) {
         self.write();
         let arrives = |step: &Step| matches!(step, Step::Deliver(..) | Step::Written(_));
         while let Some(step) = self.steps().into_iter().find(arrives) {
@@ -95,7 +95,7 @@ fn a_node_says_for_whom_it_waits() {
     let mut world = World::start_all(3);
     assert_eq!(world.node(0).waiting_for(), [NodeId(2), NodeId(3)]);
     world.run(&[Step::Connect(0, 2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.node(0).waiting_for(), [NodeId(2)]);
     assert_eq!(world.node(0).record(), None);
     assert_eq!(world.node(0).obstacle(), None);
@@ -109,10 +109,10 @@ fn who_has_answered_and_gone_is_waited_for() {
     let mut world = World::start_all(3);
     world.crashes_left = 1;
     world.run(&[Step::Connect(0, 1)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.node(0).waiting_for(), [NodeId(3)]);
     world.run(&[Step::Disconnect(0, 1), Step::Connect(0, 2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.node(0).waiting_for(), [NodeId(2)]);
     assert_eq!(world.node(0).state.proposed, None, "the peer's disk may have changed");
 }
@@ -125,8 +125,8 @@ fn a_link_left_behind_by_a_wiped_disk_is_not_heard() {
     let mut new = old.clone();
     new.storage_id.0[0] ^= 1;
     let node = world.machines[0].running.as_mut().expect("the node runs");
-    assert_eq!(node.on_hello(&old), Ok(Standing::Peer));
-    assert_eq!(node.on_hello(&new), Ok(Standing::Peer));
+    assert_eq!(node.on_hello(&old), Ok(PeerRole::Peer));
+    assert_eq!(node.on_hello(&new), Ok(PeerRole::Peer));
     node.on_message(&old, FoundingMessage::Blank(layout(2)), &Witness::default());
     assert_eq!(node.waiting_for(), [NodeId(2)]);
     node.on_message(&new, FoundingMessage::Blank(layout(2)), &Witness::default());
@@ -144,7 +144,7 @@ fn a_blank_node_that_comes_late_joins_by_its_disk() {
     world.run(&[Step::Start(0), Step::Start(2)]);
     assert_eq!(world.node(2).record(), None);
     world.run(&[Step::Connect(0, 2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.machines[2].founded, world.founded);
     world.heal();
     assert!(world.all_founded());
@@ -166,10 +166,10 @@ fn founded_proposed_and_blank_meet() {
     // Node 3 crashes and node 2 learns from node 1 alone, then node 3 from node 2.
     world.crashes_left = 2;
     world.run(&[Step::Crash(2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.machines[1].founded, world.machines[0].founded);
     world.run(&[Step::Crash(0), Step::Start(2), Step::Connect(1, 2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.machines[2].founded, world.founded);
 }
 
@@ -178,7 +178,7 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
     let mut world = World::founded(3);
     world.wipe(1);
     world.run(&[Step::Start(1), Step::Connect(0, 1), Step::Deliver(1, 0)]);
-    world.settle();
+    world.deliver_all();
     let reason = world.machines[1].renewed.clone().expect("the disk is renewed");
     let cluster = world.founded.as_ref().expect("founded").cluster_id();
     let (old, new) = ("02".repeat(16), "04".repeat(16));
@@ -210,7 +210,7 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
     let mut older = world.hello(1, 0);
     (older.disk, older.storage_id) = (0, StorageId([2; 16]));
     let node = world.machines[0].running.as_mut().expect("the node runs");
-    assert_eq!(node.on_hello(&older), Ok(Standing::Stranger));
+    assert_eq!(node.on_hello(&older), Ok(PeerRole::Stranger));
     assert!(!node.admits(&older));
 }
 
@@ -223,7 +223,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     let record = world.founded.clone().expect("founded");
     let hello = world.hello(0, 1);
     let node = world.machines[1].running.as_mut().expect("the node runs");
-    assert_eq!(node.on_hello(&hello), Ok(Standing::Peer));
+    assert_eq!(node.on_hello(&hello), Ok(PeerRole::Peer));
     node.on_message(
         &hello,
         FoundingMessage::Founded(record.clone(), vec![ShardId(1)]),
@@ -251,8 +251,8 @@ fn the_only_replica_of_a_shard_outlives_its_disk_becoming_another() {
     assert!(world.all_founded());
     let node = world.machines[2].running.as_mut().expect("the node runs");
     node.renew((0, StorageId([9; 16])), 1, "it is an older image".to_string());
-    assert_eq!(node.replica(META), Here::Dead);
-    assert!(matches!(node.replica(ShardId(2)), Here::Founder(_)));
+    assert_eq!(node.replica(META), LocalReplica::Dead);
+    assert!(matches!(node.replica(ShardId(2)), LocalReplica::Founder(_)));
     let said = format!("{:?}", node.take_outputs());
     assert!(said.contains("no other replica of shard 2"), "{said}");
 }
@@ -281,7 +281,7 @@ fn what_peers_know_of_a_disk_judges_it() {
     assert_eq!(node.judge(&known(3, other, false)), Verdict::Renew(3), "the disk was replaced");
     assert_eq!(node.judge(&known(3, other, true)), Verdict::Superseded, "the newer disk is up");
     let needed = KnownDisk { needed: true, ..known(3, other, false) };
-    assert_eq!(node.judge(&needed), Verdict::Missed, "the newer disk may be unmounted");
+    assert_eq!(node.judge(&needed), Verdict::NewerDiskNeeded, "the newer disk may be unmounted");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn two_wiped_nodes_found_no_second_cluster() {
     world.wipe(1);
     world.wipe(2);
     world.run(&[Step::Start(1), Step::Start(2), Step::Connect(1, 2)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.node(1).waiting_for(), [NodeId(1)]);
     assert_eq!(world.node(2).waiting_for(), [NodeId(1)]);
     world.heal();
@@ -381,7 +381,7 @@ fn a_new_node_is_told_that_it_comes_late() {
     world.machines.push(world::Machine::default());
     world.layouts.push(layout(3));
     world.run(&[Step::Start(2), Step::Connect(0, 2)]);
-    world.settle();
+    world.deliver_all();
     let warning = &world.machines[2].warnings[0];
     assert!(warning.contains("127.0.0.1:5003 is not in it"), "{warning}");
     assert!(warning.contains("start this node by `flotilla serve`"), "{warning}");
@@ -395,7 +395,7 @@ fn a_wiped_node_with_another_list_is_recognised_by_its_address() {
     world.wipe(1);
     world.layouts[1] = layout(3);
     world.run(&[Step::Start(1), Step::Connect(0, 1)]);
-    world.settle();
+    world.deliver_all();
     world.heal();
     assert_eq!(world.machines[1].founded, world.founded);
     assert_eq!(world.machines[1].disk.as_ref().map(|disk| disk.disk), Some(1));
@@ -409,7 +409,7 @@ fn a_cluster_of_which_the_list_has_nobody_is_left_alone() {
     let list = vec!["127.0.0.1:6001".to_string(), "127.0.0.1:5002".to_string()];
     world.layouts[1] = Layout::from_lists(&[list]).expect("valid");
     world.run(&[Step::Start(1), Step::Connect(0, 1)]);
-    world.settle();
+    world.deliver_all();
     assert_eq!(world.node(1).record(), None);
     assert!(!world.node(1).is_renewing());
     let said = &world.machines[1].warnings;
@@ -428,7 +428,7 @@ fn who_is_at_the_other_end_is_checked() {
     };
     let good = hello(&mut world, 1, 0);
     let node = world.machines[0].running.as_mut().expect("the node runs");
-    assert_eq!(node.on_hello(&good), Ok(Standing::Peer));
+    assert_eq!(node.on_hello(&good), Ok(PeerRole::Peer));
     assert!(node.admits(&good));
 
     let mut own = good.clone();
@@ -443,7 +443,7 @@ fn who_is_at_the_other_end_is_checked() {
     assert!(!node.admits(&foreign));
     let mut wiped = good.clone();
     wiped.storage_id.0[0] ^= 1;
-    assert_eq!(node.on_hello(&wiped), Ok(Standing::Stranger));
+    assert_eq!(node.on_hello(&wiped), Ok(PeerRole::Stranger));
     assert!(!node.admits(&wiped));
 }
 

@@ -36,7 +36,7 @@ fn answer(host: &mut Host, command: &str) -> String {
 }
 
 #[test]
-fn without_room_what_can_grow_is_refused_and_deletes_go_on() {
+fn without_capacity_growth_is_refused_and_deletes_work() {
     let mut host = host();
     for (full, error) in [
         (disk(3 * MIB), "-MISCONF the disk of node 1 "),
@@ -82,7 +82,7 @@ fn answers_keep_their_order_where_one_is_refused() {
 
 /// Snapshots are normally due when the log is half the data size, which may be all free space.
 #[test]
-fn the_less_room_the_earlier_snapshots_are_made() {
+fn low_capacity_makes_snapshots_due_earlier() {
     let mut host = host();
     let made = |host: &Host| host.disk.values().any(|kept| !kept.chunks.is_empty());
     answer(&mut host, &format!("SET key {}", "x".repeat(100_000)));
@@ -115,28 +115,33 @@ fn on_a_full_disk_a_delete_is_followed_by_a_snapshot() {
 
 #[test]
 fn a_disk_that_others_can_do_without_bars_nobody_and_memory_always_does() {
-    let rooms = |disk, memory| Some(Rooms { disk, memory });
-    let ample = rooms(Room::Ample, Room::Ample);
-    let tight = rooms(Room::Tight, Room::Ample);
-    let full = rooms(Room::Full, Room::Ample);
-    let told = |rooms: [Option<Rooms>; 3]| verdict((1..).map(NodeId).zip(rooms));
+    let capacities = |disk, memory| Some(Capacities { disk, memory });
+    let ample = capacities(Capacity::Ample, Capacity::Ample);
+    let tight = capacities(Capacity::Tight, Capacity::Ample);
+    let full = capacities(Capacity::Full, Capacity::Ample);
+    let told = |capacities: [Option<Capacities>; 3]| verdict((1..).map(NodeId).zip(capacities));
     let short = Verdict::Short(Shortage::Disk(NodeId(2)));
     assert_eq!(told([ample, tight, tight]), Verdict::Grows);
     assert_eq!(told([ample, full, ample]), Verdict::GrowsWithout);
     assert_eq!(told([ample, full, tight]), short, "the next disk is full soon");
     assert_eq!(told([ample, full, None]), short, "no majority is known to have space");
     assert_eq!(told([None, None, ample]), Verdict::Grows);
-    let out_of_memory = rooms(Room::Ample, Room::Full);
+    let out_of_memory = capacities(Capacity::Ample, Capacity::Full);
     assert_eq!(told([ample, ample, out_of_memory]), Verdict::Short(Shortage::Memory));
 }
 
 #[test]
-fn room_that_was_short_has_to_grow_by_more_before_it_is_not() {
-    let steps = [(1_000, Room::Ample), (100, Room::Tight), (0, Room::Full), (3, Room::Full)];
-    let back = [(4, Room::Tight), (120, Room::Tight), (126, Room::Ample)];
-    let mut room = Room::Ample;
+fn capacity_levels_have_hysteresis() {
+    let steps = [
+        (1_000, Capacity::Ample),
+        (100, Capacity::Tight),
+        (0, Capacity::Full),
+        (3, Capacity::Full),
+    ];
+    let back = [(4, Capacity::Tight), (120, Capacity::Tight), (126, Capacity::Ample)];
+    let mut room = Capacity::Ample;
     for (left, expected) in steps.into_iter().chain(back) {
-        room = Room::of(room, left, 100);
+        room = Capacity::of(room, left, 100);
         assert_eq!(room, expected, "{left}");
     }
 }

@@ -29,9 +29,9 @@ use crate::small_map::SmallMap;
 /// necessary.
 const JUMP_MS: u64 = 250;
 /// Jumps of at least this many milliseconds are reported to the operator.
-const TOLD_MS: u64 = 1_000;
+const REPORTED_MS: u64 = 1_000;
 /// The interval at which a leader checks its shard clocks for jumps, microseconds.
-const LOOK_MICROS: u64 = 1_000_000;
+const CHECK_MICROS: u64 = 1_000_000;
 /// Synchronized clocks drift apart by less than one part in this many.
 const DRIFT_PART: u64 = 1_000;
 /// A new leader cannot know whether clocks were set since the last timestamp. It assumes so if the
@@ -44,12 +44,12 @@ pub(crate) struct Clock {
     /// Each node's wall clock minus this node's monotonic clock, milliseconds.
     offsets_ms: SmallMap<NodeId, i64>,
     /// When the shard clocks were last checked for jumps.
-    looked_at: Time,
+    checked_at: Time,
 }
 
 impl Clock {
     /// Records the wall clock that `node` has reported.
-    pub(crate) fn heard(&mut self, node: NodeId, wall_ms: u64, now: Now) {
+    pub(crate) fn record(&mut self, node: NodeId, wall_ms: u64, now: Now) {
         self.offsets_ms.insert(node, (wall_ms as i64).wrapping_sub(monotonic_ms(now)));
     }
 
@@ -132,7 +132,7 @@ impl ShardClock {
             None => first_ahead(machine.ahead_ms(), last_ms, median_ms),
             Some(before_ms) => match offset_ms.wrapping_sub(before_ms) {
                 moved_ms if moved_ms.unsigned_abs() <= JUMP_MS => (self.ahead_ms, None),
-                jumped_ms => (less(self.ahead_ms, jumped_ms), Some(jumped_ms)),
+                jumped_ms => (ahead_after_jump(self.ahead_ms, jumped_ms), Some(jumped_ms)),
             },
         };
         let clock_ms = last_ms.max(median_ms.saturating_add(ahead_ms));
@@ -155,7 +155,7 @@ impl ShardClock {
 
     /// Returns the next entry's timestamp, which never decreases, and how far the clock is ahead if
     /// the replicas do not know that yet. Without a reading the clock stands still.
-    pub(crate) fn stamp(
+    pub(crate) fn timestamp(
         &mut self,
         reading: Option<Reading>,
         machine: &Machine,
@@ -164,20 +164,20 @@ impl ShardClock {
         let Some(reading) = reading else { return (self.stamp_ms, None) };
         self.take(reading);
         self.stamp_ms = self.stamp_ms.max(reading.clock_ms);
-        let news = (self.ahead_ms != machine.ahead_ms()).then_some(self.ahead_ms);
-        (self.stamp_ms, news)
+        let changed_ahead_ms = (self.ahead_ms != machine.ahead_ms()).then_some(self.ahead_ms);
+        (self.stamp_ms, changed_ahead_ms)
     }
 
     /// Runs the periodic check, `since` microseconds after the previous one. Returns a warning for
     /// the operator, if any.
-    fn look(&mut self, reading: Reading, since: u64) -> Option<String> {
+    fn check(&mut self, reading: Reading, since: u64) -> Option<String> {
         self.take(reading);
         if let Some(offset_ms) = &mut self.offset_ms {
             let most = i64::try_from(since / 1_000 / DRIFT_PART).unwrap_or(i64::MAX);
             *offset_ms += reading.offset_ms.wrapping_sub(*offset_ms).clamp(-most, most);
         }
         let jump = std::mem::take(&mut self.jumps);
-        (jump.median_ms.unsigned_abs() >= TOLD_MS).then(|| jump.text(self.ahead_ms))
+        (jump.median_ms.unsigned_abs() >= REPORTED_MS).then(|| jump.text(self.ahead_ms))
     }
 }
 
@@ -191,7 +191,7 @@ impl Jump {
                 "the wall clocks of a majority went back by {by}: keys go on expiring by a clock \
                  that is {ahead} ahead of them, and new expiries are right; there is nothing to do"
             )
-        } else if self.clock_ms >= TOLD_MS {
+        } else if self.clock_ms >= REPORTED_MS {
             let skipped = span(self.clock_ms);
             format!(
                 "the wall clocks of a majority went ahead by {by}: keys that had less than \
@@ -232,7 +232,7 @@ fn first_ahead(known_ms: u64, last_ms: u64, median_ms: u64) -> (u64, Option<i64>
 }
 
 /// How far the shard clock is ahead after a jump of the median.
-fn less(ahead_ms: u64, jumped_ms: i64) -> u64 {
+fn ahead_after_jump(ahead_ms: u64, jumped_ms: i64) -> u64 {
     match u64::try_from(jumped_ms) {
         Ok(jumped_ms) => ahead_ms.saturating_sub(jumped_ms),
         Err(_) => ahead_ms.saturating_add(jumped_ms.unsigned_abs()),
@@ -243,12 +243,12 @@ impl Shards {
     /// Checks the shards led here for wall-clock jumps, about once a second. Replicates a jump at
     /// once, since absolute expiry times depend on it, and warns the operator.
     pub(crate) fn watch_clocks(&mut self, cx: &mut Context, now: Now) {
-        let since = now.time.since(self.clock.looked_at);
-        if since < LOOK_MICROS {
+        let since = now.time.since(self.clock.checked_at);
+        if since < CHECK_MICROS {
             return;
         }
-        self.clock.looked_at = now.time;
-        let mut told = BTreeMap::<String, Vec<String>>::new();
+        self.clock.checked_at = now.time;
+        let mut warnings = BTreeMap::<String, Vec<String>>::new();
         let shards = self.replicas.shards_of(|_| true);
         // The meta shard has no keys.
         for shard in shards.into_iter().filter(|shard| *shard != META) {
@@ -256,14 +256,14 @@ impl Shards {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             let known_ms = replica.machine().map(Machine::ahead_ms);
             let Some(lead) = &mut replica.lead else { continue };
-            if let Some(text) = lead.clock.look(reading, since) {
-                told.entry(text).or_default().push(shard.to_string());
+            if let Some(text) = lead.clock.check(reading, since) {
+                warnings.entry(text).or_default().push(shard.to_string());
             }
             if known_ms != Some(reading.ahead_ms) {
-                lead.ask_for_entry();
+                lead.request_entry();
             }
         }
-        for (text, shards) in told {
+        for (text, shards) in warnings {
             let are = if shards.len() == 1 { "shard" } else { "shards" };
             cx.notice(Notice::Warning(format!("{are} {}: {text}", shards.join(", "))));
         }
@@ -309,8 +309,8 @@ mod tests {
     #[test]
     fn one_wrong_clock_does_not_move_the_median_and_it_advances() {
         let mut clock = Clock::default();
-        clock.heard(NodeId(2), 1_000, at(0, 1_001));
-        clock.heard(NodeId(3), 999_999, at(0, 1_001));
+        clock.record(NodeId(2), 1_000, at(0, 1_001));
+        clock.record(NodeId(3), 999_999, at(0, 1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(0, 1_001)), Some(1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(50, 1_051)), Some(1_051));
     }

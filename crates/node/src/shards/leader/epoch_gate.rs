@@ -16,11 +16,11 @@ struct Epoch {
 
 /// The latest epoch of each origin's request queue in the leader's term.
 #[derive(Debug, Default)]
-pub(crate) struct Intake {
+pub(crate) struct EpochGate {
     epochs: BTreeMap<Origin, Epoch>,
 }
 
-impl Intake {
+impl EpochGate {
     /// Whether the leader may accept a batch. `begins` means that the batch is the first of its
     /// epoch, with the list of uncompleted writes.
     pub(crate) fn admits(&mut self, origin: Origin, number: u64, begins: bool) -> bool {
@@ -65,38 +65,38 @@ mod tests {
 
     #[test]
     fn an_epoch_is_taken_from_its_beginning_and_in_order() {
-        let mut intake = Intake::default();
-        assert!(!intake.admits(ORIGIN, 3, false), "the epoch began at another leader");
-        assert!(!intake.admits(ORIGIN, 3, true), "a refused epoch stays refused");
-        assert!(intake.admits(ORIGIN, 4, true));
-        assert!(intake.admits(ORIGIN, 4, false));
-        assert!(!intake.admits(ORIGIN, 3, true), "an older epoch is refused");
-        assert!(intake.admits_read(ORIGIN, 4, true));
-        assert!(!intake.admits(ORIGIN, 6, false), "the beginning of epoch 6 is missing");
-        assert!(!intake.admits_read(ORIGIN, 6, false), "so its reads may be out of order");
-        assert!(intake.admits(ORIGIN, 7, true));
-        intake.refuse_all();
-        assert!(!intake.admits(ORIGIN, 7, false), "a later write would overtake");
-        assert!(!intake.admits_read(ORIGIN, 7, false));
-        assert!(intake.admits(ORIGIN, 8, true));
+        let mut gate = EpochGate::default();
+        assert!(!gate.admits(ORIGIN, 3, false), "the epoch began at another leader");
+        assert!(!gate.admits(ORIGIN, 3, true), "a refused epoch stays refused");
+        assert!(gate.admits(ORIGIN, 4, true));
+        assert!(gate.admits(ORIGIN, 4, false));
+        assert!(!gate.admits(ORIGIN, 3, true), "an older epoch is refused");
+        assert!(gate.admits_read(ORIGIN, 4, true));
+        assert!(!gate.admits(ORIGIN, 6, false), "the beginning of epoch 6 is missing");
+        assert!(!gate.admits_read(ORIGIN, 6, false), "so its reads may be out of order");
+        assert!(gate.admits(ORIGIN, 7, true));
+        gate.refuse_all();
+        assert!(!gate.admits(ORIGIN, 7, false), "a later write would overtake");
+        assert!(!gate.admits_read(ORIGIN, 7, false));
+        assert!(gate.admits(ORIGIN, 8, true));
     }
 
     #[test]
     fn what_was_refused_for_another_reason_stays_refused_too() {
-        let mut intake = Intake::default();
-        assert!(intake.admits(ORIGIN, 3, true));
-        intake.refuse(ORIGIN, 2);
-        assert!(intake.admits(ORIGIN, 3, false), "an older epoch says nothing of this one");
-        intake.refuse(ORIGIN, 3);
-        assert!(!intake.admits(ORIGIN, 3, false));
-        assert!(!intake.admits_read(ORIGIN, 3, false));
-        assert!(intake.admits(ORIGIN, 4, true));
+        let mut gate = EpochGate::default();
+        assert!(gate.admits(ORIGIN, 3, true));
+        gate.refuse(ORIGIN, 2);
+        assert!(gate.admits(ORIGIN, 3, false), "an older epoch says nothing of this one");
+        gate.refuse(ORIGIN, 3);
+        assert!(!gate.admits(ORIGIN, 3, false));
+        assert!(!gate.admits_read(ORIGIN, 3, false));
+        assert!(gate.admits(ORIGIN, 4, true));
     }
 
     #[test]
     fn a_read_that_depends_on_nothing_needs_no_epoch() {
-        let intake = Intake::default();
-        assert!(intake.admits_read(ORIGIN, 1, false));
-        assert!(!intake.admits_read(ORIGIN, 1, true));
+        let gate = EpochGate::default();
+        assert!(gate.admits_read(ORIGIN, 1, false));
+        assert!(!gate.admits_read(ORIGIN, 1, true));
     }
 }

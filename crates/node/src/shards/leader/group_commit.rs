@@ -16,23 +16,23 @@ use crate::durations::Durations;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
-use crate::shards::leader::Lead;
+use crate::shards::leader::LeaderState;
 use crate::shards::replica::{Replica, State};
-use crate::shards::replicas::Glance;
+use crate::shards::replicas::Summary;
 
 /// The number of staged commands that are proposed without waiting for more.
 const FULL_ENTRY: usize = 64;
 /// The minimum number of staged and in-flight commands for group commit to delay a proposal.
-const GATHERS_FROM: usize = 8;
+const GROUP_COMMIT_MIN: usize = 8;
 /// The group-commit window: the longest wait after the last proposal, microseconds.
-const GATHERED_MICROS: u64 = 1_000;
+const GROUP_COMMIT_MICROS: u64 = 1_000;
 
 /// The minimum interval between clock entries for expiries, microseconds.
-const TICK_MICROS: u64 = 5_000;
+const CLOCK_ENTRY_MICROS: u64 = 5_000;
 
 /// The commands that a leader has proposed and not applied yet, entry by entry.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay {
+pub(crate) struct InFlight {
     entries: VecDeque<Proposed>,
     commands: usize,
     /// Group commit no longer waits for the entries up to this index.
@@ -47,7 +47,7 @@ struct Proposed {
     commands: usize,
 }
 
-impl UnderWay {
+impl InFlight {
     /// Records an entry with `commands` commands that was appended to the log.
     pub(crate) fn add(&mut self, index: Index, commands: usize, at: Time) {
         self.entries.push_back(Proposed { index, at, commands });
@@ -55,7 +55,7 @@ impl UnderWay {
     }
 
     /// Removes the entries up to `applied`, and records their commit times in `times`.
-    pub(crate) fn settle(&mut self, applied: Index, now: Time, times: &mut Durations) {
+    pub(crate) fn complete(&mut self, applied: Index, now: Time, times: &mut Durations) {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= applied) {
             if entry.index > self.given_up {
                 self.commands -= entry.commands;
@@ -80,41 +80,43 @@ impl Shards {
     /// Proposes one entry per shard for its staged batches, or a clock entry if one is due. Then
     /// confirms the reads of this turn.
     pub(crate) fn propose(&mut self, cx: &mut Context, now: Now) {
-        let replicas = self.replicas.glance();
+        let replicas = self.replicas.summary();
         if !replicas.has_work && replicas.staged == 0 && !replicas.expires {
             return;
         }
-        let gathers = self.gathers_entry(now.time);
-        if replicas.staged > 0 && !gathers {
-            self.end_gathering(now.time);
+        let is_batching = self.delays_proposal(now.time);
+        if replicas.staged > 0 && !is_batching {
+            self.end_group_commit(now.time);
         }
-        let is_busy = |it: &Glance| it.has_work || it.staged > 0 || it.expires;
+        let is_busy = |it: &Summary| it.has_work || it.staged > 0 || it.expires;
         for shard in self.replicas.shards_of(is_busy) {
             if self.may_propose(shard) {
-                self.propose_entry(cx, shard, gathers, now);
+                self.propose_entry(cx, shard, is_batching, now);
             }
-            self.ask_for_reads(cx, shard, now);
+            self.confirm_reads(cx, shard, now);
         }
     }
 
     /// Whether staged commands keep waiting for more, until the in-flight entries are applied.
-    fn gathers_entry(&self, now: Time) -> bool {
-        let Glance { staged, under_way, holds_reads, .. } = self.replicas.glance();
-        under_way > 0
+    fn delays_proposal(&self, now: Time) -> bool {
+        let Summary { staged, in_flight, has_blocked_reads, .. } = self.replicas.summary();
+        in_flight > 0
             && staged < FULL_ENTRY
-            && staged + under_way >= GATHERS_FROM
-            && !holds_reads
-            && now.since(self.proposed_at) < GATHERED_MICROS
+            && staged + in_flight >= GROUP_COMMIT_MIN
+            && !has_blocked_reads
+            && now.since(self.proposed_at) < GROUP_COMMIT_MICROS
     }
 
     /// Ends the group-commit window. If the window timed out, because a majority is slow or gone,
     /// later batches no longer wait for the entries still in flight.
-    fn end_gathering(&mut self, now: Time) {
-        if now.since(self.proposed_at) >= GATHERED_MICROS && self.replicas.glance().under_way > 0 {
-            for shard in self.replicas.shards_of(|it| it.under_way > 0) {
+    fn end_group_commit(&mut self, now: Time) {
+        if now.since(self.proposed_at) >= GROUP_COMMIT_MICROS
+            && self.replicas.summary().in_flight > 0
+        {
+            for shard in self.replicas.shards_of(|it| it.in_flight > 0) {
                 let replica = self.replicas.get_mut(shard);
                 if let Some(lead) = replica.and_then(|replica| replica.lead.as_mut()) {
-                    lead.under_way.give_up();
+                    lead.in_flight.give_up();
                 }
             }
         }
@@ -124,9 +126,9 @@ impl Shards {
     /// The time at which the staged commands are proposed: now, unless group commit delays them.
     pub(crate) fn next_entry_at(&self, cx: &Context) -> Time {
         let now = cx.last_now.time;
-        match self.replicas.glance().staged {
+        match self.replicas.summary().staged {
             0 => Time::NEVER,
-            _ if self.gathers_entry(now) => self.proposed_at + GATHERED_MICROS,
+            _ if self.delays_proposal(now) => self.proposed_at + GROUP_COMMIT_MICROS,
             _ => now,
         }
     }
@@ -135,17 +137,18 @@ impl Shards {
     fn may_propose(&self, shard: ShardId) -> bool {
         let Some(replica) = self.replicas.get(shard) else { return false };
         let expires = replica.machine().and_then(Machine::next_expiry_ms).is_some();
-        let wanted = |lead: &Lead| lead.has_staged() || lead.wants_tick();
+        let wanted = |lead: &LeaderState| lead.has_staged() || lead.wants_clock_entry();
         expires || replica.lead.as_ref().is_some_and(wanted)
     }
 
-    fn propose_entry(&mut self, cx: &mut Context, shard: ShardId, gathers: bool, now: Now) {
+    fn propose_entry(&mut self, cx: &mut Context, shard: ShardId, is_batching: bool, now: Now) {
         let (clock, level) = (self.shard_clock(cx, shard, now), cx.level);
-        let tick = self.tick_is_due(shard, clock.map(|clock| clock.clock_ms), now);
+        let needs_clock_entry =
+            self.clock_entry_is_due(shard, clock.map(|clock| clock.clock_ms), now);
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let Some(lead) = &mut replica.lead else { return };
         let State::Serving(machine) = &replica.state else { return };
-        let proposes = tick || (lead.has_staged() && !gathers);
+        let proposes = needs_clock_entry || (lead.has_staged() && !is_batching);
         if proposes {
             let payload = Payload::new(lead.entry(clock, machine, level));
             let id = lead.next_id();
@@ -161,13 +164,13 @@ impl Shards {
         if last > before
             && let Some(lead) = &mut replica.lead
         {
-            lead.on_tick(last);
+            lead.on_clock_entry(last);
         }
     }
 
     /// Whether a shard led here needs a clock entry: a read waits for an expiry, or the earliest
     /// expiry has come and no other entry is in flight (P9).
-    fn tick_is_due(&mut self, shard: ShardId, clock_ms: Option<u64>, now: Now) -> bool {
+    fn clock_entry_is_due(&mut self, shard: ShardId, clock_ms: Option<u64>, now: Now) -> bool {
         let Some(replica) = self.replicas.get_mut(shard) else { return false };
         let quiet = replica.applied == replica.raft.last_index();
         let expiry_ms = replica.machine().and_then(Machine::next_expiry_ms);
@@ -177,16 +180,16 @@ impl Shards {
         let due = quiet
             && expired
             && lead.shortage == Shortage::None
-            && now.time.since(lead.ticked_at) >= TICK_MICROS;
+            && now.time.since(lead.clock_entry_at) >= CLOCK_ENTRY_MICROS;
         if due {
-            lead.ticked_at = now.time;
+            lead.clock_entry_at = now.time;
         }
-        due || lead.wants_tick()
+        due || lead.wants_clock_entry()
     }
 
     /// The time at which the next expiry may need a clock entry.
-    pub(crate) fn next_tick_at(&self, cx: &Context) -> Time {
-        if !self.replicas.glance().expires {
+    pub(crate) fn next_clock_entry_at(&self, cx: &Context) -> Time {
+        if !self.replicas.summary().expires {
             return Time::NEVER;
         }
         let now = cx.last_now;
@@ -198,7 +201,7 @@ impl Shards {
                 replica.applied == replica.raft.last_index() && lead.shortage == Shortage::None;
             let ahead_ms = expiry_ms.saturating_sub(clock_ms).max(1);
             let at = now.time + ahead_ms.saturating_mul(1_000);
-            quiet.then_some(at.max(lead.ticked_at + TICK_MICROS))
+            quiet.then_some(at.max(lead.clock_entry_at + CLOCK_ENTRY_MICROS))
         };
         self.replicas.values().filter_map(at).min().unwrap_or(Time::NEVER)
     }
@@ -223,16 +226,16 @@ mod tests {
 
     #[test]
     fn commands_that_are_given_up_count_no_more() {
-        let (mut under_way, mut times) = (UnderWay::default(), Durations::default());
+        let (mut in_flight, mut times) = (InFlight::default(), Durations::default());
         // The second entry is a clock entry.
         for (index, commands) in [(1, 3), (2, 0), (3, 4)] {
-            under_way.add(Index(index), commands, Time(0));
+            in_flight.add(Index(index), commands, Time(0));
         }
-        under_way.give_up();
-        under_way.add(Index(4), 5, Time(0));
+        in_flight.give_up();
+        in_flight.add(Index(4), 5, Time(0));
         let mut left = |applied| {
-            under_way.settle(Index(applied), Time(9), &mut times);
-            under_way.commands()
+            in_flight.complete(Index(applied), Time(9), &mut times);
+            in_flight.commands()
         };
         assert_eq!([left(1), left(3), left(4)], [5, 5, 0]);
     }
@@ -255,8 +258,8 @@ mod tests {
         let mut host = host();
         let (first, write) = after(&mut host, 7);
         assert_eq!(after(&mut host, 1).0, first, "the command waits for more");
-        assert_eq!(host.node.deadline(), host.now.time + GATHERED_MICROS);
-        host.now.time = host.now.time + GATHERED_MICROS;
+        assert_eq!(host.node.deadline(), host.now.time + GROUP_COMMIT_MICROS);
+        host.now.time = host.now.time + GROUP_COMMIT_MICROS;
         assert_eq!(after(&mut host, 0).0, first + 1);
         assert_eq!(after(&mut host, FULL_ENTRY - 1).0, first + 1);
         assert_eq!(after(&mut host, 1).0, first + 2, "the batch is full");
@@ -275,7 +278,7 @@ mod tests {
         let mut host = host();
         let (first, _) = after(&mut host, 7);
         assert_eq!(after(&mut host, 1).0, first);
-        host.now.time = host.now.time + GATHERED_MICROS;
+        host.now.time = host.now.time + GROUP_COMMIT_MICROS;
         assert_eq!(after(&mut host, 0).0, first + 1);
         assert_eq!(after(&mut host, 1).0, first + 2);
     }

@@ -38,8 +38,8 @@ impl HotKeys {
     }
 
     /// Counts the commands of a batch of writes.
-    pub(crate) fn count_writes(&mut self, chunk: Chunk<'_>, now_ms: u64) {
-        let mut commands = chunk.commands();
+    pub(crate) fn count_writes(&mut self, batch: Chunk<'_>, now_ms: u64) {
+        let mut commands = batch.commands();
         while self.gap < commands.len()
             && let Some(command) = commands.nth(self.gap)
         {

@@ -12,7 +12,7 @@ use crate::options::Options;
 use crate::shards::Shards;
 
 /// The time of the next check for idle shards.
-pub(crate) fn next_look(options: &Options, now: Now) -> Time {
+pub(crate) fn next_idle_check(options: &Options, now: Now) -> Time {
     match options.idle_entry_ms {
         0 => Time::NEVER,
         every => now.time + every * 1_000,
@@ -21,14 +21,14 @@ pub(crate) fn next_look(options: &Options, now: Now) -> Time {
 
 impl Shards {
     /// Requests a no-op entry in every shard led here whose log has not grown since the last check.
-    pub(crate) fn stir_idle_shards(&mut self, cx: &mut Context, now: Now) {
-        if now.time < self.stir_at {
+    pub(crate) fn check_idle_shards(&mut self, cx: &mut Context, now: Now) {
+        if now.time < self.idle_check_at {
             return;
         }
-        self.stir_at = next_look(&cx.options, now);
+        self.idle_check_at = next_idle_check(&cx.options, now);
         for replica in self.replicas.values_mut() {
             if let Some(lead) = &mut replica.lead {
-                lead.stir(replica.raft.last_index());
+                lead.request_noop_if_idle(replica.raft.last_index());
             }
         }
     }

@@ -13,16 +13,16 @@ use crate::shards::leader::LeaderRead;
 
 /// Reads that wait for locked keys, in arrival order.
 #[derive(Debug, Default)]
-pub(crate) struct HeldUp {
+pub(crate) struct LockedReads {
     reads: Vec<LeaderRead>,
     /// The applied index at the last check.
     seen: Index,
 }
 
-impl HeldUp {
+impl LockedReads {
     /// Moves the reads that must wait from `reads` into this queue.
     pub(crate) fn take_from(&mut self, reads: &mut Vec<LeaderRead>, machine: &Machine) {
-        let Some(end) = machine.end_of_line() else { return };
+        let Some(end) = machine.lock_queue_end() else { return };
         let mut senders: BTreeSet<_> = self.reads.iter().map(LeaderRead::from).collect();
         let mut at = 0;
         while at < reads.len() {
@@ -47,12 +47,12 @@ impl HeldUp {
     }
 
     /// Whether entries were applied since the last check, so that a read may be unblocked.
-    pub(crate) fn may_go(&self, applied: Index) -> bool {
+    pub(crate) fn needs_check(&self, applied: Index) -> bool {
         !self.reads.is_empty() && self.seen < applied
     }
 
     /// Removes and returns the reads that are no longer blocked.
-    pub(crate) fn let_go(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
+    pub(crate) fn take_unblocked(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
         self.seen = applied;
         let mut senders = BTreeSet::new();
         let (mut free, mut at) = (Vec::new(), 0);
@@ -91,7 +91,7 @@ fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
 
 fn has_to_wait(joined: &[LeaderRead], machine: &Machine, end: u64) -> bool {
     let waits = |read: &LeaderRead| {
-        machine.is_in_the_way(
+        machine.has_lock_conflict(
             read.from(),
             read.args.as_args(),
             read.slot,

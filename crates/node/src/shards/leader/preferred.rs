@@ -17,51 +17,52 @@ use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
 /// The longest delay, as a multiple of the initial delay.
-const WAITS_MAX: u64 = 64;
+const DELAY_FACTOR_MAX: u64 = 64;
 
 /// After a change of the cluster map the delay is the usual one divided by this number.
 const SOON_PARTS: u64 = 20;
 
 /// The shards that this node leads, or has led, instead of their preferred leaders.
 #[derive(Debug, Default)]
-pub(crate) struct Away(SmallMap<ShardId, Stay>);
+pub(crate) struct Handbacks(SmallMap<ShardId, PendingHandback>);
 
 /// The transfer schedule of a shard that prefers another node.
 #[derive(Clone, Copy, Debug)]
-struct Stay {
+struct PendingHandback {
     /// The time at which this node last became leader.
     since: Time,
     /// The time of the next transfer attempt, if this node still leads.
     until: Time,
     /// The current delay, microseconds.
-    waits: u64,
+    delay: u64,
     /// The longest delay, microseconds.
-    most: u64,
+    delay_max: u64,
 }
 
-impl Away {
+impl Handbacks {
     /// The time of the next transfer attempt.
     pub(crate) fn deadline(&self) -> Time {
-        self.0.values().map(|stay| stay.until).min().unwrap_or(Time::NEVER)
+        self.0.values().map(|handback| handback.until).min().unwrap_or(Time::NEVER)
     }
 
     /// Schedules a shard's transfer. `was_handed` means that this node was made leader on purpose.
     fn begin(&mut self, shard: ShardId, was_handed: bool, first: u64, now: Time) {
-        let most = first * WAITS_MAX;
-        let before = self.0.get(&shard).filter(|stay| now.since(stay.since) <= 2 * most);
-        let waits = match before {
-            _ if was_handed => most,
-            Some(stay) => stay.waits,
+        let delay_max = first * DELAY_FACTOR_MAX;
+        let before =
+            self.0.get(&shard).filter(|handback| now.since(handback.since) <= 2 * delay_max);
+        let delay = match before {
+            _ if was_handed => delay_max,
+            Some(handback) => handback.delay,
             None => first,
         };
-        self.0.insert(shard, Stay { since: now, until: now + waits, waits, most });
+        self.0.insert(shard, PendingHandback { since: now, until: now + delay, delay, delay_max });
     }
 
     /// Returns the shards that are due, and schedules their next check after the same delay.
     fn take_due(&mut self, now: Time) -> Vec<ShardId> {
-        let due = self.0.iter_mut().filter(|(_, stay)| stay.until <= now);
-        due.map(|(shard, stay)| {
-            stay.until = now + stay.waits;
+        let due = self.0.iter_mut().filter(|(_, handback)| handback.until <= now);
+        due.map(|(shard, handback)| {
+            handback.until = now + handback.delay;
             *shard
         })
         .collect()
@@ -69,24 +70,24 @@ impl Away {
 
     /// Records a transfer attempt and doubles the delay, since each attempt stalls the shard's
     /// writes and may fail or be undone.
-    fn hand_over(&mut self, shard: ShardId, now: Time) {
-        if let Some(stay) = self.0.get_mut(&shard) {
-            stay.waits = (stay.waits * 2).min(stay.most);
-            stay.until = now + stay.waits;
+    fn note_attempt(&mut self, shard: ShardId, now: Time) {
+        if let Some(handback) = self.0.get_mut(&shard) {
+            handback.delay = (handback.delay * 2).min(handback.delay_max);
+            handback.until = now + handback.delay;
         }
     }
 
     /// Cancels the transfer of a shard that another node leads now.
     fn end(&mut self, shard: ShardId) {
-        if let Some(stay) = self.0.get_mut(&shard) {
-            stay.until = Time::NEVER;
+        if let Some(handback) = self.0.get_mut(&shard) {
+            handback.until = Time::NEVER;
         }
     }
 }
 
 impl Shards {
     /// Schedules the transfer to the preferred leader after a local replica has become leader.
-    pub(crate) fn note_away(
+    pub(crate) fn schedule_handback(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -94,15 +95,18 @@ impl Shards {
         now: Now,
     ) {
         let Some(replica) = self.replicas.get(shard) else { return };
-        let first = cx.options.home_ms * 1_000;
-        let Some(home) = replica.home(&cx.members).filter(|home| *home != replica.id) else {
+        let first = cx.options.preferred_leader_delay_ms * 1_000;
+        let Some(preferred_leader) = replica
+            .preferred_leader(&cx.members)
+            .filter(|preferred_leader| *preferred_leader != replica.id)
+        else {
             return;
         };
         // A node that transfers leadership because it stops wants its shards back after a restart.
-        let peer = replica.node_of(home).and_then(|node| cx.peers.map.get(&node));
+        let peer = replica.node_of(preferred_leader).and_then(|node| cx.peers.map.get(&node));
         let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
         if first > 0 {
-            self.away.begin(shard, was_handed && !has_stopped, first, now.time);
+            self.handbacks.begin(shard, was_handed && !has_stopped, first, now.time);
         }
     }
 
@@ -113,18 +117,18 @@ impl Shards {
         before: &Membership,
         now: Time,
     ) {
-        let soon = cx.options.home_ms * 1_000 / SOON_PARTS;
+        let soon = cx.options.preferred_leader_delay_ms * 1_000 / SOON_PARTS;
         for shard in self.shards_with_lead() {
             if soon > 0 && cx.members.voters_of(shard) != before.voters_of(shard) {
-                self.away.0.remove(&shard);
-                self.away.begin(shard, false, soon, now);
+                self.handbacks.0.remove(&shard);
+                self.handbacks.begin(shard, false, soon, now);
             }
         }
     }
 
     /// Transfers the leadership of a shard to the best of the `wanted` voters whose node is fit.
     /// Returns whether there is one.
-    pub(crate) fn hand_over(
+    pub(crate) fn transfer_leadership(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -143,23 +147,26 @@ impl Shards {
     }
 
     /// Starts the due transfers to preferred leaders that are fit to lead, and postpones the rest.
-    pub(crate) fn lead_home(&mut self, cx: &mut Context, now: Now) {
-        if now.time < self.away.deadline() {
+    pub(crate) fn transfer_to_preferred(&mut self, cx: &mut Context, now: Now) {
+        if now.time < self.handbacks.deadline() {
             return;
         }
-        for shard in self.away.take_due(now.time) {
+        for shard in self.handbacks.take_due(now.time) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            let home = replica.home(&cx.members).filter(|home| *home != replica.id);
-            let node = home.and_then(|home| replica.node_of(home));
-            let (Some(to), Some(lead)) = (home, &mut replica.lead) else {
-                self.away.end(shard);
+            let preferred_leader = replica
+                .preferred_leader(&cx.members)
+                .filter(|preferred_leader| *preferred_leader != replica.id);
+            let node =
+                preferred_leader.and_then(|preferred_leader| replica.node_of(preferred_leader));
+            let (Some(to), Some(lead)) = (preferred_leader, &mut replica.lead) else {
+                self.handbacks.end(shard);
                 continue;
             };
             let peer = node.and_then(|node| cx.peers.map.get(&node));
             if peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit) {
                 let id = lead.next_id();
-                self.away.hand_over(shard, now.time);
-                cx.notice(Notice::GoesHome { shard });
+                self.handbacks.note_attempt(shard, now.time);
+                cx.notice(Notice::TransfersToPreferred { shard });
                 self.step(cx, shard, Input::TransferLeadership { id, to }, now);
             }
         }
@@ -174,29 +181,29 @@ mod tests {
 
     #[test]
     fn who_comes_back_waits_longer_each_time() {
-        let mut away = Away::default();
-        assert_eq!(away.deadline(), Time::NEVER);
+        let mut handbacks = Handbacks::default();
+        assert_eq!(handbacks.deadline(), Time::NEVER);
         let mut now = Time(1_000);
-        for waits in [10, 20, 40, 80, 160, 320, 640, 640] {
-            away.begin(SHARD, false, 10, now);
-            assert_eq!(away.deadline(), now + waits);
-            assert_eq!(away.take_due(now), []);
-            now = now + waits;
-            assert_eq!(away.take_due(now), [SHARD]);
-            assert_eq!(away.deadline(), now + waits, "the transfer is retried");
-            away.hand_over(SHARD, now);
-            away.end(SHARD);
-            assert_eq!(away.deadline(), Time::NEVER);
+        for delay in [10, 20, 40, 80, 160, 320, 640, 640] {
+            handbacks.begin(SHARD, false, 10, now);
+            assert_eq!(handbacks.deadline(), now + delay);
+            assert_eq!(handbacks.take_due(now), []);
+            now = now + delay;
+            assert_eq!(handbacks.take_due(now), [SHARD]);
+            assert_eq!(handbacks.deadline(), now + delay, "the transfer is retried");
+            handbacks.note_attempt(SHARD, now);
+            handbacks.end(SHARD);
+            assert_eq!(handbacks.deadline(), Time::NEVER);
         }
         now = now + 1_300;
-        away.begin(SHARD, false, 10, now);
-        assert_eq!(away.deadline(), now + 10, "the backoff has expired");
+        handbacks.begin(SHARD, false, 10, now);
+        assert_eq!(handbacks.deadline(), now + 10, "the backoff has expired");
     }
 
     #[test]
     fn what_was_handed_over_is_not_handed_back_soon() {
-        let mut away = Away::default();
-        away.begin(SHARD, true, 10, Time(0));
-        assert_eq!(away.deadline(), Time(640));
+        let mut handbacks = Handbacks::default();
+        handbacks.begin(SHARD, true, 10, Time(0));
+        assert_eq!(handbacks.deadline(), Time(640));
     }
 }

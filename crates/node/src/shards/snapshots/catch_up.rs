@@ -43,7 +43,7 @@ pub(crate) struct CatchUp {
     /// The shards whose writes are delayed.
     delays: BTreeMap<ShardId, Delay>,
     /// The time of the next progress check.
-    look_at: Time,
+    check_at: Time,
     /// The nodes to which a copy has stalled, and until when the planner gets that report.
     stalled: BTreeMap<NodeId, Time>,
     rate: Rate,
@@ -100,7 +100,7 @@ impl CatchUp {
             return Time::NEVER;
         }
         let delays = self.delays.values().map(|delay| delay.until).filter(|until| *until > now);
-        delays.fold(self.look_at, Time::min)
+        delays.fold(self.check_at, Time::min)
     }
 
     /// The nodes to which a copy has stalled lately.
@@ -131,16 +131,16 @@ impl Shards {
                         sends another snapshot";
             cx.notice(Notice::Warning(text.to_owned()));
             self.catch_up.copies.values_mut().for_each(|copy| copy.is_given_up = true);
-        } else if now.time >= self.catch_up.look_at {
-            self.catch_up.look_at = now.time + cx.options.election_timeout_ms * 1_000 / 2;
-            self.look_at_progress(cx, now.time);
+        } else if now.time >= self.catch_up.check_at {
+            self.catch_up.check_at = now.time + cx.options.election_timeout_ms * 1_000 / 2;
+            self.check_progress(cx, now.time);
         }
-        let patience = MOVING_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let timeout = MOVING_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
         for shard in shards {
             let is_moving = self
                 .catch_up
                 .of(shard)
-                .any(|it| !it.is_given_up && now.time.since(it.moved_at) < patience);
+                .any(|it| !it.is_given_up && now.time.since(it.moved_at) < timeout);
             let rate = (is_moving && left <= budget / 2).then_some(left / SECONDS_LEFT);
             self.delay_writes(shard, rate, now.time);
             let held = |copy: &Copy| if copy.is_given_up { 0 } else { usize::MAX };
@@ -196,8 +196,8 @@ impl Shards {
         }
     }
 
-    fn look_at_progress(&mut self, cx: &mut Context, now: Time) {
-        let patience = STALLED_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+    fn check_progress(&mut self, cx: &mut Context, now: Time) {
+        let timeout = STALLED_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
         let CatchUp { copies, stalled, .. } = &mut self.catch_up;
         copies.retain(|&(shard, to), copy| {
             let Some(replica) = self.replicas.get(shard) else { return false };
@@ -217,9 +217,9 @@ impl Shards {
                 copy.progress = (chunks.max(copy.progress.0), follower.matched);
                 copy.moved_at = now;
             }
-            if now.since(copy.moved_at) >= patience && !copy.is_given_up {
+            if now.since(copy.moved_at) >= timeout && !copy.is_given_up {
                 copy.is_given_up = true;
-                stalled.insert(node, now + patience);
+                stalled.insert(node, now + timeout);
                 let text = format!("shard {shard}: the copy to node {node} has stalled; given up");
                 cx.notice(Notice::Warning(text));
             }

@@ -9,7 +9,7 @@ use crate::event::{Now, Output, SnapshotChunk, Unchanged};
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::{
-    FULL_FACTOR, HURRY_FACTOR, Making, SENDING_FACTOR, STILL_MICROS, WALK_BYTES, paced,
+    Creating, FULL_FACTOR, SENDING_FACTOR, SLICE_BYTES, STALLED_MICROS, UNTHROTTLE_FACTOR, paced,
 };
 
 /// The size of a log that makes snapshots due, and its thresholds, bytes.
@@ -34,12 +34,12 @@ impl LogSize {
     }
 
     /// Whether the log grows too fast for the usual write rate. Snapshots began at log size
-    /// `before`, with some headroom up to [`HURRY_FACTOR`] times the threshold. True if the share
+    /// `before`, with some headroom up to [`UNTHROTTLE_FACTOR`] times the threshold. True if the share
     /// of headroom left is less than the `unwritten` share of all tables. Always true without
     /// headroom, whatever is left to write: a snapshot holds more than its table.
     fn outruns(&self, before: u64, unwritten: u64) -> bool {
         let [room, all_room] = [self.log, before.max(self.due)]
-            .map(|log| (self.due * HURRY_FACTOR).saturating_sub(log));
+            .map(|log| (self.due * UNTHROTTLE_FACTOR).saturating_sub(log));
         let [room, all_room, unwritten, tables] =
             [room, all_room, unwritten, self.tables].map(u128::from);
         room == 0 || room * tables < unwritten * all_room
@@ -58,62 +58,64 @@ impl Shards {
     pub(crate) fn walk_snapshot(&mut self, cx: &mut Context, now: Now) {
         let size = self.log_size(cx);
         let replicas = self.replicas.len() as u64;
-        let waits = self.snapshots.making.is_none() && now.time < self.snapshots.not_before;
+        let waits = self.snapshots.creating.is_none() && now.time < self.snapshots.not_before;
         // While snapshots lack disk space, the log keeps growing: a quorum may need this node.
         self.snapshots.full_from =
             size.filter(|_| !waits).and_then(|size| size.full_from(replicas));
-        if self.snapshots.making.is_none() && !waits {
+        if self.snapshots.creating.is_none() && !waits {
             self.plan_replacements();
             self.plan_snapshots(cx, size, now);
             self.begin_snapshot(cx, now);
         }
-        let Some(making) = &mut self.snapshots.making else { return };
+        let Some(creating) = &mut self.snapshots.creating else { return };
         // The log grows during a pause between two parts, too.
-        making.hurries |= size.is_some_and(|size| size.is_times(HURRY_FACTOR));
-        if !making.can_walk() || (now.time < making.walk_at && !making.hurries) {
+        creating.is_unthrottled |= size.is_some_and(|size| size.is_times(UNTHROTTLE_FACTOR));
+        if !creating.can_serialize()
+            || (now.time < creating.next_slice_at && !creating.is_unthrottled)
+        {
             return;
         }
-        let shard = making.shard;
+        let shard = creating.shard;
         let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut) else {
-            if self.snapshots.give_up_making(shard) {
+            if self.snapshots.abort_creating(shard) {
                 cx.outputs.push(Output::SnapshotAbort { shard });
             }
             return;
         };
-        let walked = machine.walk_snapshot(WALK_BYTES, &mut making.chunk);
+        let walked = machine.walk_snapshot(SLICE_BYTES, &mut creating.chunk);
         if let Some(part) = walked.part {
-            let content = std::mem::take(&mut making.chunk);
+            let content = std::mem::take(&mut creating.chunk);
             let rate = cx.options.snapshot_write_bytes_per_second;
             // Parts written above the rate limit cause no pause afterwards.
-            let from = if making.hurries { now.time } else { making.walk_at };
-            making.walk_at = paced(from, content.len() as u64, rate, now.time);
-            making.written += content.len() as u64;
-            making.appends_open += 1;
+            let from = if creating.is_unthrottled { now.time } else { creating.next_slice_at };
+            creating.next_slice_at = paced(from, content.len() as u64, rate, now.time);
+            creating.written += content.len() as u64;
+            creating.appends_open += 1;
             let chunk = SnapshotChunk { slots: part.slots, content };
             cx.outputs.push(Output::SnapshotAppend { shard, chunk });
         }
         let ends_part = walked.part.is_some();
         if walked.complete {
-            making.finishing = true;
+            creating.finishing = true;
             cx.outputs.push(Output::SnapshotFinish { shard });
         } else if ends_part {
-            let hurries = self.log_size(cx).is_some_and(|size| {
+            let is_unthrottled = self.log_size(cx).is_some_and(|size| {
                 size.is_early || size.outruns(self.snapshots.begun_at, self.unwritten_bytes())
             });
-            if let Some(making) = &mut self.snapshots.making {
-                making.hurries = hurries;
+            if let Some(creating) = &mut self.snapshots.creating {
+                creating.is_unthrottled = is_unthrottled;
             }
         }
     }
 
     /// The time of the next slice, or of the start of the next snapshot.
-    pub(crate) fn next_walk_at(&self) -> Time {
-        match &self.snapshots.making {
-            Some(making) if making.can_walk() && making.hurries => Time(0),
-            Some(making) if making.can_walk() => making.walk_at,
+    pub(crate) fn next_snapshot_slice_at(&self) -> Time {
+        match &self.snapshots.creating {
+            Some(creating) if creating.can_serialize() && creating.is_unthrottled => Time(0),
+            Some(creating) if creating.can_serialize() => creating.next_slice_at,
             None if !self.snapshots.due.is_empty() => self.snapshots.not_before,
             None => {
-                let rests = self.snapshots.rest_until;
+                let rests = self.snapshots.paused_until;
                 rests.map_or(Time::NEVER, |until| until.max(self.snapshots.not_before))
             }
             _ => Time::NEVER,
@@ -126,16 +128,16 @@ impl Shards {
             return;
         }
         self.snapshots.end_round(now.time);
-        if self.snapshots.rest_until.is_some() && size.is_some_and(|size| size.is_early) {
+        if self.snapshots.paused_until.is_some() && size.is_some_and(|size| size.is_early) {
             return;
         }
         self.snapshots.begun_at = size.as_ref().map_or(0, |size| size.log);
         let Some(size) = size else { return };
         for replica in self.replicas.values() {
             let shard = replica.shard;
-            let travels = self.is_travelling(cx, shard, size, now.time);
+            let is_deferred = self.waits_for_transfer(cx, shard, size, now.time);
             let grown = replica.raft.log_bytes() > 0 && replica.applied > replica.snapshot.index;
-            if grown && !travels && replica.machine().is_some() {
+            if grown && !is_deferred && replica.machine().is_some() {
                 self.snapshots.due.push_back(shard);
                 self.snapshots.round_began = Some(now.time);
             }
@@ -144,8 +146,8 @@ impl Shards {
 
     /// Whether a shard's next snapshot must wait, since it would replace one that is being sent or
     /// is about to be. The snapshot waits while the copy budget and the disk space last.
-    fn is_travelling(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
-        let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STILL_MICROS;
+    fn waits_for_transfer(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
+        let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STALLED_MICROS;
         let has_room = || !size.is_early && self.copy_budget(cx).0 > 0;
         (self.snapshots.is_sending(shard) || self.snapshots.awaited.is_some_and(is_awaited))
             && (!size.is_times(SENDING_FACTOR) || has_room())
@@ -155,9 +157,9 @@ impl Shards {
     /// let the log grow by as much again.
     #[inline]
     pub(crate) fn log_size(&self, cx: &Context) -> Option<LogSize> {
-        let log = self.replicas.glance().log_bytes.max(self.snapshots.on_disk.grown());
+        let log = self.replicas.summary().log_bytes.max(self.snapshots.on_disk.grown());
         let (least, room) =
-            (cx.options.snapshot_log_bytes, self.growth.log_room.unwrap_or(u64::MAX));
+            (cx.options.snapshot_log_bytes, self.growth.log_budget.unwrap_or(u64::MAX));
         // With low capacity, deleted data that snapshots still hold counts too.
         let may_be_early = log > 0 && log + self.growth.stale_bytes(0) >= room;
         if log < least && !may_be_early {
@@ -180,16 +182,16 @@ impl Shards {
         let is_early = log < usual;
         let is_due = !is_early || (may_be_early && log + self.growth.stale_bytes(tables) >= room);
         // A transfer to a follower delays the snapshot only while the disk is not full.
-        let due = if is_early && self.growth.wants_room() { 0 } else { usual.min(log) };
+        let due = if is_early && self.growth.is_out_of_space() { 0 } else { usual.min(log) };
         is_due.then_some(LogSize { log, due, tables, is_early, full })
     }
 
     /// An upper bound on the bytes that the due snapshots have yet to write.
     fn unwritten_bytes(&self) -> u64 {
-        let making = self.snapshots.making.as_ref();
-        let due = self.snapshots.due.iter().chain(making.map(|making| &making.shard));
+        let creating = self.snapshots.creating.as_ref();
+        let due = self.snapshots.due.iter().chain(creating.map(|creating| &creating.shard));
         let tables = due.filter_map(|shard| Some(self.replicas.get(*shard)?.machine()?.bytes()));
-        tables.sum::<u64>().saturating_sub(making.map_or(0, |making| making.written))
+        tables.sum::<u64>().saturating_sub(creating.map_or(0, |creating| creating.written))
     }
 
     /// Whether a replica accepts no entries from its leader now. A follower that is far behind
@@ -210,11 +212,12 @@ impl Shards {
         let size = self.log_size(cx);
         let is_early = size.is_some_and(|size| size.is_early);
         while let Some(shard) = self.snapshots.due.pop_front() {
-            let travels = size.is_some_and(|size| self.is_travelling(cx, shard, size, now.time));
-            let is_free = !travels && self.give_up_abandoned(cx, shard, now);
+            let is_deferred =
+                size.is_some_and(|size| self.waits_for_transfer(cx, shard, size, now.time));
+            let is_free = !is_deferred && self.abort_abandoned(cx, shard, now);
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             if let Some(meta) = replica.cut.take_if(|_| is_free) {
-                self.snapshots.making = Some(Making::new(shard, meta.clone(), false));
+                self.snapshots.creating = Some(Creating::new(shard, meta.clone(), false));
                 return cx.outputs.push(Output::SnapshotBegin {
                     shard,
                     meta: meta.into(),
@@ -230,14 +233,14 @@ impl Shards {
             machine.start_snapshot_in_parts(cx.options.snapshot_part_bytes);
             let since = replica.snapshot.index;
             // An incremental snapshot also retains the obsolete data in the files that it reuses.
-            let is_whole = self.growth.wants_room() && !self.snapshots.lacked_room;
+            let is_whole = self.growth.is_out_of_space() && !self.snapshots.prefers_incremental;
             let upon = (since > Index(0) && !is_whole).then(|| {
                 let slots = machine.unchanged_since(since.0).ranges();
                 Unchanged { since, slots }
             });
             let meta = replica.raft.snapshot_meta(applied);
-            let making = Making::new(shard, meta.clone(), upon.is_some());
-            self.snapshots.making = Some(Making { hurries: is_early, ..making });
+            let creating = Creating::new(shard, meta.clone(), upon.is_some());
+            self.snapshots.creating = Some(Creating { is_unthrottled: is_early, ..creating });
             let meta = Box::new(meta);
             cx.outputs.push(Output::SnapshotBegin { shard, meta, upon });
             return;
@@ -245,17 +248,17 @@ impl Shards {
     }
 
     /// Handles the driver's report of the slots reused from the previous snapshot.
-    pub(crate) fn on_snapshot_kept(
+    pub(crate) fn on_snapshot_reused(
         &mut self,
         shard: ShardId,
         index: Index,
         slots: &[(Slot, Slot)],
     ) {
-        let Some(making) = &mut self.snapshots.making else { return };
-        if (making.shard, making.meta.index) != (shard, index) || !making.waits {
+        let Some(creating) = &mut self.snapshots.creating else { return };
+        if (creating.shard, creating.meta.index) != (shard, index) || !creating.waits {
             return;
         }
-        making.waits = false;
+        creating.waits = false;
         if let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut)
             && machine.is_writing_snapshot()
         {
@@ -268,7 +271,7 @@ impl Shards {
 /// appends would name positions after the dropped entries, and on a conflict the leader resends
 /// everything from there, as fast as the link allows. Once the log has space, a heartbeat finds the
 /// gap.
-pub(crate) fn take_no_entries(body: &mut Body) {
+pub(crate) fn strip_entries(body: &mut Body) {
     if let Body::AppendEntries { prev_index, prev_term, entries, .. } = body {
         entries.clear();
         (*prev_index, *prev_term) = (Index(0), Term(0));

@@ -4,7 +4,7 @@
 //! Snapshots are loaded one at a time, the lowest shard first. So the read-ahead memory is bounded
 //! whatever the number of shards, and the first shards serve early.
 //!
-//! A request for a loading table waits like a request without a leader. After [`TELL_AFTER_MICROS`]
+//! A request for a loading table waits like a request without a leader. After [`REJECT_AFTER_MICROS`]
 //! the leader rejects its queued requests, none of which it has proposed, and clients get
 //! `LOADING`.
 
@@ -21,7 +21,7 @@ use crate::shards::replica::Replica;
 const READ_AHEAD: u32 = 4;
 /// The loading time after which clients get `LOADING`, microseconds. Shorter than the silence after
 /// which a request queue considers its leader unreachable.
-const TELL_AFTER_MICROS: u64 = 500_000;
+const REJECT_AFTER_MICROS: u64 = 500_000;
 /// The interval between progress notices, microseconds.
 const NOTICE_MICROS: u64 = 1_000_000;
 
@@ -31,7 +31,7 @@ pub(crate) struct Loading {
     /// The time since which some table has been loading.
     since: Option<Time>,
     /// The time of the last progress notice.
-    told_at: Option<Time>,
+    reported_at: Option<Time>,
 }
 
 impl Shards {
@@ -44,25 +44,25 @@ impl Shards {
             return;
         };
         let shard = replica.shard;
-        self.ask_chunks(cx, shard);
+        self.request_chunks(cx, shard);
     }
 
     /// Requests the read-ahead chunks of the snapshot being loaded.
-    pub(crate) fn ask_chunks(&mut self, cx: &mut Context, shard: ShardId) {
+    pub(crate) fn request_chunks(&mut self, cx: &mut Context, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        while let Some((index, number)) = replica.ask_chunk(READ_AHEAD) {
+        while let Some((index, number)) = replica.next_chunk_to_read(READ_AHEAD) {
             cx.outputs.push(Output::SnapshotRead { shard, index, number });
         }
     }
 
     /// Rejects queued requests and notifies the operator if loading takes long.
     pub(crate) fn watch_loading(&mut self, cx: &mut Context, now: Now) {
-        if !self.replicas.glance().is_loading {
+        if !self.replicas.summary().is_loading {
             self.loading = Loading::default();
             return;
         }
         let since = *self.loading.since.get_or_insert(now.time);
-        if now.time.since(since) < TELL_AFTER_MICROS {
+        if now.time.since(since) < REJECT_AFTER_MICROS {
             return;
         }
         let loading = self.replicas.values_mut().filter(|replica| replica.is_loading());
@@ -71,8 +71,8 @@ impl Shards {
                 lead.refuse_waiting(replica.shard, &mut self.replies);
             }
         }
-        if self.loading.told_at.is_none_or(|told| now.time.since(told) >= NOTICE_MICROS) {
-            self.loading.told_at = Some(now.time);
+        if self.loading.reported_at.is_none_or(|last| now.time.since(last) >= NOTICE_MICROS) {
+            self.loading.reported_at = Some(now.time);
             let percent = self.loaded_percent().unwrap_or(100);
             cx.notice(Notice::Loading { percent });
         }

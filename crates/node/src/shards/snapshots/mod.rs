@@ -24,7 +24,7 @@ use crate::event::{ConnId, SnapshotChunk};
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
 /// The bytes serialized in one slice: at most about 200 µs.
-pub(crate) const WALK_BYTES: usize = 64 << 10;
+pub(crate) const SLICE_BYTES: usize = 64 << 10;
 /// The maximum number of chunks that the driver has yet to append; beyond, serialization waits.
 pub(crate) const APPENDS_OPEN_MAX: u32 = 4;
 /// While a snapshot is being sent, a new one of its shard waits until the log reaches this multiple
@@ -32,14 +32,14 @@ pub(crate) const APPENDS_OPEN_MAX: u32 = 4;
 pub(crate) const SENDING_FACTOR: u64 = 2;
 /// Snapshots are written fast enough to finish before the log reaches this multiple of the snapshot
 /// threshold.
-pub(crate) const HURRY_FACTOR: u64 = 2;
+pub(crate) const UNTHROTTLE_FACTOR: u64 = 2;
 /// At this multiple of the snapshot threshold the log accepts no entries from leaders until the
 /// snapshots are written.
 pub(crate) const FULL_FACTOR: u64 = 3;
 /// The maximum number of unacknowledged chunks; beyond, the sender waits.
 pub(crate) const WINDOW_CHUNKS: u32 = 8;
 /// The time without progress after which an incoming snapshot yields to another, microseconds.
-pub(crate) const STILL_MICROS: u64 = 2_000_000;
+pub(crate) const STALLED_MICROS: u64 = 2_000_000;
 /// The minimum time for which a partly received snapshot is kept after its connection broke, if the
 /// node wants to create its own, microseconds.
 pub(crate) const KEPT_MICROS: u64 = 30_000_000;
@@ -50,17 +50,17 @@ pub(crate) const BUSY_PAUSE_MICROS: u64 = 100_000;
 /// The sender's timeout for an answer, in election timeouts, plus the time that the largest chunk
 /// takes on the slowest link. The sender then opens another connection and resumes after the chunks
 /// that the receiver has.
-pub(crate) const PATIENCE_TIMEOUTS: u64 = 10;
+pub(crate) const ANSWER_TIMEOUTS: u64 = 10;
 /// The slowest link on which snapshots still arrive, bytes per second.
 const SLOWEST_WIRE: u64 = 64 << 10;
 /// The minimum pause between two rounds of snapshots while capacity is low, microseconds.
-const REST_MICROS_MIN: u64 = 200_000;
+const ROUND_PAUSE_MICROS_MIN: u64 = 200_000;
 /// The burst that a late sender may send to catch up, in microseconds of its rate.
 const BURST_MICROS: u64 = 10_000;
 
 /// A snapshot being created from this node's own table.
 #[derive(Debug)]
-pub(crate) struct Making {
+pub(crate) struct Creating {
     /// The shard.
     pub(crate) shard: ShardId,
     /// The snapshot's metadata.
@@ -74,14 +74,14 @@ pub(crate) struct Making {
     /// Whether the driver has yet to report the slots reused from the previous snapshot.
     pub(crate) waits: bool,
     /// The time at which the rate limit allows the next slice.
-    pub(crate) walk_at: Time,
+    pub(crate) next_slice_at: Time,
     /// Whether the rate limit is ignored, since the log has grown too large.
-    pub(crate) hurries: bool,
+    pub(crate) is_unthrottled: bool,
     /// Whether the table is serialized and the file is being finished.
     pub(crate) finishing: bool,
 }
 
-impl Making {
+impl Creating {
     /// Creates the state before the first slice.
     pub(crate) fn new(shard: ShardId, meta: SnapshotMeta, waits: bool) -> Self {
         Self {
@@ -91,14 +91,14 @@ impl Making {
             written: 0,
             appends_open: 0,
             waits,
-            walk_at: Time(0),
-            hurries: false,
+            next_slice_at: Time(0),
+            is_unthrottled: false,
             finishing: false,
         }
     }
 
     /// Whether the next slice can be serialized.
-    pub(crate) fn can_walk(&self) -> bool {
+    pub(crate) fn can_serialize(&self) -> bool {
         !self.waits && !self.finishing && self.appends_open < APPENDS_OPEN_MAX
     }
 }
@@ -167,7 +167,7 @@ impl Sending {
     }
 
     /// Records that the connection is ready.
-    pub(crate) fn is_linked(&mut self) {
+    pub(crate) fn on_linked(&mut self) {
         self.owed_since = None;
     }
 
@@ -182,11 +182,11 @@ impl Sending {
         number
     }
 
-    /// The deadline for the outstanding answer: `patience` microseconds plus the transmission time
+    /// The deadline for the outstanding answer: `timeout` microseconds plus the transmission time
     /// of a chunk.
-    pub(crate) fn late_at(&self, patience: u64) -> Time {
-        let travels = self.largest_chunk.saturating_mul(1_000_000) / SLOWEST_WIRE;
-        self.owed_since.map_or(Time::NEVER, |since| since + patience + travels)
+    pub(crate) fn late_at(&self, timeout: u64) -> Time {
+        let transmission = self.largest_chunk.saturating_mul(1_000_000) / SLOWEST_WIRE;
+        self.owed_since.map_or(Time::NEVER, |since| since + timeout + transmission)
     }
 
     /// Records that the receiver has all chunks below `number`, or will soon.
@@ -243,7 +243,7 @@ impl Receiving {
 
     /// Resumes the transfer on `conn`, which offers the same file. Returns false for a late offer
     /// on a connection that a newer one has replaced, since no sender waits for answers there.
-    pub(crate) fn take_up(&mut self, conn: ConnId, now: Time) -> bool {
+    pub(crate) fn resume(&mut self, conn: ConnId, now: Time) -> bool {
         if self.conn.is_some_and(|newer| newer > conn) {
             return false;
         }
@@ -330,7 +330,7 @@ impl LogOnDisk {
     }
 
     /// Resets the baseline after a snapshot.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.least = self.bytes;
     }
 
@@ -348,7 +348,7 @@ pub(crate) struct Snapshots {
     /// The log's size when those shards became due, bytes; 0 if the log's size was not the reason.
     pub(crate) begun_at: u64,
     /// The snapshot being created.
-    pub(crate) making: Option<Making>,
+    pub(crate) creating: Option<Creating>,
     /// The snapshots being sent, by shard and receiver.
     pub(crate) sending: BTreeMap<(ShardId, ReplicaId), Sending>,
     /// The time of each receiver's last refusal.
@@ -366,11 +366,11 @@ pub(crate) struct Snapshots {
     /// The earliest start of the next snapshot, after the last one failed on a full disk.
     pub(crate) not_before: Time,
     /// Whether the next snapshot is incremental even on a full disk. Toggles at each such failure.
-    pub(crate) lacked_room: bool,
+    pub(crate) prefers_incremental: bool,
     /// The start of the current round of snapshots of all shards.
     pub(crate) round_began: Option<Time>,
     /// The earliest start of the next round while capacity is low.
-    pub(crate) rest_until: Option<Time>,
+    pub(crate) paused_until: Option<Time>,
     /// The number of outstanding driver answers for aborted files.
     stale_appends: BTreeMap<ShardId, u32>,
     /// The log's growth on disk, where small entries take more space than their payloads.
@@ -385,21 +385,21 @@ impl Snapshots {
     /// with low capacity, each delete would make the next round due.
     pub(crate) fn end_round(&mut self, now: Time) {
         if let Some(began) = self.round_began.take() {
-            self.rest_until = Some(now + now.since(began).max(REST_MICROS_MIN));
+            self.paused_until = Some(now + now.since(began).max(ROUND_PAUSE_MICROS_MIN));
         }
-        self.rest_until.take_if(|until| *until <= now);
+        self.paused_until.take_if(|until| *until <= now);
     }
 
     /// Aborts the snapshot being created for `shard`, unless it is being finished. Returns whether
     /// the shard's file is free now.
-    pub(crate) fn give_up_making(&mut self, shard: ShardId) -> bool {
-        match &self.making {
-            Some(making) if making.shard == shard => {
-                if making.finishing {
+    pub(crate) fn abort_creating(&mut self, shard: ShardId) -> bool {
+        match &self.creating {
+            Some(creating) if creating.shard == shard => {
+                if creating.finishing {
                     return false;
                 }
-                *self.stale_appends.entry(shard).or_default() += making.appends_open;
-                self.making = None;
+                *self.stale_appends.entry(shard).or_default() += creating.appends_open;
+                self.creating = None;
                 true
             }
             _ => true,
@@ -407,7 +407,7 @@ impl Snapshots {
     }
 
     /// Aborts the snapshot being received for `shard`. Returns whether there was one.
-    pub(crate) fn give_up_receiving(&mut self, shard: ShardId) -> bool {
+    pub(crate) fn abort_receiving(&mut self, shard: ShardId) -> bool {
         let Some(receiving) = self.receiving.remove(&shard) else { return false };
         let open = receiving.number - receiving.stored + u32::from(receiving.finishing);
         *self.stale_appends.entry(shard).or_default() += open;
@@ -438,8 +438,8 @@ impl Snapshots {
         number: u32,
     ) -> Vec<(ShardId, ReplicaId)> {
         let wanted = |(key, sending): (&(ShardId, ReplicaId), &Sending)| {
-            let asked = sending.sent == number && number < sending.next_read && !sending.ended;
-            (asked && key.0 == shard && sending.meta.index == index).then_some(*key)
+            let requested = sending.sent == number && number < sending.next_read && !sending.ended;
+            (requested && key.0 == shard && sending.meta.index == index).then_some(*key)
         };
         self.sending.iter().filter_map(wanted).collect()
     }
@@ -447,7 +447,7 @@ impl Snapshots {
     /// Whether a snapshot of this shard is being created or is queued.
     pub(crate) fn is_due(&self, shard: ShardId) -> bool {
         self.due.contains(&shard)
-            || self.making.as_ref().is_some_and(|making| making.shard == shard)
+            || self.creating.as_ref().is_some_and(|creating| creating.shard == shard)
     }
 
     /// Whether a snapshot of this shard is arriving over an open connection.
@@ -471,7 +471,7 @@ mod tests {
     fn sending() -> Sending {
         let mut sending =
             Sending::new(ConnId(1), ReplicaId(1), Term(1), SnapshotMeta::default(), Time(0));
-        sending.is_linked();
+        sending.on_linked();
         sending
     }
 
@@ -490,7 +490,7 @@ mod tests {
         let mut sending =
             Sending::new(ConnId(1), ReplicaId(1), Term(1), SnapshotMeta::default(), Time(5));
         assert_eq!(sending.late_at(10), Time(15), "the other side's hello");
-        sending.is_linked();
+        sending.on_linked();
         assert_eq!(sending.late_at(10), Time::NEVER, "the chunk is still being read");
         sending.send(Some(&CHUNK), Time(20));
         assert_eq!(sending.late_at(10), Time(30));
@@ -565,11 +565,11 @@ mod tests {
             chunk: None,
         };
         let mut receiving = Receiving::new(ConnId(4), &first, Time(1));
-        assert!(receiving.take_up(ConnId(6), Time(2)), "the sender has begun again");
-        assert!(!receiving.take_up(ConnId(5), Time(3)), "a late offer on an older connection");
+        assert!(receiving.resume(ConnId(6), Time(2)), "the sender has begun again");
+        assert!(!receiving.resume(ConnId(5), Time(3)), "a late offer on an older connection");
         assert!(receiving.expects(ConnId(6), &first));
         receiving.conn = None;
-        assert!(receiving.take_up(ConnId(5), Time(4)), "no newer connection is left");
+        assert!(receiving.resume(ConnId(5), Time(4)), "no newer connection is left");
     }
 
     #[test]
@@ -606,7 +606,7 @@ mod tests {
         let mut on_disk = LogOnDisk::default();
         on_disk.note(100);
         assert_eq!(on_disk.grown(), 100);
-        on_disk.begin_anew();
+        on_disk.reset();
         on_disk.note(140);
         assert_eq!(on_disk.grown(), 40);
         on_disk.note(30);

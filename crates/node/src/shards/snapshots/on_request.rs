@@ -52,15 +52,15 @@ impl Shards {
         if cx.last_now.time < snapshots.not_before {
             return not_now(shard, "the disk was too full for the last snapshot");
         }
-        let making = snapshots.making.as_ref().is_some_and(|making| making.shard == shard);
-        if making || snapshots.due.contains(&shard) {
+        let creating = snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard);
+        if creating || snapshots.due.contains(&shard) {
             return SnapshotAnswer::Underway;
         }
         // A newer snapshot would remove the file that is being sent to the follower.
         if snapshots.is_sending(shard) {
             return not_now(shard, "the local snapshot is being sent to a follower");
         }
-        if !self.give_up_abandoned(cx, shard, cx.last_now) {
+        if !self.abort_abandoned(cx, shard, cx.last_now) {
             return not_now(shard, "the local replica is receiving a snapshot");
         }
         self.snapshots.due.push_back(shard);
@@ -69,7 +69,7 @@ impl Shards {
 
     /// Fixes the next snapshot of a shard at its applied index, and returns that index. The table
     /// copies on write from now on; the file is queued for writing.
-    pub(crate) fn cut_snapshot(
+    pub(crate) fn pin_snapshot_index(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -77,12 +77,12 @@ impl Shards {
         let is_busy = self.snapshots.is_sending(shard) || self.snapshots.is_receiving(shard);
         let replica = self.replicas.get_mut(shard).filter(|it| it.machine().is_some() && !is_busy);
         let replica = replica.ok_or_else(|| format!("shard {shard} can't be copied here now"))?;
-        let making = self.snapshots.making.as_ref().filter(|making| making.shard == shard);
+        let creating = self.snapshots.creating.as_ref().filter(|creating| creating.shard == shard);
         let applied = replica.applied;
-        if applied == making.map_or(replica.snapshot.index, |making| making.meta.index) {
+        if applied == creating.map_or(replica.snapshot.index, |creating| creating.meta.index) {
             return Ok(applied);
         }
-        if making.is_some() && self.snapshots.give_up_making(shard) {
+        if creating.is_some() && self.snapshots.abort_creating(shard) {
             cx.outputs.push(Output::SnapshotAbort { shard });
         }
         replica.cut = Some(replica.raft.snapshot_meta(applied));

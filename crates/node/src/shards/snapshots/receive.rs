@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, ReadChunk, SnapshotChunk};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::shards::snapshots::{KEPT_MICROS, Making, Receiving, STILL_MICROS, WINDOW_CHUNKS};
+use crate::shards::snapshots::{Creating, KEPT_MICROS, Receiving, STALLED_MICROS, WINDOW_CHUNKS};
 use crate::transport::codec::{LinkError, PacketKind, Snapshot, SnapshotOutcome, SnapshotReply};
 
 /// The outcome of the first chunk of a snapshot.
@@ -20,7 +20,7 @@ enum Arrival {
     /// The chunk must be stored.
     Begins,
     /// The chunk is already stored: the sender resumes at this chunk number.
-    GoesOn(u32),
+    Resumes(u32),
     /// The snapshot is refused for now.
     Refused,
 }
@@ -36,10 +36,10 @@ impl Shards {
             let (conn, number) = (receiving.conn, receiving.stored);
             let reply = receiving.reply(shard, number, SnapshotOutcome::Next);
             cx.reply_snapshot(conn, &reply, now);
-        } else if let Some(making) = &mut self.snapshots.making
-            && making.shard == shard
+        } else if let Some(creating) = &mut self.snapshots.creating
+            && creating.shard == shard
         {
-            making.appends_open -= 1;
+            creating.appends_open -= 1;
         }
     }
 
@@ -69,15 +69,16 @@ impl Shards {
             cx.reply_snapshot(conn, &reply, now);
             return;
         }
-        let made = |making: &mut Making| making.shard == shard && making.meta.index == index;
-        if let Some(making) = self.snapshots.making.take_if(made)
+        let made =
+            |creating: &mut Creating| creating.shard == shard && creating.meta.index == index;
+        if let Some(creating) = self.snapshots.creating.take_if(made)
             && let Some(replica) = self.replicas.get_mut(shard)
-            && making.meta.index > replica.snapshot.index
+            && creating.meta.index > replica.snapshot.index
         {
-            self.snapshots.on_disk.begin_anew();
-            replica.snapshot = making.meta.clone();
+            self.snapshots.on_disk.reset();
+            replica.snapshot = creating.meta.clone();
             replica.snapshot_damaged = false;
-            self.step(cx, shard, Input::Compact { meta: Box::new(making.meta) }, now);
+            self.step(cx, shard, Input::Compact { meta: Box::new(creating.meta) }, now);
         }
     }
 
@@ -96,22 +97,22 @@ impl Shards {
 
     /// Aborts an incoming snapshot that has stalled for long, or for a short time if the replica
     /// has caught up by the log meanwhile. Returns true if no snapshot is being received any more.
-    pub(crate) fn give_up_abandoned(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
+    pub(crate) fn abort_abandoned(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
         let Some(receiving) = self.snapshots.receiving.get(&shard) else { return true };
         let replica = self.replicas.get(shard);
         let needless = replica.is_some_and(|it| it.has_state_at(receiving.meta.index));
-        let kept = if needless { STILL_MICROS } else { KEPT_MICROS };
+        let kept = if needless { STALLED_MICROS } else { KEPT_MICROS };
         let abandoned = (needless || receiving.conn.is_none())
             && !receiving.finishing
             && now.time.since(receiving.moved_at) >= kept;
         if abandoned {
-            self.give_up_receiving(cx, shard);
+            self.abort_receiving(cx, shard);
         }
         abandoned
     }
 
-    pub(crate) fn give_up_receiving(&mut self, cx: &mut Context, shard: ShardId) {
-        if self.snapshots.give_up_receiving(shard) {
+    pub(crate) fn abort_receiving(&mut self, cx: &mut Context, shard: ShardId) {
+        if self.snapshots.abort_receiving(shard) {
             cx.outputs.push(Output::SnapshotAbort { shard });
         }
     }
@@ -181,7 +182,7 @@ impl Shards {
         }
         // A node receives one shard at a time, so that its peers keep the log of few shards.
         let is_arriving = |(shard, other): (&ShardId, &Receiving)| {
-            let moves = other.conn.is_some() && now.time.since(other.moved_at) < STILL_MICROS;
+            let moves = other.conn.is_some() && now.time.since(other.moved_at) < STALLED_MICROS;
             *shard != packet.shard && moves && !other.finishing
         };
         if number == 0 && self.snapshots.receiving.iter().any(is_arriving) {
@@ -190,14 +191,14 @@ impl Shards {
         let arrival =
             if number == 0 { self.on_first_chunk(cx, conn, packet, now) } else { Arrival::Begins };
         match arrival {
-            Arrival::Begins if self.take_chunk(cx, conn, packet) => None,
+            Arrival::Begins if self.store_chunk(cx, conn, packet) => None,
             Arrival::Begins | Arrival::Refused => Some((number, SnapshotOutcome::Refused)),
-            Arrival::GoesOn(number) => Some((number, SnapshotOutcome::Next)),
+            Arrival::Resumes(number) => Some((number, SnapshotOutcome::Next)),
         }
     }
 
     /// Stores a chunk if it is the next one. Returns whether the chunk was accepted.
-    fn take_chunk(&mut self, cx: &mut Context, conn: ConnId, packet: &Snapshot<'_>) -> bool {
+    fn store_chunk(&mut self, cx: &mut Context, conn: ConnId, packet: &Snapshot<'_>) -> bool {
         let shard = packet.shard;
         let receiving = self.snapshots.receiving.get_mut(&shard);
         let Some(receiving) = receiving.filter(|r| r.expects(conn, packet)) else { return false };
@@ -234,19 +235,20 @@ impl Shards {
                 return Arrival::Refused;
             }
             if (&old.meta, old.digest) == (&packet.meta, packet.digest) {
-                let taken_up = old.take_up(conn, now.time);
-                return if taken_up { Arrival::GoesOn(old.number) } else { Arrival::Refused };
+                let resumed = old.resume(conn, now.time);
+                return if resumed { Arrival::Resumes(old.number) } else { Arrival::Refused };
             }
-            if old.conn.is_some() && now.time.since(old.moved_at) < STILL_MICROS {
+            if old.conn.is_some() && now.time.since(old.moved_at) < STALLED_MICROS {
                 return Arrival::Refused;
             }
-            self.give_up_receiving(cx, shard);
+            self.abort_receiving(cx, shard);
         }
-        let making = self.snapshots.making.as_ref().is_some_and(|making| making.shard == shard);
-        if !self.snapshots.give_up_making(shard) {
+        let creating =
+            self.snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard);
+        if !self.snapshots.abort_creating(shard) {
             return Arrival::Refused;
         }
-        if making {
+        if creating {
             cx.outputs.push(Output::SnapshotAbort { shard });
             if let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut) {
                 machine.cancel_snapshot();
@@ -273,7 +275,7 @@ impl Shards {
             replica.load(index, number, read.chunks, content)
         });
         match loaded {
-            Ok(Some(_)) => self.ask_chunks(cx, shard),
+            Ok(Some(_)) => self.request_chunks(cx, shard),
             // Later turns apply the entries that were committed meanwhile.
             Ok(None) => {
                 self.on_loaded(cx, shard, now);

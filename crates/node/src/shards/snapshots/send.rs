@@ -17,9 +17,7 @@ use flotilla_shard::{NodeId, ShardId};
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, ReadChunk};
 use crate::shards::Shards;
-use crate::shards::snapshots::{
-    BUSY_PAUSE_MICROS, PATIENCE_TIMEOUTS, REFUSED_PAUSE_MICROS, Sending,
-};
+use crate::shards::snapshots::{ANSWER_TIMEOUTS, BUSY_PAUSE_MICROS, REFUSED_PAUSE_MICROS, Sending};
 use crate::transport::codec::{
     ChunkView, LinkError, PacketKind, Purpose, Snapshot, SnapshotOutcome, SnapshotReply,
 };
@@ -68,37 +66,38 @@ impl Shards {
         if is_busy || snapshots.sending.keys().any(|key| key.0 != shard) {
             return false;
         }
-        let is_making = snapshots.making.as_ref().is_some_and(|making| making.shard == shard);
-        if is_making {
+        let is_creating =
+            snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard);
+        if is_creating {
             snapshots.awaited = Some((shard, now));
         }
-        !is_making
+        !is_creating
     }
 
     /// Reads the first chunk once a snapshot connection is ready.
     pub(crate) fn on_snapshot_link(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
         let Some(key) = self.snapshots.sent_over(conn) else { return };
         if let Some(sending) = self.snapshots.sending.get_mut(&key) {
-            sending.is_linked();
+            sending.on_linked();
         }
         self.read_ahead(cx, key, now);
     }
 
     /// The time at which a transfer may continue, or its receiver times out.
     pub(crate) fn next_sending_at(&self, cx: &Context) -> Time {
-        let patience = sending_patience(cx);
-        let late = self.snapshots.sending.values().map(|sending| sending.late_at(patience)).min();
+        let timeout = answer_timeout(cx);
+        let late = self.snapshots.sending.values().map(|sending| sending.late_at(timeout)).min();
         self.snapshots.pace.deadline().min(late.unwrap_or(Time::NEVER))
     }
 
     /// Aborts the transfers whose answer is overdue; the Raft core requests them again.
-    pub(crate) fn give_up_late_receivers(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn abort_late_transfers(&mut self, cx: &mut Context, now: Now) {
         if self.snapshots.sending.is_empty() {
             return;
         }
-        let patience = sending_patience(cx);
+        let timeout = answer_timeout(cx);
         let late = |(key, sending): (&(ShardId, ReplicaId), &Sending)| {
-            (sending.late_at(patience) <= now.time).then_some(*key)
+            (sending.late_at(timeout) <= now.time).then_some(*key)
         };
         let late: Vec<_> = self.snapshots.sending.iter().filter_map(late).collect();
         for key in late {
@@ -107,7 +106,7 @@ impl Shards {
     }
 
     /// Continues the transfers that have waited for the rate limit.
-    pub(crate) fn send_snapshots_on(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn resume_snapshot_transfers(&mut self, cx: &mut Context, now: Now) {
         while let Some(key) = self.snapshots.pace.next(now.time) {
             self.read_ahead(cx, key, now);
         }
@@ -219,6 +218,6 @@ impl Shards {
 }
 
 /// The timeout for a receiver's answer, microseconds.
-fn sending_patience(cx: &Context) -> u64 {
-    PATIENCE_TIMEOUTS * cx.options.election_timeout_ms * 1_000
+fn answer_timeout(cx: &Context) -> u64 {
+    ANSWER_TIMEOUTS * cx.options.election_timeout_ms * 1_000
 }

@@ -16,14 +16,14 @@ use super::wire::{Reader, put_number};
 /// | deleted | number |
 /// | is_ready | flag |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Asking {
+pub(crate) struct AssignmentRequest {
     /// The requests, ascending by shard.
-    pub(crate) shards: Vec<Asked>,
+    pub(crate) shards: Vec<ReplicaRequest>,
 }
 
 /// A node's replica of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct ReplicaRequest {
     /// The shard.
     pub(crate) shard: ShardId,
     /// The live replica, if there is one.
@@ -42,14 +42,14 @@ pub(crate) struct Asked {
 /// | shard | number, at most 32 bits |
 /// | replica | number, at least 1 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Admitted {
+pub(crate) struct ReplicaAssignment {
     /// The shard.
     pub(crate) shard: ShardId,
     /// The new replica.
     pub(crate) replica: ReplicaId,
 }
 
-impl Asking {
+impl AssignmentRequest {
     /// Appends the body of a packet.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for asked in &self.shards {
@@ -63,7 +63,7 @@ impl Asking {
     /// Reads the body of a packet.
     pub(crate) fn decode(body: &[u8]) -> Result<Self, LinkError> {
         let mut reader = Reader::new(body);
-        let mut shards: Vec<Asked> = Vec::new();
+        let mut shards: Vec<ReplicaRequest> = Vec::new();
         while !reader.is_empty() {
             let shard = ShardId(reader.small("shard asked for")?);
             if shards.last().is_some_and(|last| last.shard >= shard) {
@@ -74,13 +74,18 @@ impl Asking {
                 id => Some(ReplicaId(id)),
             };
             let deleted = ReplicaId(reader.number("deleted replica")?);
-            shards.push(Asked { shard, living, deleted, is_ready: reader.flag("readiness")? });
+            shards.push(ReplicaRequest {
+                shard,
+                living,
+                deleted,
+                is_ready: reader.flag("readiness")?,
+            });
         }
         Ok(Self { shards })
     }
 }
 
-impl Admitted {
+impl ReplicaAssignment {
     /// Appends the body of a packet.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_number(out, u64::from(self.shard.0));
@@ -106,20 +111,33 @@ mod tests {
 
     #[test]
     fn there_and_back() {
-        let none =
-            Asked { shard: ShardId(0), living: None, deleted: ReplicaId(7), is_ready: false };
+        let none = ReplicaRequest {
+            shard: ShardId(0),
+            living: None,
+            deleted: ReplicaId(7),
+            is_ready: false,
+        };
         let living = Some(ReplicaId(1 << 40));
-        let asking = Asking {
-            shards: vec![none, Asked { shard: ShardId(3), living, is_ready: true, ..none }],
+        let asking = AssignmentRequest {
+            shards: vec![
+                none,
+                ReplicaRequest { shard: ShardId(3), living, is_ready: true, ..none },
+            ],
         };
         let mut bytes = Vec::new();
         asking.encode(&mut bytes);
-        assert_eq!(Asking::decode(&bytes), Ok(asking));
-        assert!(Asking::decode(&[3, 0, 0, 0, 3, 0, 0, 0]).is_err(), "a shard is asked for once");
-        let admitted = Admitted { shard: ShardId(2), replica: ReplicaId(77) };
+        assert_eq!(AssignmentRequest::decode(&bytes), Ok(asking));
+        assert!(
+            AssignmentRequest::decode(&[3, 0, 0, 0, 3, 0, 0, 0]).is_err(),
+            "a shard is asked for once"
+        );
+        let admitted = ReplicaAssignment { shard: ShardId(2), replica: ReplicaId(77) };
         let mut bytes = Vec::new();
         admitted.encode(&mut bytes);
-        assert_eq!(Admitted::decode(&bytes), Ok(admitted));
-        assert!(Admitted::decode(&[2, 0]).is_err() && Admitted::decode(&[2, 1, 1]).is_err());
+        assert_eq!(ReplicaAssignment::decode(&bytes), Ok(admitted));
+        assert!(
+            ReplicaAssignment::decode(&[2, 0]).is_err()
+                && ReplicaAssignment::decode(&[2, 1, 1]).is_err()
+        );
     }
 }

@@ -11,7 +11,7 @@ pub fn describe_link(bytes: &[u8]) -> String {
         Some(rest) => (true, rest),
         None => (false, bytes),
     };
-    let mut reader = FrameReader::amid();
+    let mut reader = FrameReader::mid_connection();
     reader.feed(frames);
     let mut words: Vec<String> = opens.then(|| "opens".to_string()).into_iter().collect();
     while let Ok(Some(packet)) = reader.next_packet() {
@@ -53,7 +53,7 @@ fn body(body: &Body) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Claims, FrameNumber, FrameWriter};
+    use super::super::{Announcement, FrameNumber, FrameWriter};
     use super::*;
 
     #[test]
@@ -61,11 +61,11 @@ mod tests {
         let mut number = FrameNumber(7);
         let mut writer = FrameWriter::new(&mut number);
         let mut body = Vec::new();
-        Claims::default().encode(&mut body);
-        writer.packet(PacketKind::Claims, &body, 5);
+        Announcement::default().encode(&mut body);
+        writer.packet(PacketKind::Announcement, &body, 5);
         let mut bytes = PREFACE.to_vec();
         bytes.extend(writer.take());
-        assert_eq!(describe_link(&bytes), format!("opens Claims({})", body.len()));
+        assert_eq!(describe_link(&bytes), format!("opens Announcement({})", body.len()));
         assert_eq!(describe_link(&bytes[10..]), format!("{} bytes", bytes.len() - 10));
         assert_eq!(describe_link(b""), "0 bytes");
     }

@@ -42,7 +42,7 @@ const SHORT_BODY: usize = 128;
 
 /// The reader reserves memory for a frame's declared length, but at most this multiple of the bytes
 /// received.
-const ROOM_FACTOR: usize = 8;
+const RESERVE_FACTOR: usize = 8;
 
 const MAGIC: u16 = 0xF17A;
 const HEADER: usize = 24;
@@ -88,7 +88,11 @@ impl<'a> FrameWriter<'a> {
     }
 
     /// Like `new`, but writes into the empty buffer `memory`, with capacity for `bytes` of packets.
-    pub(crate) fn with_room(next: &'a mut FrameNumber, mut memory: Vec<u8>, bytes: usize) -> Self {
+    pub(crate) fn with_buffer(
+        next: &'a mut FrameNumber,
+        mut memory: Vec<u8>,
+        bytes: usize,
+    ) -> Self {
         let frames = bytes / MAX_BODY + 4;
         let room = bytes + frames * HEADER;
         if memory.capacity() < room {
@@ -160,7 +164,7 @@ pub(crate) struct FrameReader {
     /// The expected number of the next frame.
     due: FrameNumber,
     /// Whether the next frame may have any number.
-    amid: bool,
+    mid_connection: bool,
     header: [u8; HEADER],
     header_length: usize,
     /// The header of the frame whose body is being received.
@@ -170,17 +174,17 @@ pub(crate) struct FrameReader {
     /// The offset in `body` of the frame being received.
     frame_start: usize,
     /// The kind of the packet that continues in the next frame.
-    goes_on: Option<u8>,
+    continued_kind: Option<u8>,
     packets: VecDeque<Packet>,
     /// An empty, unshared buffer of an earlier packet, for reuse.
-    spare: Option<Arc<Vec<u8>>>,
+    reusable: Option<Arc<Vec<u8>>>,
     failed: Option<LinkError>,
 }
 
 impl FrameReader {
     /// Creates a reader that starts mid-connection: the first frame may have any number.
-    pub(crate) fn amid() -> Self {
-        Self { amid: true, ..Self::default() }
+    pub(crate) fn mid_connection() -> Self {
+        Self { mid_connection: true, ..Self::default() }
     }
 
     /// Accepts the next received bytes. After an error they are ignored.
@@ -206,7 +210,7 @@ impl FrameReader {
             && body.capacity() <= SHORT_BODY
         {
             body.clear();
-            self.spare = Some(memory);
+            self.reusable = Some(memory);
         }
     }
 
@@ -233,7 +237,7 @@ impl FrameReader {
             taken = missing.min(bytes.len());
             if self.body.len() + taken > self.body.capacity() {
                 let received = self.body.len() + taken;
-                self.body.reserve(missing.min(received * ROOM_FACTOR));
+                self.body.reserve(missing.min(received * RESERVE_FACTOR));
             }
             self.body.extend_from_slice(&bytes[..taken]);
         } else {
@@ -257,7 +261,7 @@ impl FrameReader {
     fn begin_frame(&mut self) -> Result<(), LinkError> {
         self.check_header()?;
         let frame = FrameHeader::decode(&self.header)?;
-        if self.goes_on.is_some_and(|kind| kind != frame.kind) {
+        if self.continued_kind.is_some_and(|kind| kind != frame.kind) {
             return Err(LinkError::Kind { kind: frame.kind });
         }
         if self.body.len() + frame.body > MAX_PACKET {
@@ -278,14 +282,14 @@ impl FrameReader {
         head.copy_from_slice(&self.header[CHECKED..BODY_CHECKED]);
         let (checksum, _) = checksums(&self.header[..CHECKED], &[]);
         let number = FrameNumber(u32::from_le_bytes(head) ^ checksum);
-        if std::mem::take(&mut self.amid) {
+        if std::mem::take(&mut self.mid_connection) {
             self.due = number;
         }
         let due = self.due.take();
         if number == due {
             return Ok(());
         }
-        let turn = LinkError::Turn { number: number.0, due: due.0 };
+        let turn = LinkError::OutOfOrder { number: number.0, due: due.0 };
         Err(if number.is_near(due) { turn } else { LinkError::Checksum })
     }
 
@@ -297,14 +301,14 @@ impl FrameReader {
         let kind = PacketKind::from_byte(frame.kind).ok_or(LinkError::Kind { kind: frame.kind })?;
         self.frame = None;
         self.header_length = 0;
-        self.goes_on = frame.more.then_some(frame.kind);
+        self.continued_kind = frame.more.then_some(frame.kind);
         if !frame.more {
             // A log entry may keep the body in memory for long.
             let unused = self.body.capacity() - self.body.len();
             if unused > self.body.len() / 4 && self.body.capacity() > SHORT_BODY {
                 self.body.shrink_to_fit();
             }
-            let mut body = self.spare.take().unwrap_or_default();
+            let mut body = self.reusable.take().unwrap_or_default();
             let memory = Arc::get_mut(&mut body).expect("a reused buffer is not shared");
             std::mem::swap(memory, &mut self.body);
             self.packets.push_back(Packet { kind, wall_ms: frame.wall_ms, body });
@@ -390,7 +394,7 @@ mod tests {
         assert_eq!(memory[0], memory[1]);
         assert_ne!(memory[1], memory[2], "a shared body is not reused");
         assert_eq!((*kept[0]).as_slice(), &[2; 50]);
-        assert!(reader.spare.is_some_and(|spare| spare.capacity() <= SHORT_BODY));
+        assert!(reader.reusable.is_some_and(|reusable| reusable.capacity() <= SHORT_BODY));
     }
 
     #[test]
@@ -405,7 +409,7 @@ mod tests {
             reader.feed(&bytes[fed..end]);
             fed = end;
             assert!(reader.frame.is_some_and(|frame| frame.body == MAX_BODY));
-            assert!(reader.body.capacity() <= (end - HEADER) * (ROOM_FACTOR + 1));
+            assert!(reader.body.capacity() <= (end - HEADER) * (RESERVE_FACTOR + 1));
         }
     }
 }

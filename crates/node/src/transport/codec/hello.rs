@@ -89,7 +89,7 @@ pub(crate) struct Hello {
     /// The sender's address in this boot, `host:port`.
     pub(crate) address: String,
     /// The address of another process that runs with the receiver's disk; empty if there is none.
-    pub(crate) twin: String,
+    pub(crate) duplicate: String,
 }
 
 /// The feature levels of a node.
@@ -114,13 +114,13 @@ pub(crate) struct KnownDisk {
     /// replace this disk.
     pub(crate) needed: bool,
     /// The latest observed position of the disk.
-    pub(crate) seen: Option<Sighting>,
+    pub(crate) seen: Option<DiskPosition>,
 }
 
 /// The latest position of a peer's disk that a node has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Sighting {
+pub(crate) struct DiskPosition {
     /// The incarnation of the disk's latest boot.
     pub(crate) incarnation: u64,
     /// The nonce of that boot.
@@ -135,7 +135,7 @@ pub(crate) struct Sighting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     /// The packets of each turn: everything but snapshots.
-    Turns,
+    Main,
     /// Snapshots, which must not delay the other packets (P15).
     Snapshots,
     /// Hellos and directories only, with whichever node is at an address (P21).
@@ -148,7 +148,7 @@ impl Hello {
         out.extend_from_slice(&self.format.to_le_bytes());
         out.extend_from_slice(&self.oldest_format.to_le_bytes());
         let purpose = match self.purpose {
-            Purpose::Turns => 0,
+            Purpose::Main => 0,
             Purpose::Snapshots => 1,
             Purpose::Introduction => 2,
         };
@@ -173,7 +173,7 @@ impl Hello {
             known.encode(out);
         }
         put_bytes(out, self.address.as_bytes());
-        put_bytes(out, self.twin.as_bytes());
+        put_bytes(out, self.duplicate.as_bytes());
     }
 
     /// Reads the body of a packet. Fails with [`LinkError::Format`] if the two sides have no common
@@ -189,7 +189,7 @@ impl Hello {
             return Err(LinkError::Format { found: oldest_format });
         }
         let purpose = match reader.byte("purpose")? {
-            0 => Purpose::Turns,
+            0 => Purpose::Main,
             1 => Purpose::Snapshots,
             2 => Purpose::Introduction,
             _ => return Err(LinkError::Value { field: "purpose" }),
@@ -202,7 +202,7 @@ impl Hello {
                 known: reader.byte("known level")?,
                 least: reader.byte("least level")?,
             },
-            map_version: reader.word("version of the cluster map")?,
+            map_version: reader.fixed_u64("version of the cluster map")?,
             layout_digest: reader.array("layout digest")?,
             from: node(&mut reader, "sender")?,
             to: node(&mut reader, "receiver")?,
@@ -216,7 +216,7 @@ impl Hello {
             disk: u64::from_le_bytes(reader.array("disk")?),
             known: known(&mut reader)?,
             address: address(&mut reader, "address")?,
-            twin: address(&mut reader, "address of the duplicate")?,
+            duplicate: address(&mut reader, "address of the duplicate")?,
         };
         if format <= FORMAT {
             reader.finish()?;
@@ -248,7 +248,7 @@ impl KnownDisk {
         out.push(u8::from(self.needed));
         out.push(u8::from(self.seen.is_some()));
         if let Some(seen) = self.seen {
-            let Sighting { incarnation, nonce, durable_through, earlier } = seen;
+            let DiskPosition { incarnation, nonce, durable_through, earlier } = seen;
             for number in [incarnation, nonce, durable_through, earlier] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
@@ -269,7 +269,7 @@ fn known(reader: &mut Reader<'_>) -> Result<Option<KnownDisk>, LinkError> {
     };
     if reader.flag("disk position")? {
         let mut number = || reader.array("disk position").map(u64::from_le_bytes);
-        known.seen = Some(Sighting {
+        known.seen = Some(DiskPosition {
             incarnation: number()?,
             nonce: number()?,
             durable_through: number()?,

@@ -7,10 +7,10 @@ use flotilla_kv::entry::Chunk;
 
 use super::FoundingMessage;
 use super::{
-    Admitted, Asking, BellItems, ChannelItems, Claims, FORMAT, FrameNumber, FrameReader,
-    FrameWriter, Hello, LinkError, MAX_BODY, MapNews, Packet, PacketKind, RaftEncoder, Replies,
-    ReplyEncoder, Request, RequestEncoder, Requests, Snapshot, SnapshotReply, begin_raft,
-    decode_raft, put_bell, put_channel,
+    Announcement, AssignmentRequest, ChannelItems, FORMAT, FrameNumber, FrameReader, FrameWriter,
+    Hello, LinkError, MAX_BODY, MapUpdate, Packet, PacketKind, RaftEncoder, ReplicaAssignment,
+    Replies, ReplyEncoder, Request, RequestEncoder, Requests, Snapshot, SnapshotReply, WakeupItems,
+    begin_raft, decode_raft, put_channel, put_wakeup,
 };
 
 /// The maximum number of frames made of one input: each may be long.
@@ -90,7 +90,7 @@ pub(crate) fn frames(input: &[u8]) {
     is_read_alike(bytes, piece);
     forged(bytes, piece);
     written(bytes, piece);
-    out_of_turn(bytes, piece);
+    out_of_order(bytes, piece);
 }
 
 fn forged(bytes: &[u8], piece: usize) {
@@ -143,8 +143,7 @@ fn written(bytes: &[u8], piece: usize) {
         if numbers.is_over() {
             break;
         }
-        let kind =
-            PacketKind::from_byte(numbers.next() % KINDS + 1).expect("the kind is in range");
+        let kind = PacketKind::from_byte(numbers.next() % KINDS + 1).expect("the kind is in range");
         let wall_ms = u64::from(numbers.next()) << 40;
         let fill = numbers.next();
         let body: Vec<u8> = (0..numbers.length()).map(|at| fill.wrapping_add(at as u8)).collect();
@@ -156,7 +155,7 @@ fn written(bytes: &[u8], piece: usize) {
 }
 
 /// Checks that a lost, repeated or reordered frame is detected.
-fn out_of_turn(bytes: &[u8], piece: usize) {
+fn out_of_order(bytes: &[u8], piece: usize) {
     let mut numbers = Numbers::of(bytes);
     let (fault, place, other) = (numbers.next() % 3, numbers.next(), numbers.next());
     let mut number = FrameNumber(u32::MAX - 2);
@@ -188,9 +187,9 @@ fn out_of_turn(bytes: &[u8], piece: usize) {
     let row = frames.concat();
     let piece = piece.max(row.len().div_ceil(PIECES_MAX));
     for size in [row.len(), piece] {
-        let (packets, error) = read_on(FrameReader::amid(), &row, size);
+        let (packets, error) = read_on(FrameReader::mid_connection(), &row, size);
         assert_eq!(packets.len(), wrong_at, "only frames in order are accepted");
-        assert!(matches!(error, Some(LinkError::Turn { .. })), "{error:?}");
+        assert!(matches!(error, Some(LinkError::OutOfOrder { .. })), "{error:?}");
     }
 }
 
@@ -199,19 +198,19 @@ fn out_of_turn(bytes: &[u8], piece: usize) {
 pub(crate) fn packets(input: &[u8]) {
     let Some((&first, body)) = input.split_first() else { return };
     let mut again = Vec::new();
-    let understood = match PacketKind::from_byte(first % KINDS + 1)
-        .expect("the kind is in range")
-    {
+    let understood = match PacketKind::from_byte(first % KINDS + 1).expect("the kind is in range") {
         // The extra fields of a later format are skipped.
         PacketKind::Hello => match Hello::decode(body) {
             Ok(hello) if hello.format > FORMAT => return,
             hello => hello.map(|hello| hello.encode(&mut again)),
         },
         PacketKind::Founding => return founding(body),
-        PacketKind::Map => return map_news(body),
+        PacketKind::Map => return map_update(body),
         PacketKind::Control => return control(body),
         PacketKind::Challenge => return,
-        PacketKind::Claims => Claims::decode(body).map(|claims| claims.encode(&mut again)),
+        PacketKind::Announcement => {
+            Announcement::decode(body).map(|announcement| announcement.encode(&mut again))
+        }
         PacketKind::Raft => decode_raft(&Arc::new(body.to_vec())).map(|packet| {
             begin_raft(&mut again, packet.durable_through);
             let mut encoder = RaftEncoder::new(&mut again);
@@ -219,9 +218,9 @@ pub(crate) fn packets(input: &[u8]) {
                 encoder.push(*shard, message);
             }
         }),
-        PacketKind::Bells => {
-            let items: Result<Vec<_>, _> = BellItems::new(body).collect();
-            items.map(|items| items.into_iter().for_each(|item| put_bell(&mut again, item)))
+        PacketKind::Wakeups => {
+            let items: Result<Vec<_>, _> = WakeupItems::new(body).collect();
+            items.map(|items| items.into_iter().for_each(|item| put_wakeup(&mut again, item)))
         }
         PacketKind::Channels => {
             let items: Result<Vec<_>, _> = ChannelItems::new(body).collect();
@@ -232,7 +231,7 @@ pub(crate) fn packets(input: &[u8]) {
             requests.map(|requests| {
                 let mut encoder = RequestEncoder::new(&mut again);
                 for request in requests {
-                    look_into(&request);
+                    parse_request(&request);
                     encoder.push(request);
                 }
             })
@@ -250,8 +249,12 @@ pub(crate) fn packets(input: &[u8]) {
         PacketKind::SnapshotReply => {
             SnapshotReply::decode(body).map(|reply| reply.encode(&mut again))
         }
-        PacketKind::Asking => Asking::decode(body).map(|asking| asking.encode(&mut again)),
-        PacketKind::Admitted => Admitted::decode(body).map(|admitted| admitted.encode(&mut again)),
+        PacketKind::AssignmentRequest => {
+            AssignmentRequest::decode(body).map(|asking| asking.encode(&mut again))
+        }
+        PacketKind::ReplicaAssignment => {
+            ReplicaAssignment::decode(body).map(|admitted| admitted.encode(&mut again))
+        }
     };
     if understood.is_ok() {
         assert_eq!(again, body, "a decoded packet encodes to the same bytes");
@@ -268,11 +271,11 @@ fn founding(body: &[u8]) {
 }
 
 /// Checks the round trip of a map update by value, for the same reason.
-fn map_news(body: &[u8]) {
-    if let Ok(news) = MapNews::decode(body) {
+fn map_update(body: &[u8]) {
+    if let Ok(update) = MapUpdate::decode(body) {
         let mut again = Vec::new();
-        news.encode(&mut again);
-        assert_eq!(MapNews::decode(&again), Ok(news), "the round trip is equal");
+        update.encode(&mut again);
+        assert_eq!(MapUpdate::decode(&again), Ok(update), "the round trip is equal");
     }
 }
 
@@ -286,7 +289,7 @@ fn control(body: &[u8]) {
 }
 
 /// Parses a forwarded request as a leader would.
-fn look_into(request: &Request<'_>) {
+fn parse_request(request: &Request<'_>) {
     match request {
         Request::Writes { chunk: bytes, .. } => {
             if let Ok(chunk) = Chunk::parse(bytes) {
@@ -299,6 +302,6 @@ fn look_into(request: &Request<'_>) {
                 assert!(args.iter().map(<[u8]>::len).sum::<usize>() <= command.len());
             }
         }
-        Request::Word { .. } => {}
+        Request::ConfirmingTerm { .. } => {}
     }
 }

@@ -25,34 +25,34 @@ pub(crate) enum Topic {
 /// | message | bytes, after 1 |
 /// | subscribers | number, after 2 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChannelNews<'a> {
+pub(crate) enum ChannelUpdate<'a> {
     /// A published message.
     Message(&'a [u8]),
     /// The sender's current number of subscribers.
-    Listeners(u64),
+    Subscribers(u64),
     /// Discards all earlier subscriber counts; the current counts follow. The name is unused.
-    Anew,
+    Reset,
     /// Requests the receiver's subscriber counts. The name is unused.
-    Wish,
+    RequestCounts,
 }
 
 /// An update with its topic and name.
-pub(crate) type ChannelItem<'a> = (Topic, &'a [u8], ChannelNews<'a>);
+pub(crate) type ChannelItem<'a> = (Topic, &'a [u8], ChannelUpdate<'a>);
 
 /// Appends an item to the body of a packet.
-pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, news): ChannelItem<'_>) {
-    out.push(match news {
-        ChannelNews::Message(_) => 1,
-        ChannelNews::Listeners(_) => 2,
-        ChannelNews::Anew => 3,
-        ChannelNews::Wish => 4,
+pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, update): ChannelItem<'_>) {
+    out.push(match update {
+        ChannelUpdate::Message(_) => 1,
+        ChannelUpdate::Subscribers(_) => 2,
+        ChannelUpdate::Reset => 3,
+        ChannelUpdate::RequestCounts => 4,
     });
     out.push(topic as u8);
     put_bytes(out, name);
-    match news {
-        ChannelNews::Message(message) => put_bytes(out, message),
-        ChannelNews::Listeners(count) => put_number(out, count),
-        ChannelNews::Anew | ChannelNews::Wish => {}
+    match update {
+        ChannelUpdate::Message(message) => put_bytes(out, message),
+        ChannelUpdate::Subscribers(count) => put_number(out, count),
+        ChannelUpdate::Reset | ChannelUpdate::RequestCounts => {}
     }
 }
 
@@ -76,14 +76,14 @@ impl<'a> ChannelItems<'a> {
             _ => return Err(LinkError::Value { field: "topic" }),
         };
         let name = reader.bytes("name of a channel")?;
-        let news = match verb {
-            1 if topic != Topic::Pattern => ChannelNews::Message(reader.bytes("message")?),
-            2 => ChannelNews::Listeners(reader.number("subscribers")?),
-            3 => ChannelNews::Anew,
-            4 => ChannelNews::Wish,
+        let update = match verb {
+            1 if topic != Topic::Pattern => ChannelUpdate::Message(reader.bytes("message")?),
+            2 => ChannelUpdate::Subscribers(reader.number("subscribers")?),
+            3 => ChannelUpdate::Reset,
+            4 => ChannelUpdate::RequestCounts,
             _ => return Err(LinkError::Value { field: "verb about a channel" }),
         };
-        Ok((topic, name, news))
+        Ok((topic, name, update))
     }
 }
 
@@ -102,11 +102,11 @@ mod tests {
     #[test]
     fn there_and_back() {
         let all: [ChannelItem<'_>; 5] = [
-            (Topic::Channel, b"", ChannelNews::Anew),
-            (Topic::Channel, b"", ChannelNews::Wish),
-            (Topic::Channel, b"news", ChannelNews::Message(b"")),
-            (Topic::Pattern, b"n*", ChannelNews::Listeners(300)),
-            (Topic::ShardChannel, b"", ChannelNews::Message(b"hello")),
+            (Topic::Channel, b"", ChannelUpdate::Reset),
+            (Topic::Channel, b"", ChannelUpdate::RequestCounts),
+            (Topic::Channel, b"news", ChannelUpdate::Message(b"")),
+            (Topic::Pattern, b"n*", ChannelUpdate::Subscribers(300)),
+            (Topic::ShardChannel, b"", ChannelUpdate::Message(b"hello")),
         ];
         let mut body = Vec::new();
         for item in all {

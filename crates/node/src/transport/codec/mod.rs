@@ -8,16 +8,16 @@
 //! |---|---|---|---|
 //! | 1 | [`Hello`] | one struct | the sender's node, cluster, disk and boot |
 //! | 2 | Founding | [`FoundingMessage`] | the sender's founding phase (P1) |
-//! | 3 | [`Claims`] | one struct | the led shards and their terms (P10); free capacity |
+//! | 3 | [`Announcement`] | one struct | the led shards and their terms (P10); free capacity |
 //! | 4 | Raft | [`RaftEncoder`], [`decode_raft`] | messages between replicas |
 //! | 5 | Requests | [`Request`]s | commands forwarded to a leader (P7, P8) |
 //! | 6 | Replies | [`Reply`]s | the outcomes of forwarded commands |
 //! | 7 | [`Snapshot`] | one struct | a chunk of a snapshot, on a connection of its own (P15) |
 //! | 8 | [`SnapshotReply`] | one struct | next chunk, durable, refused, or busy |
-//! | 9 | [`Asking`] | one struct | the shards for which a node requests a new replica (P4) |
-//! | 10 | [`Admitted`] | one struct | the assigned replica |
-//! | 11 | [`MapNews`] | one struct | the cluster map, and the state of a level upgrade |
-//! | 12 | `Bells` | [`BellItems`] | registrations and wakeups of blocked clients (P17) |
+//! | 9 | [`AssignmentRequest`] | one struct | the shards for which a node requests a new replica (P4) |
+//! | 10 | [`ReplicaAssignment`] | one struct | the assigned replica |
+//! | 11 | [`MapUpdate`] | one struct | the cluster map, and the state of a level upgrade |
+//! | 12 | `Wakeups` | [`WakeupItems`] | registrations and wakeups of blocked clients (P17) |
 //! | 13 | Channels | [`ChannelItems`] | published messages and subscriber counts (P18) |
 //! | 14 | [`Control`] | JSON | addresses, joins, stops, reports for the planner (P21 to P23) |
 //! | 15 | Challenge | a nonce | goes before the hello where links have a secret (P20) |
@@ -35,19 +35,19 @@
 //!   sending on this connection: each frame has a number, which is checked too.
 
 mod admission;
-mod bells;
 mod control;
 mod describe;
 mod founding;
 mod frame;
 mod hello;
-mod map_news;
+mod map_update;
 mod messages;
 mod packet;
 mod raft_codec;
 mod replies;
 mod requests;
 mod snapshot;
+mod wakeups;
 mod wire;
 
 #[cfg(any(test, fuzzing))]
@@ -55,20 +55,20 @@ pub(crate) mod laws;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use admission::{Admitted, Asked, Asking};
-pub(crate) use bells::{BellItem, BellItems, BellNews, Since, put_bell};
+pub(crate) use admission::{AssignmentRequest, ReplicaAssignment, ReplicaRequest};
 pub(crate) use control::{Announced, Control, Directory, Report};
 pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;
 pub(crate) use frame::{FrameNumber, FrameReader, FrameWriter, MAX_BODY, MAX_PACKET};
-pub(crate) use hello::{FORMAT, Hello, KnownDisk, Levels, OLDEST_FORMAT, Purpose, Sighting};
-pub(crate) use map_news::MapNews;
-pub(crate) use messages::{ChannelItem, ChannelItems, ChannelNews, Topic, put_channel};
-pub(crate) use packet::{Claims, Packet, PacketKind, Room, Rooms};
+pub(crate) use hello::{DiskPosition, FORMAT, Hello, KnownDisk, Levels, OLDEST_FORMAT, Purpose};
+pub(crate) use map_update::MapUpdate;
+pub(crate) use messages::{ChannelItem, ChannelItems, ChannelUpdate, Topic, put_channel};
+pub(crate) use packet::{Announcement, Capacities, Capacity, Packet, PacketKind};
 pub(crate) use raft_codec::{RaftEncoder, RaftPacket, begin_raft, decode_raft, length_of};
 pub(crate) use replies::{ReadOutcome, RefusalReason, Replies, Reply, ReplyEncoder, WriteOutcome};
-pub(crate) use requests::{Request, RequestEncoder, Requests, Word};
+pub(crate) use requests::{ConfirmingTerm, Request, RequestEncoder, Requests};
 pub(crate) use snapshot::{ChunkView, Snapshot, SnapshotOutcome, SnapshotReply};
+pub(crate) use wakeups::{BlockedId, WakeupItem, WakeupItems, WakeupMessage, put_wakeup};
 
 /// The first bytes that the dialling node sends. No request of a client begins with byte 0xF1.
 pub const PREFACE: [u8; 8] = *b"\xF1flotlnk";
@@ -107,7 +107,7 @@ pub(crate) enum LinkError {
     Checksum,
     /// Frames were lost, repeated, or reordered.
     #[error("frame {number} of a link came in the place of frame {due}")]
-    Turn {
+    OutOfOrder {
         /// The received frame number.
         number: u32,
         /// The expected frame number.

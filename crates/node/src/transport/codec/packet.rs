@@ -16,8 +16,8 @@ pub(crate) enum PacketKind {
     Hello = 1,
     /// A [`super::FoundingMessage`].
     Founding = 2,
-    /// A [`Claims`].
-    Claims = 3,
+    /// A [`Announcement`].
+    Announcement = 3,
     /// Messages between replicas.
     Raft = 4,
     /// Forwarded commands.
@@ -28,15 +28,15 @@ pub(crate) enum PacketKind {
     Snapshot = 7,
     /// The answer to a chunk of a snapshot.
     SnapshotReply = 8,
-    /// A [`super::Asking`].
-    Asking = 9,
-    /// A [`super::Admitted`].
-    Admitted = 10,
-    /// [`super::MapNews`].
+    /// A [`super::AssignmentRequest`].
+    AssignmentRequest = 9,
+    /// A [`super::ReplicaAssignment`].
+    ReplicaAssignment = 10,
+    /// [`super::MapUpdate`].
     Map = 11,
-    /// [`super::BellNews`], any number.
-    Bells = 12,
-    /// [`super::ChannelNews`], any number.
+    /// [`super::WakeupMessage`], any number.
+    Wakeups = 12,
+    /// [`super::ChannelUpdate`], any number.
     Channels = 13,
     /// A [`super::Control`].
     Control = 14,
@@ -50,16 +50,16 @@ impl PacketKind {
         let kind = match byte {
             1 => Self::Hello,
             2 => Self::Founding,
-            3 => Self::Claims,
+            3 => Self::Announcement,
             4 => Self::Raft,
             5 => Self::Requests,
             6 => Self::Replies,
             7 => Self::Snapshot,
             8 => Self::SnapshotReply,
-            9 => Self::Asking,
-            10 => Self::Admitted,
+            9 => Self::AssignmentRequest,
+            10 => Self::ReplicaAssignment,
             11 => Self::Map,
-            12 => Self::Bells,
+            12 => Self::Wakeups,
             13 => Self::Channels,
             14 => Self::Control,
             15 => Self::Challenge,
@@ -83,7 +83,7 @@ pub(crate) struct Packet {
 /// The free capacity of a resource, before commands that need more of the resource are refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub(crate) enum Room {
+pub(crate) enum Capacity {
     /// Enough capacity.
     #[default]
     Ample = 0,
@@ -93,7 +93,7 @@ pub(crate) enum Room {
     Full = 2,
 }
 
-impl Room {
+impl Capacity {
     fn decode(reader: &mut Reader<'_>, field: &'static str) -> Result<Self, LinkError> {
         match reader.byte(field)? {
             0 => Ok(Self::Ample),
@@ -106,11 +106,11 @@ impl Room {
 
 /// The free capacity of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rooms {
+pub(crate) struct Capacities {
     /// The free disk space.
-    pub(crate) disk: Room,
+    pub(crate) disk: Capacity,
     /// The free memory.
-    pub(crate) memory: Room,
+    pub(crate) memory: Capacity,
 }
 
 /// A leader announcement: the shards that the sender leads, which is one half of contact with a
@@ -125,13 +125,13 @@ pub(crate) struct Rooms {
 /// | then until the end: shard | number, at most 32 bits, ascending |
 /// | term | number |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Claims {
+pub(crate) struct Announcement {
     /// The number of this announcement in the sender's boot; a later one replaces an earlier one.
     pub(crate) generation: u64,
     /// Whether the sender could lead more shards: its tables are loaded, its disk has free space.
     pub(crate) fit: bool,
     /// The sender's free capacity.
-    pub(crate) rooms: Rooms,
+    pub(crate) capacities: Capacities,
     /// The id of the file system with the sender's data, equal for nodes that share it; 0 if
     /// unknown.
     pub(crate) place: u64,
@@ -139,11 +139,11 @@ pub(crate) struct Claims {
     pub(crate) leads: Vec<(ShardId, Term)>,
 }
 
-impl Claims {
+impl Announcement {
     /// Appends the body of a packet.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_number(out, self.generation);
-        out.extend([u8::from(self.fit), self.rooms.disk as u8, self.rooms.memory as u8]);
+        out.extend([u8::from(self.fit), self.capacities.disk as u8, self.capacities.memory as u8]);
         out.extend_from_slice(&self.place.to_le_bytes());
         for &(shard, term) in &self.leads {
             put_number(out, u64::from(shard.0));
@@ -156,8 +156,8 @@ impl Claims {
         let mut reader = Reader::new(body);
         let generation = reader.number("announcement's generation")?;
         let fit = reader.flag("fitness to lead")?;
-        let disk = Room::decode(&mut reader, "free disk space")?;
-        let memory = Room::decode(&mut reader, "free memory")?;
+        let disk = Capacity::decode(&mut reader, "free disk space")?;
+        let memory = Capacity::decode(&mut reader, "free memory")?;
         let place = u64::from_le_bytes(reader.array("file system id")?);
         let mut leads: Vec<(ShardId, Term)> = Vec::new();
         while !reader.is_empty() {
@@ -167,6 +167,6 @@ impl Claims {
             }
             leads.push((shard, Term(reader.number("announced term")?)));
         }
-        Ok(Self { generation, fit, rooms: Rooms { disk, memory }, place, leads })
+        Ok(Self { generation, fit, capacities: Capacities { disk, memory }, place, leads })
     }
 }

@@ -100,7 +100,7 @@ pub(crate) enum RefusalReason {
     /// The leader lacks earlier requests of the queue: begin a new epoch.
     Behind,
     /// The leader's disk is full: the leader accepts no writes until space is free.
-    NoRoom,
+    DiskFull,
     /// The leader is loading its table, which takes long; the leader has queued none of the
     /// requests.
     Loading,
@@ -220,7 +220,7 @@ fn reason_byte(reason: RefusalReason) -> u8 {
         RefusalReason::NotLeader => 1,
         RefusalReason::Busy => 2,
         RefusalReason::Behind => 3,
-        RefusalReason::NoRoom => 4,
+        RefusalReason::DiskFull => 4,
         RefusalReason::Loading => 5,
     }
 }
@@ -230,7 +230,7 @@ fn reason(byte: u8) -> Result<RefusalReason, LinkError> {
         1 => Ok(RefusalReason::NotLeader),
         2 => Ok(RefusalReason::Busy),
         3 => Ok(RefusalReason::Behind),
-        4 => Ok(RefusalReason::NoRoom),
+        4 => Ok(RefusalReason::DiskFull),
         5 => Ok(RefusalReason::Loading),
         _ => Err(LinkError::Value { field: "reason of a refusal" }),
     }

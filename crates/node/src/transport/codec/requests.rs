@@ -20,7 +20,7 @@ use super::wire::{Reader, put_bytes, put_number};
 
 const WRITES: u8 = 1;
 const READ: u8 = 2;
-const WORD: u8 = 3;
+const CONFIRMING_TERM: u8 = 3;
 
 /// One forwarded item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,18 +55,18 @@ pub(crate) enum Request<'a> {
     },
     /// The confirming term of the origin's replica of a shard, for the following reads in this
     /// packet.
-    Word {
+    ConfirmingTerm {
         /// The shard.
         shard: ShardId,
         /// The replica and its term.
-        word: Word,
+        confirming_term: ConfirmingTerm,
     },
 }
 
 /// The term that a replica was in after its node had received certain reads. This term may confirm
 /// the leader (P6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Word {
+pub(crate) struct ConfirmingTerm {
     /// The confirming replica.
     pub(crate) replica: ReplicaId,
     /// The replica's term.
@@ -115,11 +115,11 @@ impl<'a> RequestEncoder<'a> {
                 out.push(u8::from(joined) | sender << 1);
                 put_bytes(out, command);
             }
-            Request::Word { shard, word } => {
-                out.push(WORD);
+            Request::ConfirmingTerm { shard, confirming_term } => {
+                out.push(CONFIRMING_TERM);
                 put_number(out, u64::from(shard.0));
-                put_number(out, word.replica.0);
-                put_number(out, word.term.0);
+                put_number(out, confirming_term.replica.0);
+                put_number(out, confirming_term.term.0);
             }
         }
     }
@@ -181,10 +181,10 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
                 command,
             })
         }
-        WORD => {
+        CONFIRMING_TERM => {
             let replica = ReplicaId(reader.number("confirming replica")?);
             let term = Term(reader.number("confirming term")?);
-            Ok(Request::Word { shard, word: Word { replica, term } })
+            Ok(Request::ConfirmingTerm { shard, confirming_term: ConfirmingTerm { replica, term } })
         }
         _ => Err(LinkError::Value { field: "kind of request" }),
     }

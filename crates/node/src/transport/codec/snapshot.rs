@@ -124,7 +124,7 @@ impl<'a> Snapshot<'a> {
             to_replica: ReplicaId(reader.number("receiver of a snapshot")?),
             term: Term(reader.number("leader's term of a snapshot")?),
             meta: meta(&mut reader)?,
-            digest: reader.word("digest of a snapshot")?,
+            digest: reader.fixed_u64("digest of a snapshot")?,
             number: reader.small("chunk's number of a snapshot")?,
             chunk: None,
         };

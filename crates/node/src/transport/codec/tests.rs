@@ -30,7 +30,7 @@ fn packet(kind: PacketKind, body: &[u8], wall_ms: u64) -> Packet {
 
 fn three_packets() -> (Vec<u8>, Vec<Packet>) {
     let packets = vec![
-        packet(PacketKind::Claims, b"", 7),
+        packet(PacketKind::Announcement, b"", 7),
         packet(PacketKind::Requests, b"some requests", 8),
         packet(PacketKind::Raft, &[0xA5; 40], u64::MAX),
     ];
@@ -156,7 +156,7 @@ fn an_encoder_may_write_straight_into_the_frame() {
     let mut number = FrameNumber::default();
     let mut writer = FrameWriter::new(&mut number);
     writer.packet(PacketKind::Hello, b"first", 1);
-    writer.packet_with(PacketKind::Claims, 2, |out| out.extend(0..200));
+    writer.packet_with(PacketKind::Announcement, 2, |out| out.extend(0..200));
     writer.packet_with(PacketKind::Raft, 3, |out| out.resize(out.len() + MAX_BODY + 9, 5));
     let mut reader = FrameReader::default();
     reader.feed(&writer.take());
@@ -164,7 +164,7 @@ fn an_encoder_may_write_straight_into_the_frame() {
     assert_eq!(error, None);
     let expected = [
         packet(PacketKind::Hello, b"first", 1),
-        packet(PacketKind::Claims, &(0..200).collect::<Vec<u8>>(), 2),
+        packet(PacketKind::Announcement, &(0..200).collect::<Vec<u8>>(), 2),
         packet(PacketKind::Raft, &vec![5; MAX_BODY + 9], 3),
     ];
     assert!(received == expected, "the packets differ");
@@ -191,7 +191,7 @@ fn wrong_frames_are_named() {
 }
 
 #[test]
-fn a_frame_out_of_its_turn_is_named() {
+fn a_frame_out_of_order_is_named() {
     let read = |numbers: [u32; 3]| {
         let mut reader = FrameReader::default();
         for number in numbers {
@@ -201,16 +201,19 @@ fn a_frame_out_of_its_turn_is_named() {
         (packets.len(), error)
     };
     assert_eq!(read([0, 1, 2]), (3, None));
-    assert_eq!(read([0, 2, 1]), (1, Some(LinkError::Turn { number: 2, due: 1 })));
-    assert_eq!(read([0, 0, 1]), (1, Some(LinkError::Turn { number: 0, due: 1 })));
-    assert_eq!(read([1, 2, 3]), (0, Some(LinkError::Turn { number: 1, due: 0 })));
-    assert_eq!(read([0, 1, u32::MAX]), (2, Some(LinkError::Turn { number: u32::MAX, due: 2 })));
+    assert_eq!(read([0, 2, 1]), (1, Some(LinkError::OutOfOrder { number: 2, due: 1 })));
+    assert_eq!(read([0, 0, 1]), (1, Some(LinkError::OutOfOrder { number: 0, due: 1 })));
+    assert_eq!(read([1, 2, 3]), (0, Some(LinkError::OutOfOrder { number: 1, due: 0 })));
+    assert_eq!(
+        read([0, 1, u32::MAX]),
+        (2, Some(LinkError::OutOfOrder { number: u32::MAX, due: 2 }))
+    );
     assert_eq!(read([0, 1, 1 << 31]), (2, Some(LinkError::Checksum)), "most likely damage");
 }
 
 #[test]
 fn numbers_of_frames_begin_again_after_the_last() {
-    let (mut sent, mut reader) = (FrameNumber(u32::MAX), FrameReader::amid());
+    let (mut sent, mut reader) = (FrameNumber(u32::MAX), FrameReader::mid_connection());
     for _ in 0..3 {
         let mut writer = FrameWriter::new(&mut sent);
         writer.packet(PacketKind::Raft, b"a row", 1);
@@ -287,16 +290,16 @@ fn another_format_is_told_as_such() {
 }
 
 #[test]
-fn claims_ascend() {
-    let claims = Claims {
+fn announced_shards_ascend() {
+    let announcement = Announcement {
         generation: 1,
         leads: vec![(ShardId(2), Term(1)), (ShardId(2), Term(2))],
-        ..Claims::default()
+        ..Announcement::default()
     };
     let mut body = Vec::new();
-    claims.encode(&mut body);
+    announcement.encode(&mut body);
     let wrong = Err(LinkError::Value { field: "order of announced shards" });
-    assert_eq!(Claims::decode(&body), wrong);
+    assert_eq!(Announcement::decode(&body), wrong);
 }
 
 #[test]
@@ -329,17 +332,17 @@ proptest! {
     }
 
     #[test]
-    fn map_news_there_and_back(news in strategies::map_news()) {
+    fn map_update_there_and_back(update in strategies::map_update()) {
         let mut body = Vec::new();
-        news.encode(&mut body);
-        prop_assert_eq!(MapNews::decode(&body), Ok(news));
+        update.encode(&mut body);
+        prop_assert_eq!(MapUpdate::decode(&body), Ok(update));
     }
 
     #[test]
-    fn claims_there_and_back(claims in strategies::claims()) {
+    fn announcement_there_and_back(announcement in strategies::announcement()) {
         let mut body = Vec::new();
-        claims.encode(&mut body);
-        prop_assert_eq!(Claims::decode(&body), Ok(claims));
+        announcement.encode(&mut body);
+        prop_assert_eq!(Announcement::decode(&body), Ok(announcement));
     }
 
     #[test]

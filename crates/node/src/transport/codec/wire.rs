@@ -42,7 +42,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads eight bytes, little-endian.
-    pub(crate) fn word(&mut self, field: &'static str) -> Result<u64, LinkError> {
+    pub(crate) fn fixed_u64(&mut self, field: &'static str) -> Result<u64, LinkError> {
         self.array(field).map(u64::from_le_bytes)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use super::super::covered::ONLY_TLS;
+use super::super::encryption::ONLY_TLS;
 use super::*;
 use crate::tls::tests::Files;
 use crate::tls::{Tls, TlsClient, TlsConfig, TlsStream};
@@ -14,7 +14,7 @@ impl World {
         let mut world = Self::new(10);
         let tls = Arc::new(Tls::read(config).expect("the files are right"));
         let only = tls.is_required();
-        world.network.take_tls(tls);
+        world.network.enable_tls(tls);
         world.network.listeners.iter_mut().for_each(|listener| listener.only_tls = only);
         world
     }
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Connects as a client that trusts the authority and has a certificate, if one is named.
-    fn covered(&self, files: &Files, certificate: Option<(&Files, &str)>) -> TlsStream {
+    fn tls_client(&self, files: &Files, certificate: Option<(&Files, &str)>) -> TlsStream {
         let own = certificate.map(|(files, name)| (files.path(name), files.key(name)));
         let own = own.as_ref().map(|(chain, key)| (chain, key));
         let client = TlsClient::read(&files.path("ca"), own).expect("valid TLS files");
@@ -40,7 +40,7 @@ impl World {
 fn what_is_sent_by_tls_arrives_whole_in_both_directions() {
     let files = Files::new();
     let mut world = World::with_tls(files.config());
-    let mut client = world.covered(&files, None);
+    let mut client = world.tls_client(&files, None);
     let asked: Vec<u8> = (0..20 << 20).map(|at: u32| (at / 7) as u8).collect();
     let sent = asked.clone();
     let sending = std::thread::spawn(move || {
@@ -48,12 +48,12 @@ fn what_is_sent_by_tls_arrives_whole_in_both_directions() {
         client
     });
     let mut client = world.serve(sending);
-    world.until(|heard| heard.bytes(FIRST) == asked.len());
-    assert!(world.heard.received[&FIRST] == asked);
+    world.until(|delivered| delivered.bytes(FIRST) == asked.len());
+    assert!(world.delivered.received[&FIRST] == asked);
     for piece in asked.chunks(100_000) {
         world.network.send(FIRST, piece.to_vec());
     }
-    world.until(|heard| heard.congested == [true]);
+    world.until(|delivered| delivered.congested == [true]);
     let size = asked.len();
     let reading = std::thread::spawn(move || {
         let mut got = vec![0; size];
@@ -62,35 +62,35 @@ fn what_is_sent_by_tls_arrives_whole_in_both_directions() {
     });
     let (_client, got) = world.serve(reading);
     assert!(got == asked);
-    world.until(|heard| heard.congested == [true, false]);
-    assert!(world.heard.closed.is_empty());
+    world.until(|delivered| delivered.congested == [true, false]);
+    assert!(world.delivered.closed.is_empty());
 }
 
 #[test]
 fn a_close_leaves_after_all_that_was_queued() {
     let files = Files::new();
     let mut world = World::with_tls(files.config());
-    let mut client = world.covered(&files, None);
+    let mut client = world.tls_client(&files, None);
     let asking = std::thread::spawn(move || {
         client.write_all(b"QUIT").expect("the socket is open");
         let mut got = Vec::new();
         // A close without `close_notify` would be an error.
         client.read_to_end(&mut got).map(|_| got.len())
     });
-    world.until(|heard| heard.bytes(FIRST) == 4);
+    world.until(|delivered| delivered.bytes(FIRST) == 4);
     world.network.send(FIRST, vec![b'r'; 8 << 20]);
     world.network.close(FIRST);
     assert_eq!(world.serve(asking).expect("a clean end"), 8 << 20);
-    world.until(|heard| heard.closed.is_empty());
+    world.until(|delivered| delivered.closed.is_empty());
     world.rest();
-    assert!(world.network.numbers.is_empty());
+    assert!(world.network.index_by_id.is_empty());
 }
 
 #[test]
-fn a_covered_client_that_sends_no_more_may_still_listen() {
+fn a_half_closed_tls_client_still_gets_replies() {
     let files = Files::new();
     let mut world = World::with_tls(files.config());
-    let mut client = world.covered(&files, None);
+    let mut client = world.tls_client(&files, None);
     let asking = std::thread::spawn(move || {
         client.write_all(b"GET").expect("the socket is open");
         client.conn.send_close_notify();
@@ -98,8 +98,8 @@ fn a_covered_client_that_sends_no_more_may_still_listen() {
         let mut got = String::new();
         client.read_to_string(&mut got).map(|_| got)
     });
-    world.until(|heard| heard.ended == [FIRST]);
-    assert_eq!(world.heard.bytes(FIRST), 3);
+    world.until(|delivered| delivered.ended == [FIRST]);
+    assert_eq!(world.delivered.bytes(FIRST), 3);
     world.network.send(FIRST, b"reply".to_vec());
     world.turn();
     world.network.close(FIRST);
@@ -112,16 +112,16 @@ fn plain_clients_are_served_beside_tls_or_told_to_use_it() {
     let mut world = World::with_tls(files.config());
     let mut plain = world.client();
     plain.write_all(b"PING").expect("the socket is open");
-    world.until(|heard| heard.bytes(FIRST) == 4);
+    world.until(|delivered| delivered.bytes(FIRST) == 4);
 
     let mut world = World::with_tls(TlsConfig { only: true, ..files.config() });
     let mut plain = world.client();
     plain.write_all(b"PING").expect("the socket is open");
-    world.until(|heard| heard.closed == [FIRST]);
+    world.until(|delivered| delivered.closed == [FIRST]);
     let mut got = Vec::new();
     plain.read_to_end(&mut got).expect("an error, then a close");
     assert_eq!(got, ONLY_TLS);
-    assert_eq!(world.heard.bytes(FIRST), 0);
+    assert_eq!(world.delivered.bytes(FIRST), 0);
 }
 
 /// Sends `PING`, and returns the length of the reply or the reason for the rejection.
@@ -130,13 +130,13 @@ fn ping(world: &mut World, mut client: TlsStream) -> Result<usize, String> {
         client.write_all(b"PING").and_then(|()| client.read(&mut [0; 16]))
     });
     let conn = ConnId(world.network.accepted + 1);
-    while !asking.is_finished() && world.heard.bytes(conn) == 0 {
+    while !asking.is_finished() && world.delivered.bytes(conn) == 0 {
         world.turn();
     }
     world.network.send(conn, b"PONG".to_vec());
     let answer = world.serve(asking).map_err(|error| error.to_string());
     world.rest();
-    assert_eq!(world.heard.closed.contains(&conn), answer.is_err(), "the node is notified");
+    assert_eq!(world.delivered.closed.contains(&conn), answer.is_err(), "the node is notified");
     answer
 }
 
@@ -147,7 +147,7 @@ fn who_has_no_valid_certificate_is_refused_where_one_is_needed() {
     let clients_ca = Some(files.path("ca"));
     let mut world = World::with_tls(TlsConfig { clients_ca, ..files.config() });
     let mut ask = |certificate| {
-        let client = world.covered(&files, certificate);
+        let client = world.tls_client(&files, certificate);
         ping(&mut world, client)
     };
     assert_eq!(ask(Some((&files, "node"))), Ok(4));
@@ -171,29 +171,29 @@ fn nodes_show_each_other_their_certificates() {
     let dial = |number| ConnId(ConnId::FIRST_DIALED.0 + number);
     // The network dials itself, which is enough for a link.
     world.network.dial(dial(0), &address);
-    world.until(|heard| heard.dialed == [(dial(0), true)]);
+    world.until(|delivered| delivered.dialed == [(dial(0), true)]);
     world.network.send(dial(0), LINK_PREFACE.to_vec());
     world.network.send(dial(0), vec![b'x'; 1 << 20]);
-    world.until(|heard| heard.bytes(FIRST) == LINK_PREFACE.len() + (1 << 20));
+    world.until(|delivered| delivered.bytes(FIRST) == LINK_PREFACE.len() + (1 << 20));
     world.network.send(FIRST, b"hello".to_vec());
-    world.until(|heard| heard.bytes(dial(0)) == 5);
+    world.until(|delivered| delivered.bytes(dial(0)) == 5);
 
     // Rejected as nodes: another cluster's certificate, no certificate, and a client's session.
     let mut other = World::with_tls(config(&others));
     other.network.dial(dial(0), &address);
-    while other.heard.dialed.is_empty() {
+    while other.delivered.dialed.is_empty() {
         other.turn();
         world.turn();
     }
-    assert_eq!(other.heard.dialed, [(dial(0), false)]);
+    assert_eq!(other.delivered.dialed, [(dial(0), false)]);
     let mut plain = world.client();
     plain.write_all(&LINK_PREFACE).expect("the socket is open");
-    world.until(|heard| heard.closed.contains(&ConnId(3)));
-    let mut client = world.covered(&files, Some((&files, "node")));
+    world.until(|delivered| delivered.closed.contains(&ConnId(3)));
+    let mut client = world.tls_client(&files, Some((&files, "node")));
     let sending = std::thread::spawn(move || client.write_all(&LINK_PREFACE).map(|()| client));
-    world.until(|heard| heard.closed.contains(&ConnId(4)));
+    world.until(|delivered| delivered.closed.contains(&ConnId(4)));
     let _client = world.serve(sending);
-    assert!(!world.heard.closed.contains(&FIRST), "the link stays open");
+    assert!(!world.delivered.closed.contains(&FIRST), "the link stays open");
 }
 
 #[test]
@@ -201,12 +201,12 @@ fn many_handshakes_at_once_are_done_one_after_the_other() {
     let files = Files::new();
     let mut world = World::with_tls(files.config());
     world.network.accepted_max = 100;
-    let clients: Vec<_> = (0..50).map(|_| world.covered(&files, None)).collect();
+    let clients: Vec<_> = (0..50).map(|_| world.tls_client(&files, None)).collect();
     let asking = clients
         .into_iter()
         .map(|mut client| std::thread::spawn(move || client.write_all(b"PING").map(|()| client)));
     let asking: Vec<_> = asking.collect();
-    world.until(|heard| heard.received.len() == 50);
+    world.until(|delivered| delivered.received.len() == 50);
     for client in asking {
         world.serve(client).expect("the socket is open");
     }

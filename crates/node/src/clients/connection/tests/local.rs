@@ -6,23 +6,23 @@ use flotilla_resp::{Value, encode_command, parse_value};
 use super::*;
 
 /// Sends the request in both protocols, each on a fresh connection.
-fn both(face: Face, request: &str, resp2: &str, resp3: &str) {
+fn both(port_kind: PortKind, request: &str, resp2: &str, resp3: &str) {
     let world = world();
     for (protocol, expected) in [(2, resp2), (3, resp3)] {
-        let reply = ask(&mut speaking(face, protocol), &world, request);
+        let reply = ask(&mut client_with_protocol(port_kind, protocol), &world, request);
         assert_eq!(reply, expected, "{request} in protocol {protocol}");
     }
 }
 
 fn same(request: &str, reply: &str) {
-    both(Face::Plain, request, reply, reply);
+    both(PortKind::Plain, request, reply, reply);
 }
 
 /// The text of a bulk string in RESP2, of a verbatim string in RESP3.
-fn text_in_both(face: Face, request: &str, text: &str) {
+fn text_in_both(port_kind: PortKind, request: &str, text: &str) {
     let resp2 = format!("${}\r\n{text}\r\n", text.len());
     let resp3 = format!("={}\r\ntxt:{text}\r\n", text.len() + 4);
-    both(face, request, &resp2, &resp3);
+    both(port_kind, request, &resp2, &resp3);
 }
 
 #[test]
@@ -35,9 +35,9 @@ fn every_command_of_the_node_is_answered_once() {
     // Shard 0 answers the commands that change users.
     let is_asked = |spec: &&Spec| !matches!(spec.name, "acl|setuser" | "acl|deluser");
     for spec in specs.filter(|spec| spec.reach == Reach::Node).filter(is_asked) {
-        for face in [Face::Plain, Face::Cluster] {
+        for port_kind in [PortKind::Plain, PortKind::Cluster] {
             for protocol in [2, 3] {
-                let mut client = speaking(face, protocol);
+                let mut client = client_with_protocol(port_kind, protocol);
                 let name = spec.name.replace('|', " ");
                 let given = name.split(' ').count();
                 let more = (spec.arity.unsigned_abs() as usize).saturating_sub(given);
@@ -81,12 +81,12 @@ fn there_are_sixteen_databases() {
     }
     same("SELECT 9223372036854775808", "-ERR value is not an integer or out of range\r\n");
     let error = "-ERR SELECT is not allowed in cluster mode\r\n";
-    both(Face::Cluster, "SELECT 1", error, error);
-    both(Face::Cluster, "SELECT 0", "+OK\r\n", "+OK\r\n");
+    both(PortKind::Cluster, "SELECT 1", error, error);
+    both(PortKind::Cluster, "SELECT 0", "+OK\r\n", "+OK\r\n");
 }
 
 #[test]
-fn hello_says_who_we_are() {
+fn hello_describes_the_server() {
     let map = |header: &str, proto: i64, mode: &str| {
         format!(
             "{header}\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n\
@@ -96,8 +96,8 @@ fn hello_says_who_we_are() {
         )
     };
     let standalone = (map("*14", 2, "standalone"), map("%7", 3, "standalone"));
-    both(Face::Plain, "HELLO", &standalone.0, &standalone.1);
-    both(Face::Cluster, "HELLO", &map("*14", 2, "cluster"), &map("%7", 3, "cluster"));
+    both(PortKind::Plain, "HELLO", &standalone.0, &standalone.1);
+    both(PortKind::Cluster, "HELLO", &map("*14", 2, "cluster"), &map("%7", 3, "cluster"));
     same("HELLO 3 SETNAME app", &standalone.1);
     same("HELLO 2", &standalone.0);
 }
@@ -117,7 +117,7 @@ fn any_password_is_right_where_there_is_none() {
     same("AUTH a b c", "-ERR syntax error\r\n");
     let world = world();
     for (protocol, header) in [(2, "*14\r\n"), (3, "%7\r\n")] {
-        let mut client = client(1, Face::Plain);
+        let mut client = client(1, PortKind::Plain);
         let request = format!("HELLO {protocol} AUTH default anything SETNAME app");
         assert!(ask(&mut client, &world, &request).starts_with(header));
         assert_eq!((client.protocol().number(), client.name()), (protocol, b"app".as_slice()));
@@ -140,7 +140,7 @@ fn a_wrong_hello_changes_nothing() {
         ("HELLO 3 AUTH other secret FOO", wrong),
         ("HELLO 3 SETNAME \"a b\"", bad_name),
     ] {
-        let mut client = client(1, Face::Plain);
+        let mut client = client(1, PortKind::Plain);
         assert_eq!(ask(&mut client, &world, request), reply);
         assert_eq!(client.protocol().number(), 2);
         assert_eq!(client.name(), b"");
@@ -149,7 +149,7 @@ fn a_wrong_hello_changes_nothing() {
 
 #[test]
 fn client_names_and_switches() {
-    let (world, mut client) = (world(), speaking(Face::Plain, 2));
+    let (world, mut client) = (world(), client_with_protocol(PortKind::Plain, 2));
     let bad = "-ERR Client names cannot contain spaces, newlines or special characters.\r\n";
     for (request, reply) in [
         ("CLIENT ID", ":5\r\n"),
@@ -174,12 +174,12 @@ fn client_names_and_switches() {
     ] {
         assert_eq!(ask(&mut client, &world, request), reply, "{request}");
     }
-    both(Face::Plain, "CLIENT GETNAME", "$-1\r\n", "_\r\n");
+    both(PortKind::Plain, "CLIENT GETNAME", "$-1\r\n", "_\r\n");
 }
 
 #[test]
 fn reset_forgets_all_but_the_library() {
-    let (world, mut client) = (world(), speaking(Face::Plain, 3));
+    let (world, mut client) = (world(), client_with_protocol(PortKind::Plain, 3));
     ask(&mut client, &world, "CLIENT SETNAME app\r\nCLIENT SETINFO LIB-NAME lib\r\nREADONLY");
     assert_eq!(ask(&mut client, &world, "RESET"), "+RESET\r\n");
     assert_eq!(ask(&mut client, &world, "CLIENT GETNAME"), "$-1\r\n");
@@ -191,10 +191,10 @@ fn reset_forgets_all_but_the_library() {
 #[test]
 fn client_list_is_a_line_per_client_by_id() {
     let mut world = world();
-    let mut other = client(2, Face::Cluster);
+    let mut other = client(2, PortKind::Cluster);
     run(&mut other, &world, b"CLIENT SETNAME worker\r\nREADONLY\r\nGET a\r\n");
-    world.others = vec![client(9, Face::Plain), other];
-    let mut client = client(5, Face::Plain);
+    world.others = vec![client(9, PortKind::Plain), other];
+    let mut client = client(5, PortKind::Plain);
     let list = ask(&mut client, &world, "CLIENT LIST");
     let lines: Vec<&str> = list.lines().skip(1).filter(|line| !line.is_empty()).collect();
     assert_eq!(lines.len(), 3);
@@ -224,7 +224,7 @@ fn client_list_is_a_line_per_client_by_id() {
     ] {
         assert_eq!(ask(&mut client, &world, request), reply, "{request}");
     }
-    text_in_both(Face::Plain, "CLIENT LIST TYPE master", "");
+    text_in_both(PortKind::Plain, "CLIENT LIST TYPE master", "");
 }
 
 #[test]
@@ -232,18 +232,18 @@ fn config_get_matches_patterns() {
     let pair = "$9\r\nmaxmemory\r\n$1\r\n0\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n";
     let save = "$4\r\nsave\r\n$0\r\n\r\n";
     let request = "CONFIG GET MAXMEM* sav?";
-    both(Face::Plain, request, &format!("*6\r\n{pair}{save}"), &format!("%3\r\n{pair}{save}"));
-    both(Face::Plain, "CONFIG GET nosuch", "*0\r\n", "%0\r\n");
+    both(PortKind::Plain, request, &format!("*6\r\n{pair}{save}"), &format!("%3\r\n{pair}{save}"));
+    both(PortKind::Plain, "CONFIG GET nosuch", "*0\r\n", "%0\r\n");
     let many = format!("CONFIG GET{}", " ?".repeat(1_025));
     same(&many, "-ERR more than 1024 patterns: split the call\r\n");
     both(
-        Face::Plain,
+        PortKind::Plain,
         "config get proto-max-bulk-len",
         "*2\r\n$18\r\nproto-max-bulk-len\r\n$8\r\n16777216\r\n",
         "%1\r\n$18\r\nproto-max-bulk-len\r\n$8\r\n16777216\r\n",
     );
     both(
-        Face::Cluster,
+        PortKind::Cluster,
         "CONFIG GET cluster-enabled",
         "*2\r\n$15\r\ncluster-enabled\r\n$3\r\nyes\r\n",
         "%1\r\n$15\r\ncluster-enabled\r\n$3\r\nyes\r\n",
@@ -254,35 +254,35 @@ fn config_get_matches_patterns() {
 #[test]
 fn config_set_keeps_what_only_redis_needs() {
     let mut world = world();
-    let mut client = speaking(Face::Plain, 2);
-    let mut say = |request: &str| {
+    let mut client = client_with_protocol(PortKind::Plain, 2);
+    let mut send = |request: &str| {
         client.feed(format!("{request}\r\n").as_bytes(), world.now);
         let Next::Command(spec) = client.next(&world.options, world.level()) else { panic!() };
         let mut reply = Vec::new();
         let mut change = answer_local(&client, spec, &world, &mut reply);
         world.settings.change(std::mem::take(&mut change.reconfigured.settings));
-        client.conclude(change, &reply);
+        client.complete_local(change, &reply);
         output(&mut client)
     };
     let failed = |name: &str, why: &str| {
         format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {why}\r\n")
     };
     let two = "CONFIG SET hash-max-ziplist-entries 7 Save \"900 1\"";
-    assert_eq!(say(two), "+OK\r\n");
+    assert_eq!(send(two), "+OK\r\n");
     let entries =
         "*4\r\n$25\r\nhash-max-listpack-entries\r\n$1\r\n7\r\n$4\r\nsave\r\n$5\r\n900 1\r\n";
-    assert_eq!(say("CONFIG GET hash-max-l*-entries save"), entries);
+    assert_eq!(send("CONFIG GET hash-max-l*-entries save"), entries);
     let old_name = "*2\r\n$24\r\nhash-max-ziplist-entries\r\n$1\r\n7\r\n";
-    assert_eq!(say("CONFIG GET hash-max-ziplist-entries"), old_name);
+    assert_eq!(send("CONFIG GET hash-max-ziplist-entries"), old_name);
     let not_both = "CONFIG SET hz 20 activedefrag maybe";
-    assert_eq!(say(not_both), failed("activedefrag", "argument must be 'yes' or 'no'"));
-    assert_eq!(say("CONFIG GET hz"), "*2\r\n$2\r\nhz\r\n$2\r\n10\r\n");
+    assert_eq!(send(not_both), failed("activedefrag", "argument must be 'yes' or 'no'"));
+    assert_eq!(send("CONFIG GET hz"), "*2\r\n$2\r\nhz\r\n$2\r\n10\r\n");
     let range = "argument must be between 1 and 10 inclusive";
-    assert_eq!(say("CONFIG SET active-expire-effort 11"), failed("active-expire-effort", range));
-    assert_eq!(say("CONFIG SET appendfsync always"), "+OK\r\n");
+    assert_eq!(send("CONFIG SET active-expire-effort 11"), failed("active-expire-effort", range));
+    assert_eq!(send("CONFIG SET appendfsync always"), "+OK\r\n");
     let always = failed("appendfsync", "can't set immutable config: its value is 'always'");
-    assert_eq!(say("CONFIG SET appendfsync everysec"), always);
-    assert_eq!(say("CONFIG SET maxmemory 0"), "+OK\r\n");
+    assert_eq!(send("CONFIG SET appendfsync everysec"), always);
+    assert_eq!(send("CONFIG SET maxmemory 0"), "+OK\r\n");
 }
 
 #[test]
@@ -292,7 +292,8 @@ fn command_describes_the_table() {
     same("COMMAND GETKEYS MSET a 1 b 2", "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     same("COMMAND GETKEYS PING a", "-ERR The command has no key arguments\r\n");
     for protocol in [2, 3] {
-        let reply = ask(&mut speaking(Face::Cluster, protocol), &world(), "COMMAND");
+        let reply =
+            ask(&mut client_with_protocol(PortKind::Cluster, protocol), &world(), "COMMAND");
         let (value, _) = parse_value(reply.as_bytes()).expect("RESP").expect("whole");
         let Value::Array(commands) = value else { panic!("{value:?}") };
         assert_eq!(commands.len(), count);
@@ -317,7 +318,7 @@ fn errors_repeat_what_was_sent_up_to_a_zero_byte() {
     ] {
         let mut request = Vec::new();
         encode_command(&words.map(str::as_bytes), &mut request);
-        let mut client = client(1, Face::Plain);
+        let mut client = client(1, PortKind::Plain);
         run(&mut client, &world, &request);
         assert_eq!(output(&mut client), reply);
     }
@@ -326,7 +327,7 @@ fn errors_repeat_what_was_sent_up_to_a_zero_byte() {
 #[test]
 fn help_lists_the_subcommands() {
     for container in ["CLIENT", "CONFIG", "CLUSTER", "MEMORY", "SLOWLOG", "LATENCY"] {
-        let reply = ask(&mut client(1, Face::Plain), &world(), &format!("{container} HELP"));
+        let reply = ask(&mut client(1, PortKind::Plain), &world(), &format!("{container} HELP"));
         let title = format!("+{container} <subcommand> [<arg> [value] [opt] ...]. ");
         assert!(reply.contains(&title) && reply.contains("+HELP"), "{reply}");
     }
@@ -334,11 +335,11 @@ fn help_lists_the_subcommands() {
 
 #[test]
 fn info_has_redis_sections() {
-    text_in_both(Face::Plain, "INFO cluster", "# Cluster\r\ncluster_enabled:0\r\n");
-    text_in_both(Face::Cluster, "INFO CLUSTER", "# Cluster\r\ncluster_enabled:1\r\n");
-    text_in_both(Face::Plain, "INFO nosuch", "");
+    text_in_both(PortKind::Plain, "INFO cluster", "# Cluster\r\ncluster_enabled:0\r\n");
+    text_in_both(PortKind::Cluster, "INFO CLUSTER", "# Cluster\r\ncluster_enabled:1\r\n");
+    text_in_both(PortKind::Plain, "INFO nosuch", "");
     text_in_both(
-        Face::Plain,
+        PortKind::Plain,
         "INFO persistence keyspace",
         "# Persistence\r\nloading:0\r\nasync_loading:0\r\nrdb_bgsave_in_progress:0\r\n\
          aof_enabled:1\r\naof_rewrite_in_progress:0\r\n\
@@ -346,7 +347,7 @@ fn info_has_redis_sections() {
          # Keyspace\r\ndb0:keys=11,expires=2,avg_ttl=0\r\n",
     );
     text_in_both(
-        Face::Plain,
+        PortKind::Plain,
         "INFO server",
         &format!(
             "# Server\r\nredis_version:7.4.0\r\nflotilla_version:{}\r\nredis_mode:standalone\r\n\
@@ -362,7 +363,7 @@ fn info_has_redis_sections() {
         ),
     );
     text_in_both(
-        Face::Cluster,
+        PortKind::Cluster,
         "INFO replication memory stats clients",
         "# Clients\r\nconnected_clients:3\r\nblocked_clients:0\r\ntracking_clients:0\r\n\
          pubsub_clients:0\r\nwatching_clients:0\r\ntotal_watched_keys:0\r\n\r\n\
@@ -382,16 +383,16 @@ fn info_has_redis_sections() {
          master_failover_state:no-failover\r\n\
          master_replid:00112233445566778899aabbccddeeff00000000\r\nmaster_repl_offset:50\r\n",
     );
-    let all = ask(&mut client(1, Face::Cluster), &world(), "INFO");
+    let all = ask(&mut client(1, PortKind::Cluster), &world(), "INFO");
     for line in ["redis_mode:cluster\r\n", "tcp_port:9001\r\n", "# Raft\r\n", "loading:0\r\n"] {
         assert!(all.contains(line), "{line} in {all}");
     }
-    assert_eq!(all, ask(&mut client(1, Face::Cluster), &world(), "INFO default"));
+    assert_eq!(all, ask(&mut client(1, PortKind::Cluster), &world(), "INFO default"));
     assert!(!all.contains("# Commandstats"), "{all}");
-    let everything = ask(&mut client(1, Face::Cluster), &world(), "INFO everything");
+    let everything = ask(&mut client(1, PortKind::Cluster), &world(), "INFO everything");
     assert!(everything.contains("# Commandstats") && everything.len() > all.len());
     text_in_both(
-        Face::Plain,
+        PortKind::Plain,
         "INFO cpu commandstats",
         "# CPU\r\nused_cpu_sys:1.500000\r\nused_cpu_user:3.000040\r\n\
          used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n\r\n\
@@ -406,7 +407,7 @@ fn info_has_redis_sections() {
 fn a_follower_that_catches_up_is_not_loading() {
     let mut world = world();
     let loading = |world: &World| {
-        let info = ask(&mut client(1, Face::Plain), world, "INFO persistence");
+        let info = ask(&mut client(1, PortKind::Plain), world, "INFO persistence");
         info.lines().find_map(|line| line.strip_prefix("loading:")).map(ToOwned::to_owned)
     };
     world.status.loaded_percent = Some(40);
@@ -418,7 +419,7 @@ fn a_follower_that_catches_up_is_not_loading() {
 #[test]
 fn info_raft_has_a_line_per_shard() {
     text_in_both(
-        Face::Plain,
+        PortKind::Plain,
         "INFO raft",
         "# Raft\r\ncluster_id:00112233445566778899aabbccddeeff\r\nmap_epoch:7\r\nnode:1\r\n\
          incarnation:2\r\ndisk:0\r\nrepaired_entries:0\r\nready:yes\r\nwaiting_for:\r\n\
@@ -436,16 +437,16 @@ fn info_raft_has_a_line_per_shard() {
 fn the_keyspace_on_the_cluster_port_is_of_the_shards_led() {
     let mut world = world();
     world.status.replicas[2].role = "follower".to_owned();
-    let info = ask(&mut client(1, Face::Cluster), &world, "INFO keyspace");
+    let info = ask(&mut client(1, PortKind::Cluster), &world, "INFO keyspace");
     assert!(info.contains("db0:keys=5,expires=1,avg_ttl=0\r\n"), "{info}");
-    let info = ask(&mut client(1, Face::Plain), &world, "INFO keyspace");
+    let info = ask(&mut client(1, PortKind::Plain), &world, "INFO keyspace");
     assert!(info.contains("db0:keys=11,expires=2,avg_ttl=0\r\n"), "{info}");
 }
 
 #[test]
 fn flotilla_status_is_the_status_as_json() {
     let world = world();
-    let reply = ask(&mut client(1, Face::Plain), &world, "FLOTILLA STATUS");
+    let reply = ask(&mut client(1, PortKind::Plain), &world, "FLOTILLA STATUS");
     let (value, _) = parse_value(reply.as_bytes()).expect("RESP").expect("whole");
     let Value::Bulk(json) = value else { panic!("{value:?}") };
     let status: Status = serde_json::from_slice(&json).expect("JSON of a status");
@@ -457,7 +458,7 @@ fn flotilla_status_is_the_status_as_json() {
 fn flotilla_status_names_addresses_that_can_be_dialled() {
     let mut world = world();
     world.status.nodes[1].ip = "0.0.0.0".to_owned();
-    let client = client(1, Face::Plain);
+    let client = client(1, PortKind::Plain);
     let dialled = client.reachable_ip("0.0.0.0").to_owned();
     let reply = ask(&mut { client }, &world, "FLOTILLA STATUS");
     assert!(!reply.contains("0.0.0.0") && reply.contains(&dialled), "{reply}");

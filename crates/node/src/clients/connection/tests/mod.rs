@@ -15,7 +15,7 @@ use flotilla_shard::{FEATURE_LEVEL, Slot};
 use super::{Client, Connected, Next, Settings, Timing, View, answer_local};
 use crate::clients::command_counts::{CommandCount, CommandCounts};
 use crate::{
-    Durability, Face, NodeStatus, Now, Options, Process, ReplicaStatus, ShardStatus, Status,
+    Durability, NodeStatus, Now, Options, PortKind, Process, ReplicaStatus, ShardStatus, Status,
     Traffic,
 };
 
@@ -75,7 +75,7 @@ impl View for World {
         self.others.iter().for_each(visit);
     }
 
-    fn waiting_clients(&self) -> Vec<u64> {
+    fn blocked_clients(&self) -> Vec<u64> {
         Vec::new()
     }
 
@@ -229,13 +229,13 @@ fn world_with(options: Options) -> World {
     World { options, ..world() }
 }
 
-fn client(id: u64, face: Face) -> Client {
-    client_of(&world(), id, face)
+fn client(id: u64, port_kind: PortKind) -> Client {
+    client_of(&world(), id, port_kind)
 }
 
-fn client_of(world: &World, id: u64, face: Face) -> Client {
+fn client_of(world: &World, id: u64, port_kind: PortKind) -> Client {
     let remote = format!("10.9.9.9:{}", 40_000 + id);
-    let connected = Connected { id, face, remote, local: "10.0.0.1:7001".to_owned() };
+    let connected = Connected { id, port_kind, remote, local: "10.0.0.1:7001".to_owned() };
     Client::new(connected, &world.options, &world.users, Now { time: Time(0), wall_ms: 0 })
 }
 
@@ -247,7 +247,7 @@ fn run(client: &mut Client, world: &World, input: &[u8]) -> Vec<(&'static str, u
         if spec.reach == Reach::Node {
             reply.clear();
             let change = answer_local(client, spec, world, &mut reply);
-            client.conclude(change, &reply);
+            client.complete_local(change, &reply);
         } else {
             deferred.push((spec.name, client.defer()));
         }
@@ -269,8 +269,8 @@ fn ask(client: &mut Client, world: &World, request: &str) -> String {
 }
 
 /// A new connection to this port that has chosen its protocol with `HELLO`.
-fn speaking(face: Face, protocol: i64) -> Client {
-    let mut client = client(5, face);
+fn client_with_protocol(port_kind: PortKind, protocol: i64) -> Client {
+    let mut client = client(5, port_kind);
     ask(&mut client, &world(), &format!("HELLO {protocol}"));
     client
 }

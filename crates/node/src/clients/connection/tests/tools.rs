@@ -41,7 +41,7 @@ fn the_slow_log_and_its_settings() {
         ("CONFIG SET slowlog-max-len -2", &range("slowlog-max-len", 0)),
         ("CONFIG SET slowlog-log-slower-than -1 slowlog-max-len 5", "+OK "),
     ];
-    dialogue(&mut client(1, Face::Plain), &world, &lines);
+    dialogue(&mut client(1, PortKind::Plain), &world, &lines);
 }
 
 #[test]
@@ -57,17 +57,17 @@ fn long_waits() {
         ("LATENCY FOO", "-ERR unknown subcommand 'FOO'. Try LATENCY HELP. "),
         ("CONFIG SET latency-monitor-threshold 100", "+OK "),
     ];
-    dialogue(&mut speaking(Face::Plain, 3), &world, &lines);
-    let advice = ask(&mut client(1, Face::Plain), &world, "LATENCY DOCTOR");
+    dialogue(&mut client_with_protocol(PortKind::Plain, 3), &world, &lines);
+    let advice = ask(&mut client(1, PortKind::Plain), &world, "LATENCY DOCTOR");
     assert!(advice.contains("CONFIG SET latency-monitor-threshold"), "{advice}");
 }
 
 #[test]
 fn clients_are_closed_by_what_is_known_of_them() {
     let mut world = world();
-    let mut listener = client(9, Face::Plain);
-    listener.set_listening([1, 0, 0]);
-    world.others = vec![client(2, Face::Cluster), listener];
+    let mut subscriber = client(9, PortKind::Plain);
+    subscriber.set_subscription_counts([1, 0, 0]);
+    world.others = vec![client(2, PortKind::Cluster), subscriber];
     let syntax = "-ERR syntax error ";
     let id = "-ERR client-id should be greater than 0 ";
     let lines = [
@@ -96,10 +96,10 @@ fn clients_are_closed_by_what_is_known_of_them() {
         ("CLIENT KILL MAXAGE x", "-ERR maxage is not an integer or out of range "),
         ("CLIENT KILL LADDR 10.0.0.1:7001 SKIPME no", ":3 "),
     ];
-    let mut asking = client(5, Face::Plain);
+    let mut asking = client(5, PortKind::Plain);
     dialogue(&mut asking, &world, &lines);
     assert!(asking.is_closing(), "the calling client is closed too");
-    let list = ask(&mut client(5, Face::Plain), &world, "CLIENT LIST TYPE pubsub");
+    let list = ask(&mut client(5, PortKind::Plain), &world, "CLIENT LIST TYPE pubsub");
     assert!(list.contains("id=9 ") && list.contains(" flags=P db=0 sub=1 psub=0 "), "{list}");
     assert!(!list.contains("id=5 "), "{list}");
 }
@@ -125,13 +125,13 @@ fn replies_are_left_out_as_a_client_wants() {
             ("CLIENT REPLY OFF\r\nRESET", "+RESET "),
             ("PING", "+PONG "),
         ];
-        dialogue(&mut speaking(Face::Plain, protocol), &world, &lines);
+        dialogue(&mut client_with_protocol(PortKind::Plain, protocol), &world, &lines);
     }
 }
 
 #[test]
 fn a_reply_of_a_shard_is_left_out_too() {
-    let (world, mut client) = (world(), client(1, Face::Plain));
+    let (world, mut client) = (world(), client(1, PortKind::Plain));
     let deferred = run(&mut client, &world, b"GET a\r\nCLIENT REPLY SKIP\r\nGET b\r\nGET c\r\n");
     for (_, place) in deferred.into_iter().rev() {
         client.fill(place, format!(":{place}\r\n").as_bytes());
@@ -159,7 +159,7 @@ fn pauses_and_what_is_not_tracked() {
         ("CLIENT GETREDIR", ":-1 "),
         ("CLIENT CACHING YES", caching),
     ];
-    let mut client = client(1, Face::Plain);
+    let mut client = client(1, PortKind::Plain);
     dialogue(&mut client, &world, &lines);
     // Redis supports this.
     let refused = ask(&mut client, &world, "CLIENT TRACKING ON");
@@ -180,18 +180,18 @@ fn writes_are_on_a_majority_of_disks() {
         ("WAITAOF 2 1 0", "-ERR value is out of range, must be between 0 and 1 "),
         ("WAITAOF 1 -1 0", "-ERR value is out of range, must be positive "),
     ];
-    dialogue(&mut client(1, Face::Plain), &world, &lines);
+    dialogue(&mut client(1, PortKind::Plain), &world, &lines);
     world.status.shards[2].voters = vec![2];
-    dialogue(&mut client(1, Face::Plain), &world, &[("WAIT 1 10", ":0 ")]);
+    dialogue(&mut client(1, PortKind::Plain), &world, &[("WAIT 1 10", ":0 ")]);
     world.status.shards.clear();
-    dialogue(&mut client(1, Face::Plain), &world, &[("WAIT 1 10", ":0 ")]);
+    dialogue(&mut client(1, PortKind::Plain), &world, &[("WAIT 1 10", ":0 ")]);
 }
 
 #[test]
 fn memory_in_numbers_and_words() {
     let mut world = world();
     (world.status.used_memory, world.status.max_memory) = (1_100, 11_000);
-    let (mut client, figures) = (client(1, Face::Plain), "MEMORY STATS");
+    let (mut client, figures) = (client(1, PortKind::Plain), "MEMORY STATS");
     let stats = ask(&mut client, &world, figures).replace("\r\n", " ");
     for figure in ["total.allocated :1100", "keys.count :11", "dataset.percentage $2 10"] {
         assert!(stats.contains(figure), "{figure}: {stats}");
@@ -222,7 +222,7 @@ fn values_for_tests_of_client_libraries() {
         ("DEBUG PROTOCOL false", ":0 "),
         ("DEBUG ERROR \"MY foo bar\"", "-MY foo bar "),
     ];
-    dialogue(&mut speaking(Face::Plain, 2), &world, &lines);
+    dialogue(&mut client_with_protocol(PortKind::Plain, 2), &world, &lines);
     let lines = [
         ("DEBUG PROTOCOL double", ",3.141 "),
         ("DEBUG PROTOCOL bignum", "(1234567999999999999999999999999999999 "),
@@ -240,14 +240,14 @@ fn values_for_tests_of_client_libraries() {
         ("DEBUG PROTOCOL verbatim", "=29 txt:This is a verbatim\nstring "),
         ("DEBUG PROTOCOL true", "#t "),
     ];
-    dialogue(&mut speaking(Face::Plain, 3), &world, &lines);
-    let ships = ask(&mut client(1, Face::Plain), &world, "LOLWUT VERSION 5 2");
+    dialogue(&mut client_with_protocol(PortKind::Plain, 3), &world, &lines);
+    let ships = ask(&mut client(1, PortKind::Plain), &world, "LOLWUT VERSION 5 2");
     assert!(ships.contains("|\\") && ships.contains("Redis ver. 7.4.0"), "{ships}");
 }
 
 #[test]
-fn info_has_what_monitors_ask_for() {
-    let all = ask(&mut client(1, Face::Plain), &world(), "INFO everything");
+fn info_has_the_fields_of_monitoring_tools() {
+    let all = ask(&mut client(1, PortKind::Plain), &world(), "INFO everything");
     for line in [
         "pubsub_clients:0",
         "used_memory_human:110B",

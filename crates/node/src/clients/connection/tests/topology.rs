@@ -4,15 +4,15 @@ use flotilla_resp::{Value, parse_value};
 
 use super::*;
 
-fn value(face: Face, protocol: i64, world: &World, request: &str) -> Value {
-    let reply = ask(&mut speaking(face, protocol), world, request);
+fn value(port_kind: PortKind, protocol: i64, world: &World, request: &str) -> Value {
+    let reply = ask(&mut client_with_protocol(port_kind, protocol), world, request);
     let parsed = parse_value(reply.as_bytes()).expect("RESP").expect("a whole reply");
     assert_eq!(parsed.1, reply.len());
     parsed.0
 }
 
 fn text(request: &str, world: &World) -> String {
-    match value(Face::Cluster, 2, world, request) {
+    match value(PortKind::Cluster, 2, world, request) {
         Value::Bulk(text) => String::from_utf8(text).expect("text"),
         other => panic!("{request}: {other:?}"),
     }
@@ -26,7 +26,7 @@ fn member(ip: &str, port: u16, id: u32) -> String {
 
 #[test]
 fn slots_names_cluster_ports_leaders_first_and_no_leader_as_replica() {
-    let (world, mut client) = (world(), speaking(Face::Plain, 2));
+    let (world, mut client) = (world(), client_with_protocol(PortKind::Plain, 2));
     // The fourth node is unreachable.
     let [one, two, three] = [(9001, 1), (9002, 2), (9003, 3)]
         .map(|(port, id)| member(&format!("10.0.0.{id}"), port, id));
@@ -35,7 +35,7 @@ fn slots_names_cluster_ports_leaders_first_and_no_leader_as_replica() {
          *4\r\n:10923\r\n:16382\r\n{one}{three}*4\r\n:16383\r\n:16383\r\n{one}{three}"
     );
     assert_eq!(ask(&mut client, &world, "CLUSTER SLOTS"), expected);
-    let mut resp3 = speaking(Face::Cluster, 3);
+    let mut resp3 = client_with_protocol(PortKind::Cluster, 3);
     let expected = expected.replace("*0\r\n", "%0\r\n");
     assert_eq!(ask(&mut resp3, &world, "CLUSTER SLOTS"), expected);
 }
@@ -46,7 +46,7 @@ fn slots_are_complete_without_a_leader() {
     for shard in &mut world.status.shards {
         shard.leader = None;
     }
-    let Value::Array(ranges) = value(Face::Cluster, 2, &world, "CLUSTER SLOTS") else {
+    let Value::Array(ranges) = value(PortKind::Cluster, 2, &world, "CLUSTER SLOTS") else {
         panic!("an array")
     };
     let mut next = 0;
@@ -71,7 +71,7 @@ fn slots_are_complete_without_a_leader() {
 fn before_the_founding_there_are_no_slots() {
     let mut world = world();
     world.status = Status { me: 1, ..Status::default() };
-    assert_eq!(value(Face::Cluster, 2, &world, "CLUSTER SLOTS"), Value::Array(Vec::new()));
+    assert_eq!(value(PortKind::Cluster, 2, &world, "CLUSTER SLOTS"), Value::Array(Vec::new()));
     assert_eq!(text("CLUSTER NODES", &world), "");
     assert!(text("CLUSTER INFO", &world).starts_with("cluster_state:fail\r\n"));
     assert_eq!(text("CLUSTER MYSHARDID", &world), "0".repeat(40));
@@ -90,7 +90,7 @@ fn a_node_that_listens_on_all_addresses_is_where_the_client_found_it() {
 #[test]
 fn shards_in_both_protocols() {
     let world = world();
-    let Value::Array(shards) = value(Face::Cluster, 2, &world, "CLUSTER SHARDS") else {
+    let Value::Array(shards) = value(PortKind::Cluster, 2, &world, "CLUSTER SHARDS") else {
         panic!("an array")
     };
     assert_eq!(shards.len(), 3);
@@ -122,7 +122,7 @@ fn shards_in_both_protocols() {
     let Value::Array(replica) = &nodes[2] else { panic!("{:?}", nodes[2]) };
     assert_eq!((&replica[9], &replica[13]), (&bulk("replica"), &bulk("fail")));
 
-    let Value::Array(shards) = value(Face::Cluster, 3, &world, "CLUSTER SHARDS") else {
+    let Value::Array(shards) = value(PortKind::Cluster, 3, &world, "CLUSTER SHARDS") else {
         panic!("an array")
     };
     assert!(matches!(&shards[0], Value::Map(fields) if fields.len() == 2));
@@ -145,23 +145,26 @@ fn nodes_are_a_line_each_with_all_slots_of_a_leader() {
         name(2),
     );
     assert_eq!(text("CLUSTER NODES", &world), expected);
-    let verbatim = ask(&mut speaking(Face::Cluster, 3), &world, "CLUSTER NODES");
+    let verbatim = ask(&mut client_with_protocol(PortKind::Cluster, 3), &world, "CLUSTER NODES");
     assert_eq!(verbatim, format!("={}\r\ntxt:{expected}\r\n", expected.len() + 4));
     // A client that got a node list here would treat the plain port as part of a cluster.
     let refusal = "-ERR This instance has cluster support disabled\r\n";
-    assert_eq!(ask(&mut speaking(Face::Plain, 2), &world, "CLUSTER NODES"), refusal);
+    assert_eq!(
+        ask(&mut client_with_protocol(PortKind::Plain, 2), &world, "CLUSTER NODES"),
+        refusal
+    );
 }
 
 #[test]
-fn who_leads_nothing_is_a_slave_in_info_too() {
+fn a_node_that_leads_no_shard_is_a_slave_in_info_too() {
     let mut world = world();
     world.status.me = 3;
-    let told = ask(&mut speaking(Face::Cluster, 2), &world, "INFO replication");
+    let info = ask(&mut client_with_protocol(PortKind::Cluster, 2), &world, "INFO replication");
     let expected = "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:9001\r\n\
                     master_link_status:up\r\n";
-    assert!(told.contains(expected), "{told}");
-    let told = ask(&mut speaking(Face::Plain, 2), &world, "INFO replication");
-    assert!(told.contains("role:master\r\n"), "{told}");
+    assert!(info.contains(expected), "{info}");
+    let info = ask(&mut client_with_protocol(PortKind::Plain, 2), &world, "INFO replication");
+    assert!(info.contains("role:master\r\n"), "{info}");
 }
 
 #[test]
@@ -174,8 +177,8 @@ fn replicas_are_lines_of_a_master() {
         "2".repeat(40)
     );
     let expected = Value::Array(vec![Value::Bulk(line.into_bytes())]);
-    assert_eq!(value(Face::Cluster, 2, &world, &request), expected);
-    let mut client = client(1, Face::Cluster);
+    assert_eq!(value(PortKind::Cluster, 2, &world, &request), expected);
+    let mut client = client(1, PortKind::Cluster);
     assert_eq!(ask(&mut client, &world, "CLUSTER REPLICAS x"), "-ERR Unknown node x\r\n");
     let request = format!("CLUSTER REPLICAS {}", "3".repeat(40));
     let error = "-ERR The specified node is not a master\r\n";
@@ -198,7 +201,7 @@ fn info_counts_slots() {
 
 #[test]
 fn names_slots_and_counts() {
-    let (world, mut client) = (world(), client(1, Face::Cluster));
+    let (world, mut client) = (world(), client(1, PortKind::Cluster));
     let me = "1".repeat(40);
     let shard = "$40\r\n00112233445566778899aabbccddeeff00000001\r\n";
     for (request, reply) in [
@@ -219,7 +222,7 @@ fn names_slots_and_counts() {
 #[test]
 fn links_are_those_that_are_up() {
     let world = world();
-    let Value::Array(links) = value(Face::Cluster, 2, &world, "CLUSTER LINKS") else {
+    let Value::Array(links) = value(PortKind::Cluster, 2, &world, "CLUSTER LINKS") else {
         panic!("an array")
     };
     assert_eq!(links.len(), 2, "to nodes 2 and 3");

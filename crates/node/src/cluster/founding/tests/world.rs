@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_shard::{FEATURE_LEVEL, FoundingRecord, Layout, NodeId, StorageId};
 
-use crate::cluster::founding::{Founding, FoundingMessage, NodeState, Output, Standing, Witness};
+use crate::cluster::founding::{Founding, FoundingMessage, NodeState, Output, PeerRole, Witness};
 use crate::transport::codec::{FORMAT, Hello, KnownDisk, OLDEST_FORMAT, Purpose};
 
 /// One possible event.
@@ -242,7 +242,7 @@ impl World {
                 oldest_format: OLDEST_FORMAT,
                 levels: node.levels(),
                 map_version: 0,
-                purpose: Purpose::Turns,
+                purpose: Purpose::Main,
                 layout_digest: node.layout_digest(),
                 from: NodeId::at(from),
                 to: NodeId::at(to),
@@ -254,7 +254,7 @@ impl World {
                 cluster_port: 0,
                 http_port: 0,
                 address: node.state.address.clone(),
-                twin: String::new(),
+                duplicate: String::new(),
                 disk: node.own_disk().0,
                 known: node.record().and_then(|_| node.disk_of(NodeId::at(to))).map(known),
             };
@@ -285,9 +285,9 @@ impl World {
         match packet {
             Packet::Hello => {
                 pipe.up = true;
-                let mut standing = Err(String::new());
-                self.input(to, |node| standing = node.on_hello(&hello));
-                if standing != Ok(Standing::Peer) && standing != Ok(Standing::Stranger) {
+                let mut role = Err(String::new());
+                self.input(to, |node| role = node.on_hello(&hello));
+                if role != Ok(PeerRole::Peer) && role != Ok(PeerRole::Stranger) {
                     self.pipes.get_mut(&(from, to)).expect("just there").up = false;
                     self.disconnect(from, to);
                 }
@@ -394,12 +394,12 @@ impl World {
             };
             key.extend([phase(&node.state), node.durable.as_ref().map_or(9, phase)]);
             for peer in node.peers.values() {
-                let claim = match (&peer.claim, peer.proposal()) {
+                let reported_phase = match (&peer.reported_phase, peer.proposal()) {
                     (None, _) => 9,
                     (_, None) => 0,
                     (_, Some(_)) => 1,
                 };
-                key.extend([peer.links as u8, claim, u8::from(peer.storage_id.is_some())]);
+                key.extend([peer.links as u8, reported_phase, u8::from(peer.storage_id.is_some())]);
             }
         }
         for (&(from, to), pipe) in &self.pipes {

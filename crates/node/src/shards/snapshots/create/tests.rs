@@ -6,9 +6,9 @@ use flotilla_raft::{Body, Entry, EntryKind, Index, Payload, ReplicaId, SnapshotM
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::event::ConnId;
-use crate::shards::snapshots::create::{LogSize, take_no_entries};
+use crate::shards::snapshots::create::{LogSize, strip_entries};
 use crate::shards::snapshots::on_request::SnapshotAnswer;
-use crate::shards::snapshots::{KEPT_MICROS, Receiving, STILL_MICROS};
+use crate::shards::snapshots::{KEPT_MICROS, Receiving, STALLED_MICROS};
 use crate::single_node::Host;
 use crate::transport::codec::Snapshot;
 
@@ -59,17 +59,17 @@ fn part_of_a_snapshot_that_the_log_has_overtaken_stands_in_the_way_for_a_moment_
         host.node.shards.snapshots.receiving.insert(shard, receiving);
     }
     host.node.note_log_on_disk(2 << 20);
-    host.wait(STILL_MICROS / 2);
+    host.wait(STALLED_MICROS / 2);
     assert_eq!(made(&host), [], "the remaining chunks may still arrive");
     // The snapshot of shard 0 was due at the same time, and has been created.
     host.node.note_log_on_disk(4 << 20);
-    host.wait(STILL_MICROS);
+    host.wait(STALLED_MICROS);
     assert_eq!(made(&host), SHARDS);
-    const { assert!(KEPT_MICROS > 2 * STILL_MICROS, "a needed snapshot is kept longer") };
+    const { assert!(KEPT_MICROS > 2 * STALLED_MICROS, "a needed snapshot is kept longer") };
 }
 
 #[test]
-fn a_log_that_is_full_takes_more_only_where_no_snapshot_would_make_room() {
+fn a_full_log_grows_only_where_no_snapshot_would_free_space() {
     let mut host = host();
     let full = |host: &Host| SHARDS.map(|shard| host.node.shards.has_full_log(shard));
     host.node.shards.snapshots.not_before = Time::NEVER;
@@ -116,7 +116,7 @@ fn a_pause_between_two_parts_ends_when_the_log_is_twice_as_long() {
     let due = options.snapshot_log_bytes;
     host.node.note_log_on_disk(due);
     host.wait(1_000_000);
-    assert!(host.node.shards.snapshots.making.is_some(), "one byte a second takes long");
+    assert!(host.node.shards.snapshots.creating.is_some(), "one byte a second takes long");
     assert_eq!(made(&host), []);
     host.node.note_log_on_disk(2 * due);
     host.wait(10_000);
@@ -134,7 +134,7 @@ fn before_its_replicas_live_a_node_with_a_long_log_waits_like_any_other() {
 
 /// Otherwise later appends would conflict, and the leader would resend all of them.
 #[test]
-fn an_append_without_room_is_a_heartbeat_that_fits_any_log() {
+fn an_append_to_a_full_log_is_a_heartbeat_that_fits_any_log() {
     let append = |prev: u64, entries: Vec<Entry>| Body::AppendEntries {
         prev_index: Index(prev),
         prev_term: Term(prev.min(1)),
@@ -150,7 +150,7 @@ fn an_append_without_room_is_a_heartbeat_that_fits_any_log() {
     };
     for entries in [vec![entry], Vec::new()] {
         let mut body = append(7, entries);
-        take_no_entries(&mut body);
+        strip_entries(&mut body);
         assert_eq!(body, append(0, Vec::new()));
     }
 }
@@ -164,7 +164,7 @@ fn a_backup_is_not_refused_for_a_snapshot_that_nobody_sends_on() {
     host.node.shards.snapshots.receiving.insert(shard, receiving);
     let answer = host.node.request_snapshot(shard, Index(1));
     assert!(matches!(answer, SnapshotAnswer::NotNow(_)), "{answer:?}");
-    host.wait(STILL_MICROS);
+    host.wait(STALLED_MICROS);
     let answer = host.node.request_snapshot(shard, Index(1));
     assert!(matches!(answer, SnapshotAnswer::Underway), "{answer:?}");
 }

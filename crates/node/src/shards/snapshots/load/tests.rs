@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::{META, ShardId};
 
-use super::{READ_AHEAD, TELL_AFTER_MICROS};
+use super::{READ_AHEAD, REJECT_AFTER_MICROS};
 use crate::single_node::Host;
 
 const VALUE_BYTES: usize = 200 << 10;
@@ -50,16 +50,16 @@ fn one_shard_after_the_other_is_read_ahead_and_all_comes_back() {
         host.ask(&format!("STRLEN key{number}"));
         assert_eq!(host.take_answer(), format!(":{VALUE_BYTES}\r\n"));
     }
-    assert!(host.told.is_empty(), "a short load is not reported");
+    assert!(host.loading_percents.is_empty(), "a short load is not reported");
 }
 
 #[test]
 fn who_asks_is_held_for_a_moment_and_then_told() {
     let mut host = restarted();
     host.ask("INCR counter");
-    host.wait(TELL_AFTER_MICROS / 2);
+    host.wait(REJECT_AFTER_MICROS / 2);
     assert_eq!(host.take_answer(), "", "loading may finish soon");
-    host.wait(TELL_AFTER_MICROS / 2 + 20_000);
+    host.wait(REJECT_AFTER_MICROS / 2 + 20_000);
     assert!(host.take_answer().starts_with("-LOADING shard "));
     host.ask("STRLEN key0");
     host.wait(20_000);
@@ -69,7 +69,7 @@ fn who_asks_is_held_for_a_moment_and_then_told() {
     let status = host.status();
     assert!(!status.ready && status.waiting_for[0].starts_with("loading: "), "{status:?}");
     assert!(!status.serves, "no other node leads");
-    assert!(!host.told.is_empty(), "the operator is told");
+    assert!(!host.loading_percents.is_empty(), "the operator is told");
 
     while !host.reads.is_empty() {
         host.read();
@@ -87,7 +87,7 @@ fn who_waits_when_it_is_there_in_time_is_served() {
     let mut host = restarted();
     host.ask("INCR counter");
     host.ask("STRLEN key1");
-    host.wait(TELL_AFTER_MICROS / 2);
+    host.wait(REJECT_AFTER_MICROS / 2);
     while !host.reads.is_empty() {
         host.read();
     }

@@ -10,9 +10,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use crate::transport::codec::{
-    ChunkView, Claims, FORMAT, Hello, KnownDisk, Levels, MapNews, OLDEST_FORMAT, Purpose,
-    ReadOutcome, RefusalReason, Reply, Request, Room, Rooms, Sighting, Snapshot, SnapshotOutcome,
-    SnapshotReply, Word, WriteOutcome,
+    Announcement, Capacities, Capacity, ChunkView, ConfirmingTerm, DiskPosition, FORMAT, Hello,
+    KnownDisk, Levels, MapUpdate, OLDEST_FORMAT, Purpose, ReadOutcome, RefusalReason, Reply,
+    Request, Snapshot, SnapshotOutcome, SnapshotReply, WriteOutcome,
 };
 
 /// Generates numbers of every width, small ones more often.
@@ -47,12 +47,12 @@ fn bytes() -> impl Strategy<Value = &'static [u8]> {
 pub(super) fn hello() -> impl Strategy<Value = Hello> {
     let names = (any::<[u8; 32]>(), node(), node(), any::<[u8; 16]>());
     let boot = (number(), any::<u64>(), any::<u16>(), any::<Option<[u8; 16]>>());
-    let sighting = proptest::option::of(any::<[u64; 4]>());
+    let position = proptest::option::of(any::<[u64; 4]>());
     let number = || 0..=(1_u64 << 24);
     let flags = any::<(bool, bool)>();
-    let known = proptest::option::of((number(), any::<[u8; 16]>(), flags, sighting));
+    let known = proptest::option::of((number(), any::<[u8; 16]>(), flags, position));
     let disk = (number(), known);
-    let purpose = select(vec![Purpose::Turns, Purpose::Snapshots, Purpose::Introduction]);
+    let purpose = select(vec![Purpose::Main, Purpose::Snapshots, Purpose::Introduction]);
     let levels = any::<(u8, u8, u64)>();
     let rest = (any::<u16>(), any::<u16>(), purpose, disk, levels);
     (names, boot, rest).prop_map(|(names, boot, rest)| Hello {
@@ -72,14 +72,14 @@ pub(super) fn hello() -> impl Strategy<Value = Hello> {
         cluster_port: rest.0,
         http_port: rest.1,
         address: format!("host-{}:7000", rest.0),
-        twin: if rest.1 % 2 == 0 { String::new() } else { "[::1]:7000".to_owned() },
+        duplicate: if rest.1 % 2 == 0 { String::new() } else { "[::1]:7000".to_owned() },
         disk: rest.3.0,
         known: rest.3.1.map(|(number, id, (alive, needed), seen)| KnownDisk {
             number,
             storage_id: StorageId(id),
             alive,
             needed,
-            seen: seen.map(|[incarnation, nonce, durable_through, earlier]| Sighting {
+            seen: seen.map(|[incarnation, nonce, durable_through, earlier]| DiskPosition {
                 incarnation,
                 nonce,
                 durable_through,
@@ -89,21 +89,21 @@ pub(super) fn hello() -> impl Strategy<Value = Hello> {
     })
 }
 
-pub(super) fn claims() -> impl Strategy<Value = Claims> {
+pub(super) fn announcement() -> impl Strategy<Value = Announcement> {
     let leads = proptest::collection::btree_map(shard(), term(), 0..5);
-    let room = || select(vec![Room::Ample, Room::Tight, Room::Full]);
-    let rooms = (room(), room()).prop_map(|(disk, memory)| Rooms { disk, memory });
-    let all = (number(), any::<bool>(), rooms, any::<u64>(), leads);
-    all.prop_map(|(generation, fit, rooms, place, leads)| Claims {
+    let room = || select(vec![Capacity::Ample, Capacity::Tight, Capacity::Full]);
+    let capacities = (room(), room()).prop_map(|(disk, memory)| Capacities { disk, memory });
+    let all = (number(), any::<bool>(), capacities, any::<u64>(), leads);
+    all.prop_map(|(generation, fit, capacities, place, leads)| Announcement {
         generation,
         fit,
-        rooms,
+        capacities,
         place,
         leads: leads.into_iter().collect(),
     })
 }
 
-pub(super) fn map_news() -> impl Strategy<Value = MapNews> {
+pub(super) fn map_update() -> impl Strategy<Value = MapUpdate> {
     let map = (any::<u64>(), any::<u8>()).prop_map(|(version, level)| ClusterMap {
         version,
         level,
@@ -111,11 +111,11 @@ pub(super) fn map_news() -> impl Strategy<Value = MapNews> {
     });
     let levels = any::<(u8, u8, u8)>();
     let all = (number(), levels, any::<u32>(), proptest::option::of(map));
-    all.prop_map(|(version, (least, wished, asked), waits_for, map)| MapNews {
+    all.prop_map(|(version, (least, requested, required), waits_for, map)| MapUpdate {
         version,
         least,
-        wished,
-        asked,
+        requested,
+        required,
         waits_for,
         map,
     })
@@ -206,9 +206,9 @@ pub(super) fn request() -> impl Strategy<Value = Request<'static>> {
                 command,
             }
         }),
-        (shard(), replica(), term()).prop_map(|(shard, replica, term)| Request::Word {
+        (shard(), replica(), term()).prop_map(|(shard, replica, term)| Request::ConfirmingTerm {
             shard,
-            word: Word { replica, term }
+            confirming_term: ConfirmingTerm { replica, term }
         }),
     ]
 }
@@ -224,7 +224,7 @@ pub(super) fn reply() -> impl Strategy<Value = Reply<'static>> {
         RefusalReason::NotLeader,
         RefusalReason::Busy,
         RefusalReason::Behind,
-        RefusalReason::NoRoom,
+        RefusalReason::DiskFull,
         RefusalReason::Loading,
     ];
     let refused = (number(), select(reasons), proptest::option::of(node()), term());

@@ -1,0 +1,122 @@
+//! Whom clients ask that follow a cluster's map: for each slot the server that owns it, as the
+//! cluster says.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, bail};
+use flotilla_cli::client::Client;
+use flotilla_resp::Value;
+use flotilla_shard::{SLOTS, slot_of};
+
+use super::commands::key;
+use super::wire::resolve;
+
+/// Which server has which key.
+#[derive(Debug)]
+pub(crate) struct Places {
+    /// The server of each slot, by its number; those that nobody serves are the first's.
+    owners: Vec<usize>,
+}
+
+impl Places {
+    /// Asks the node at `asked` for the cluster's map; gives the servers that own slots, and which.
+    pub(crate) fn ask(
+        client: &mut Client,
+        asked: IpAddr,
+    ) -> anyhow::Result<(Vec<SocketAddr>, Self)> {
+        let reply = client.command(&[b"CLUSTER", b"SLOTS"])?;
+        if let Some(error) = reply.as_error() {
+            bail!("it has no map that clients could follow: {error}");
+        }
+        Self::of_reply(&reply, asked).context("its answer to CLUSTER SLOTS is none")?
+    }
+
+    /// `None` if this is no answer to `CLUSTER SLOTS`.
+    fn of_reply(reply: &Value, asked: IpAddr) -> Option<anyhow::Result<(Vec<SocketAddr>, Self)>> {
+        let Value::Array(ranges) = reply else { return None };
+        let mut servers = Vec::new();
+        let mut owners = vec![0; usize::from(SLOTS)];
+        for range in ranges {
+            let Value::Array(range) = range else { return None };
+            let [Value::Integer(first), Value::Integer(last), Value::Array(owner), ..] = &range[..]
+            else {
+                return None;
+            };
+            let [ip, Value::Integer(port), ..] = &owner[..] else { return None };
+            let address = match ip.as_bytes().unwrap_or_default() {
+                // A node that does not know its address means the one at which it was asked.
+                [] => format!("{asked}:{port}"),
+                ip => format!("{}:{port}", String::from_utf8_lossy(ip)),
+            };
+            let server = match resolve(&address) {
+                Ok(server) => server,
+                Err(error) => return Some(Err(error)),
+            };
+            let number = servers.iter().position(|known| *known == server).unwrap_or_else(|| {
+                servers.push(server);
+                servers.len() - 1
+            });
+            let slots = usize::try_from(*first).ok()?..=usize::try_from(*last).ok()?;
+            owners.get_mut(slots)?.fill(number);
+        }
+        Some(Ok((servers, Self { owners })))
+    }
+
+    /// Whether that server has the key of this number.
+    pub(crate) fn has(&self, server: usize, number: u64) -> bool {
+        self.owners[usize::from(slot_of(&key(number)).0)] == server
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    const ASKED: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+
+    fn range(first: i64, last: i64, port: i64) -> Value {
+        range_of(Value::Bulk(b"127.0.0.1".to_vec()), first, last, port)
+    }
+
+    fn range_of(ip: Value, first: i64, last: i64, port: i64) -> Value {
+        let node = vec![ip, Value::Integer(port)];
+        Value::Array(vec![Value::Integer(first), Value::Integer(last), Value::Array(node)])
+    }
+
+    /// Two servers, of which the second has the upper half.
+    pub(crate) fn halves() -> Places {
+        let ranges = vec![range(0, 8_191, 1), range(8_192, 12_000, 2), range(12_001, 16_383, 2)];
+        let answer = Places::of_reply(&Value::Array(ranges), ASKED).expect("an answer");
+        let (servers, places) = answer.expect("with addresses");
+        assert_eq!(servers.iter().map(SocketAddr::port).collect::<Vec<_>>(), [1, 2]);
+        places
+    }
+
+    #[test]
+    fn a_key_is_where_its_slot_is() {
+        let places = halves();
+        for number in 0..100 {
+            let upper = slot_of(&key(number)).0 >= 8_192;
+            assert_eq!([places.has(0, number), places.has(1, number)], [!upper, upper]);
+        }
+    }
+
+    #[test]
+    fn a_node_without_an_address_is_the_one_that_was_asked() {
+        for ip in [Value::Null, Value::Bulk(vec![])] {
+            let ranges = vec![range_of(ip, 0, 16_383, 7_001)];
+            let answer = Places::of_reply(&Value::Array(ranges), ASKED).expect("an answer");
+            let (servers, _) = answer.expect("with addresses");
+            assert_eq!(servers, [SocketAddr::new(ASKED, 7_001)]);
+        }
+    }
+
+    #[test]
+    fn what_is_no_map_is_refused() {
+        let beyond = Value::Array(vec![range(16_000, 16_384, 1)]);
+        let backwards = Value::Array(vec![range(-1, 5, 1)]);
+        for reply in [Value::Null, Value::Array(vec![Value::Null]), beyond, backwards] {
+            assert!(Places::of_reply(&reply, ASKED).is_none(), "{reply:?}");
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! What is asked for, one operation after the other.
+
+use std::sync::Arc;
+
+use flotilla_raft::SplitMix64;
+
+use super::keys::{Distribution, Keys};
+use super::places::Places;
+use super::sizes::Sizes;
+use super::workload::Mix;
+
+/// What an operation does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// GET
+    Read,
+    /// SET
+    Write,
+    /// GET, and when its reply is there SET of the same key: one operation, two requests
+    Modify,
+}
+
+impl Kind {
+    /// All, in the order of their numbers.
+    pub(crate) const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Modify];
+
+    /// As in reports.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Modify => "read_modify_write",
+        }
+    }
+}
+
+/// One operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Operation {
+    pub(crate) kind: Kind,
+    /// The key's number.
+    pub(crate) key: u64,
+    /// Of the value, if one is set.
+    pub(crate) value_bytes: usize,
+}
+
+/// An endless or finite row of operations.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    random: SplitMix64,
+    keys: Keys,
+    sizes: Sizes,
+    order: Order,
+    /// If each server is asked only for the keys that it has.
+    places: Option<Arc<Places>>,
+}
+
+#[derive(Debug)]
+enum Order {
+    /// SETs, each key once, in order, up to, not including, `end`.
+    Once {
+        /// The next key of each server, or of all.
+        next: Vec<u64>,
+        end: u64,
+    },
+    /// A read if a draw is below the first limit, else a modification below the second.
+    SplitMix64 { read_limit: u64, modify_limit: u64 },
+}
+
+/// How many different draws decide what an operation is.
+const DRAWS: u64 = 1 << 32;
+
+impl Requests {
+    /// Sets every key once.
+    pub(crate) fn fill(keys: u64, sizes: Sizes) -> Self {
+        let order = Order::Once { next: Vec::new(), end: keys };
+        let keys = Keys::new(keys, Distribution::Uniform);
+        Self { random: SplitMix64::new(0), keys, sizes, order, places: None }
+    }
+
+    /// Never ends.
+    pub(crate) fn random(keys: u64, sizes: Sizes, mix: &Mix, seed: u64) -> Self {
+        let limit = |share: f64| (share * DRAWS as f64) as u64;
+        let read_limit = limit(mix.reads);
+        let modify_limit = limit(mix.reads + mix.modifies);
+        let order = Order::SplitMix64 { read_limit, modify_limit };
+        let keys = Keys::new(keys, mix.distribution);
+        Self { random: SplitMix64::new(seed), keys, sizes, order, places: None }
+    }
+
+    /// Each server is asked for the keys that it has there. It must have one of them.
+    pub(crate) fn placed(self, places: Option<Arc<Places>>) -> Self {
+        Self { places, ..self }
+    }
+
+    /// What the server of this number is asked for.
+    pub(crate) fn of(&mut self, server: usize) -> impl Iterator<Item = Operation> {
+        std::iter::from_fn(move || self.next_of(server))
+    }
+
+    fn next_of(&mut self, server: usize) -> Option<Operation> {
+        let places = self.places.as_deref();
+        let has = |key: &u64| places.is_none_or(|places| places.has(server, *key));
+        let (kind, key) = match &mut self.order {
+            Order::Once { next, end } => {
+                let whose = if places.is_some() { server } else { 0 };
+                next.resize(next.len().max(whose + 1), 0);
+                let key = (next[whose]..*end).find(has);
+                next[whose] = key.map_or(*end, |key| key + 1);
+                (Kind::Write, key?)
+            }
+            Order::SplitMix64 { read_limit, modify_limit } => {
+                let draw = self.random.draw() & (DRAWS - 1);
+                let kind = if draw < *read_limit {
+                    Kind::Read
+                } else if draw < *modify_limit {
+                    Kind::Modify
+                } else {
+                    Kind::Write
+                };
+                let mut draws = std::iter::repeat_with(|| self.keys.draw(&mut self.random));
+                (kind, draws.find(has)?)
+            }
+        };
+        let value_bytes = match kind {
+            Kind::Read => 0,
+            Kind::Write | Kind::Modify => self.sizes.draw(&mut self.random),
+        };
+        Some(Operation { kind, key, value_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::places::tests::halves;
+    use crate::workload::Workload;
+
+    #[test]
+    fn filling_sets_every_key_once() {
+        let all: Vec<_> = Requests::fill(11, Sizes::of(28)).of(0).collect();
+        assert_eq!(all.len(), 11);
+        for (key, operation) in all.into_iter().enumerate() {
+            let expected = Operation { kind: Kind::Write, key: key as u64, value_bytes: 28 };
+            assert_eq!(operation, expected);
+        }
+    }
+
+    #[test]
+    fn shares_and_keys_are_as_asked() {
+        for share in [0.0, 0.25, 1.0] {
+            let mix = Mix::of_share(share);
+            let mut requests = Requests::random(10, Sizes::of(1), &mix, 7);
+            let all: Vec<_> = requests.of(0).take(10_000).collect();
+            let reads = all.iter().filter(|one| one.kind == Kind::Read).count();
+            assert!((reads as f64 - share * 10_000.0).abs() < 200.0, "{share}: {reads}");
+            for key in 0..10 {
+                let hits = all.iter().filter(|one| one.key == key).count();
+                assert!((800..1_200).contains(&hits), "{key}: {hits}");
+            }
+        }
+        let mix = Workload::YcsbF.mix();
+        let mut requests = Requests::random(10, Sizes::of(1), &mix, 7);
+        let all = requests.of(0).take(10_000);
+        let modifies = all.filter(|one| one.kind == Kind::Modify).count();
+        assert!((4_800..5_200).contains(&modifies), "{modifies}");
+    }
+
+    #[test]
+    fn each_server_is_asked_for_what_it_has() {
+        let places = Arc::new(halves());
+        let mut fill = Requests::fill(50, Sizes::of(1)).placed(Some(Arc::clone(&places)));
+        let mut set: Vec<u64> = [0, 1]
+            .into_iter()
+            .flat_map(|server| fill.of(server).map(|one| one.key).collect::<Vec<_>>())
+            .collect();
+        set.sort_unstable();
+        assert_eq!(set, (0..50).collect::<Vec<_>>());
+        let mut random = Requests::random(50, Sizes::of(1), &Mix::of_share(0.5), 3)
+            .placed(Some(Arc::clone(&places)));
+        for server in [0, 1, 0] {
+            assert!(random.of(server).take(200).all(|one| places.has(server, one.key)));
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! What is put under load: a cluster of Flotilla, or a server of another kind that speaks RESP.
+
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use flotilla_cli::client::Client;
+use flotilla_cli::client::address;
+use flotilla_cli::login::Login;
+use flotilla_resp::Value;
+use flotilla_server::Status;
+
+use super::places::Places;
+use super::processes;
+use super::wire::{Protocol, resolve};
+
+/// The node that is asked for all nodes if none is named.
+const DEFAULT_NODE: &str = "127.0.0.1:7001";
+/// How long a server may take to say what it is.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A longer answer over HTTP is not read.
+const ANSWER_BYTES_MAX: u64 = 64 << 10;
+
+/// A system under load.
+#[derive(Clone, Debug)]
+pub(crate) struct System {
+    /// What it is, with its version.
+    pub(crate) name: String,
+    pub(crate) protocol: Protocol,
+    /// Where clients connect.
+    pub(crate) targets: Vec<SocketAddr>,
+    /// Which of them has which key, if each is asked only for what it has.
+    pub(crate) places: Option<Arc<Places>>,
+    /// The processes of all its servers, also of those no client is connected to; empty if they
+    /// are not known.
+    pub(crate) pids: Vec<u32>,
+    /// Why its numbers are not to be quoted.
+    pub(crate) caveats: Vec<String>,
+}
+
+impl System {
+    /// Asks the servers at these addresses what they are; `pids` are theirs if some are given. If
+    /// its map is followed, the first one tells who is asked for what.
+    pub(crate) fn look_at(
+        at: &[String],
+        pids: &[u32],
+        login: &Login,
+        follows_map: bool,
+    ) -> anyhow::Result<Self> {
+        if at.iter().any(|address| Protocol::of_address(address).0 == Protocol::Etcd) {
+            if follows_map {
+                bail!("an etcd has no slots: --cluster is for the Redis protocol");
+            }
+            return Self::look_at_etcd(at, pids);
+        }
+        let mut targets: Vec<SocketAddr> =
+            at.iter().map(|address| resolve(address)).collect::<anyhow::Result<_>>()?;
+        let first = at.first().map_or(DEFAULT_NODE, String::as_str);
+        let status = flotilla_status(first, login)?;
+        let nodes = status.as_ref().map(nodes).transpose()?.unwrap_or_default();
+        if targets.is_empty() {
+            targets.clone_from(&nodes);
+        }
+        if targets.is_empty() {
+            bail!(
+                "{first} is no node of Flotilla, or refuses FLOTILLA STATUS to this user: name the \
+                 servers with --at"
+            );
+        }
+        let mut places = None;
+        if follows_map {
+            let asked = resolve(first)?.ip();
+            let map = connect(first, login);
+            let map = map.and_then(|mut client| Places::ask(&mut client, asked));
+            let (owners, theirs) = map.with_context(|| first.to_owned())?;
+            (targets, places) = (owners, Some(Arc::new(theirs)));
+        }
+        let mut servers = nodes;
+        servers.extend(&targets);
+        servers.sort_unstable();
+        servers.dedup();
+        let pids = pids.to_vec();
+        let mut system = Self { targets, places, pids, ..Self::unknown(Protocol::Redis) };
+        let mut said = Vec::new();
+        for &server in &servers {
+            said.extend(system.ask(server, login)?);
+        }
+        if system.pids.is_empty() {
+            system.pids = processes::listeners(&servers, &said).unwrap_or_default();
+        }
+        Ok(system)
+    }
+
+    /// Fails if one of the servers would be asked only for keys that it has, and has none of so
+    /// many.
+    pub(crate) fn check_places(&self, keys: u64) -> anyhow::Result<()> {
+        let Some(places) = &self.places else { return Ok(()) };
+        for (number, server) in self.targets.iter().enumerate() {
+            if !(0..keys).any(|key| places.has(number, key)) {
+                bail!("{server} has none of the {keys} keys: ask for more with --keys");
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn unknown(protocol: Protocol) -> Self {
+        let (name, targets, places, pids, caveats) = Default::default();
+        Self { name, protocol, targets, places, pids, caveats }
+    }
+
+    /// Asks an etcd for its version. What it acknowledges lasts unless it was told otherwise, which
+    /// it does not say.
+    fn look_at_etcd(at: &[String], pids: &[u32]) -> anyhow::Result<Self> {
+        let mut system = Self { pids: pids.to_vec(), ..Self::unknown(Protocol::Etcd) };
+        for address in at {
+            if Protocol::of_address(address).0 != Protocol::Etcd {
+                bail!("{address} is no etcd: the servers of one system speak one protocol");
+            }
+            let server = resolve(address)?;
+            let version = etcd_version(server).with_context(|| address.clone())?;
+            system.name = format!("etcd {version}");
+            system.targets.push(server);
+        }
+        if system.pids.is_empty() {
+            system.pids = processes::listeners(&system.targets, &[]).unwrap_or_default();
+        }
+        Ok(system)
+    }
+
+    /// Asks one server for its version, and whether what it acknowledges lasts. Gives the
+    /// process id that it has for itself, if it says so.
+    fn ask(&mut self, server: SocketAddr, login: &Login) -> anyhow::Result<Option<u32>> {
+        let mut client = match connect(&server.to_string(), login) {
+            Ok(client) => client,
+            Err(_) if !self.targets.contains(&server) => {
+                self.caveats.push(format!("the node at {server} does not answer"));
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let info = client.command(&[b"INFO"]).with_context(|| server.to_string())?;
+        let refusal = info.as_error().map(str::to_owned);
+        let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
+        let info = fields(&info);
+        let is_flotilla = info.contains_key("flotilla_version");
+        if self.name.is_empty() {
+            self.name = name(&info);
+        }
+        let caveat = if let Some(refusal) = refusal {
+            Some(format!("refuses INFO, so its version and durability are unknown: {refusal}"))
+        } else if is_flotilla {
+            (info.get("durable") != Some(&"yes"))
+                .then(|| "says durable:no: its data directory is in memory".to_owned())
+        } else if info.get("aof_enabled") == Some(&"1") {
+            let policy = appendfsync(&mut client).with_context(|| server.to_string())?;
+            (policy.as_deref() != Some("always")).then(|| {
+                let policy = policy.unwrap_or_else(|| "unknown".to_owned());
+                format!("acknowledges before the disk has it: appendfsync is {policy}")
+            })
+        } else {
+            Some("keeps no log of what it acknowledges".to_owned())
+        };
+        self.caveats.extend(caveat.map(|caveat| format!("{server} {caveat}")));
+        Ok(info.get("process_id").and_then(|id| id.parse().ok()))
+    }
+}
+
+/// Gives systems of one name their addresses as a surname, and a number if that is the same too.
+pub(crate) fn tell_apart(systems: &mut [System]) {
+    let [ours, theirs] = systems else { return };
+    if ours.name == theirs.name {
+        for system in [&mut *ours, &mut *theirs] {
+            let first = system.targets.first().map(ToString::to_string).unwrap_or_default();
+            system.name = format!("{} at {first}", system.name);
+        }
+        if ours.name == theirs.name {
+            theirs.name.push_str(" (2)");
+        }
+    }
+}
+
+/// A connection on which commands are accepted.
+fn connect(address: &str, login: &Login) -> anyhow::Result<Client> {
+    let mut client = Client::connect(address, ANSWER_TIMEOUT)?;
+    login.tell_any_server(&mut client).with_context(|| address.to_owned())?;
+    Ok(client)
+}
+
+/// What a server says it is. Most servers of other makers say that they are a Redis too, so that is
+/// asked last.
+fn name(info: &BTreeMap<&str, &str>) -> String {
+    ["flotilla", "valkey", "dragonfly", "keydb", "kvrocks", "garnet", "redis"]
+        .into_iter()
+        .find_map(|kind| {
+            let version = info.get(&*format!("{kind}_version"))?;
+            Some(format!("{kind} {version}"))
+        })
+        .unwrap_or_else(|| "unknown".to_owned())
+}
+
+/// What an etcd says at `/version`.
+fn etcd_version(server: SocketAddr) -> anyhow::Result<String> {
+    let mut stream = flotilla_cli::client::connect(&server.to_string(), ANSWER_TIMEOUT)?;
+    stream.write_all(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
+    let mut answer = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
+    let answer = String::from_utf8_lossy(&answer);
+    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let version = serde_json::from_str::<serde_json::Value>(body).ok();
+    let version = version.and_then(|said| said["etcdserver"].as_str().map(str::to_owned));
+    version.context("it does not answer as an etcd does")
+}
+
+/// What a node says of itself; `None` if it is a server of another kind.
+fn flotilla_status(address: &str, login: &Login) -> anyhow::Result<Option<Status>> {
+    let mut client = connect(address, login)?;
+    let reply = client.command(&[b"FLOTILLA", b"STATUS"]).with_context(|| address.to_owned())?;
+    match reply.as_bytes() {
+        Some(json) => serde_json::from_slice(json)
+            .map(Some)
+            .with_context(|| format!("{address} answers FLOTILLA STATUS with what is no status")),
+        None => Ok(None),
+    }
+}
+
+fn nodes(status: &Status) -> anyhow::Result<Vec<SocketAddr>> {
+    status.nodes.iter().map(|node| resolve(&address(node))).collect()
+}
+
+fn appendfsync(client: &mut Client) -> anyhow::Result<Option<String>> {
+    let text =
+        |value: &Value| value.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    Ok(match client.command(&[b"CONFIG", b"GET", b"appendfsync"])? {
+        Value::Array(pair) => pair.get(1).and_then(text),
+        _ => None,
+    })
+}
+
+/// The lines `name:value` of INFO.
+fn fields(info: &str) -> BTreeMap<&str, &str> {
+    info.lines().filter_map(|line| line.split_once(':')).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_called_by_their_own_name() {
+        let named = |info: &str| name(&fields(info));
+        assert_eq!(named("redis_version:7.2.4\r\nvalkey_version:8.0.1\r\n"), "valkey 8.0.1");
+        assert_eq!(named("# Server\r\nredis_version:7.0.15\r\n"), "redis 7.0.15");
+        assert_eq!(named(""), "unknown");
+    }
+
+    #[test]
+    fn two_of_one_name_are_told_apart() {
+        let system = |port| System {
+            name: "redis 7".to_owned(),
+            targets: vec![SocketAddr::from(([127, 0, 0, 1], port))],
+            ..System::unknown(Protocol::Redis)
+        };
+        let mut systems = [system(1), system(2)];
+        tell_apart(&mut systems);
+        let names = systems.each_ref().map(|system| system.name.as_str());
+        assert_eq!(names, ["redis 7 at 127.0.0.1:1", "redis 7 at 127.0.0.1:2"]);
+        systems[0].name = "flotilla".to_owned();
+        tell_apart(&mut systems);
+        assert_eq!(systems[0].name, "flotilla");
+        let mut same = [system(1), system(1)];
+        tell_apart(&mut same);
+        assert_eq!(same[1].name, "redis 7 at 127.0.0.1:1 (2)");
+    }
+}

@@ -1,0 +1,217 @@
+//! A connection to a node: one command, one reply.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use flotilla_resp::{Value, encode_command, parse_value};
+use flotilla_server::{NodeStatus, TlsStream};
+
+/// Bytes read at once, at least. Of a long reply it is half of what is there already: each time it
+/// is looked at from the front.
+const READ_BYTES: usize = 16 << 10;
+
+/// A connection to a node.
+#[derive(Debug)]
+pub struct Client {
+    stream: Stream,
+    unread: Vec<u8>,
+}
+
+/// The bytes of a connection.
+#[derive(Debug)]
+pub enum Stream {
+    /// As they are.
+    Plain(TcpStream),
+    /// By TLS.
+    Tls(Box<TlsStream>),
+}
+
+impl Stream {
+    /// Each read may take so long.
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.socket().set_read_timeout(Some(timeout))
+    }
+
+    /// What they come and go by.
+    pub fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => &stream.sock,
+        }
+    }
+}
+
+impl io::Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(socket) => socket.read(buffer),
+            Self::Tls(stream) => stream.read(buffer),
+        }
+    }
+}
+
+impl io::Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(socket) => socket.write(bytes),
+            Self::Tls(stream) => stream.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => socket.flush(),
+            Self::Tls(stream) => stream.flush(),
+        }
+    }
+}
+
+impl Client {
+    /// Connects to `ip:port` without TLS; connecting and each reply may take `timeout`.
+    pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<Self> {
+        connect(address, timeout).map(|socket| Self::over(Stream::Plain(socket)))
+    }
+
+    /// Speaks on a new connection.
+    pub fn over(stream: Stream) -> Self {
+        Self { stream, unread: Vec::new() }
+    }
+
+    /// Sends a command and waits for its reply. After an error the connection is of no use.
+    pub fn command(&mut self, args: &[&[u8]]) -> anyhow::Result<Value> {
+        self.send(args)?;
+        loop {
+            match self.reply()? {
+                Value::Push(_) => {}
+                reply => return Ok(reply),
+            }
+        }
+    }
+
+    /// Sends a command.
+    pub fn send(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
+        let mut bytes = Vec::new();
+        encode_command(args, &mut bytes);
+        let sent = self.stream.write_all(&bytes).and_then(|()| self.stream.flush());
+        sent.context("the connection broke")
+    }
+
+    /// The next reply or message, however long it takes.
+    pub fn await_reply(&mut self) -> anyhow::Result<Value> {
+        loop {
+            match self.reply() {
+                Err(error) if is_late(&error) => {}
+                reply => return reply,
+            }
+        }
+    }
+
+    /// The connection itself, on which nothing is open.
+    pub fn into_stream(self) -> Stream {
+        self.stream
+    }
+
+    fn reply(&mut self) -> anyhow::Result<Value> {
+        loop {
+            let parsed = parse_value(&self.unread)
+                .map_err(|error| anyhow!("the reply is not of the Redis protocol: {error}"))?;
+            if let Some((value, consumed)) = parsed {
+                self.unread.drain(..consumed);
+                return Ok(value);
+            }
+            let start = self.unread.len();
+            self.unread.resize(start + READ_BYTES.max(start / 2), 0);
+            let read = self.stream.read(&mut self.unread[start..]);
+            self.unread.truncate(start + *read.as_ref().unwrap_or(&0));
+            match read {
+                Ok(0) => bail!("the node closed the connection"),
+                Ok(_) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut
+                    ) =>
+                {
+                    return Err(Late.into());
+                }
+                Err(error) => return Err(error).context("the connection broke"),
+            }
+        }
+    }
+}
+
+/// There was no reply in time.
+#[derive(Debug, thiserror::Error)]
+#[error("the node has not replied in time; whether the command was done is open")]
+struct Late;
+
+/// Whether an error is that there was no reply in time.
+pub fn is_late(error: &anyhow::Error) -> bool {
+    error.is::<Late>()
+}
+
+/// Connects to `ip:port`; connecting, each read and each write may take `timeout`.
+pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
+    let addresses: Vec<SocketAddr> = address
+        .to_socket_addrs()
+        .with_context(|| format!("'{address}' is no address: give ip:port"))?
+        .collect();
+    let stream = connect_to_one(&addresses, timeout)
+        .ok_or_else(|| anyhow!("'{address}' stands for no address"))?
+        .with_context(|| {
+            format!("no node answers at {address}; is it started, and is --at right?")
+        })?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
+    Ok(stream)
+}
+
+/// Connects to the first of these that answers: a name may stand for several, and `localhost` for
+/// one where nobody listens. `None` if there is no address.
+fn connect_to_one(addresses: &[SocketAddr], timeout: Duration) -> Option<io::Result<TcpStream>> {
+    first_success(addresses.iter().map(|one| flotilla_server::connect(*one, timeout)))
+}
+
+/// The first attempt that succeeds, or else the error of the first one; none is made after a
+/// success. `None` if there is no attempt.
+pub fn first_success<T, E>(
+    mut attempts: impl Iterator<Item = Result<T, E>>,
+) -> Option<Result<T, E>> {
+    let first = attempts.next()?;
+    Some(first.or_else(|error| attempts.find_map(Result::ok).ok_or(error)))
+}
+
+/// `ip:port` of a node.
+pub fn address(node: &NodeStatus) -> String {
+    match node.ip.parse() {
+        Ok(ip) => SocketAddr::new(ip, node.port).to_string(),
+        Err(_) => format!("{}:{}", node.ip, node.port),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_name_stands_for_whoever_answers() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("some port is free");
+        let there = listener.local_addr().expect("it is bound");
+        let gone = TcpListener::bind("127.0.0.1:0").expect("some port is free");
+        let nobody = gone.local_addr().expect("it was bound");
+        drop(gone);
+        let connect = |addresses: &[SocketAddr]| {
+            let outcome = connect_to_one(addresses, Duration::from_secs(5))?;
+            Some(outcome.ok().and_then(|stream| stream.peer_addr().ok()))
+        };
+        assert_eq!(connect(&[nobody, there]), Some(Some(there)));
+        assert_eq!(connect(&[nobody]), Some(None));
+        assert_eq!(connect(&[]), None);
+    }
+}

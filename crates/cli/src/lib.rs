@@ -1,0 +1,7 @@
+//! The client side of the command-line tools: a blocking connection, logins, a progress line, and
+//! the signals that end a tool. The binary and the load generator share these.
+
+pub mod client;
+pub mod login;
+pub mod progress;
+pub mod signals;

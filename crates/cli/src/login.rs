@@ -1,0 +1,259 @@
+//! Passwords, and who a verb is for the nodes that it asks.
+//!
+//! A password is in a file or in the environment, never in a flag: everybody on a machine can read
+//! the command lines of all processes.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use flotilla_resp::Value;
+use flotilla_server::{PasswordHash, TlsClient};
+
+use crate::client::{Client, Stream, connect};
+
+/// Where a password is looked for if no file is named.
+const VARIABLE: &str = "FLOTILLA_PASSWORD";
+
+/// Where `redis-cli` looks for one.
+const VARIABLE_OF_REDIS: &str = "REDISCLI_AUTH";
+
+/// The user if none is named.
+const DEFAULT_USER: &str = "default";
+
+/// A password. It is not in any message.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(redacted)")
+    }
+}
+
+/// Where the first password is
+#[derive(Clone, Debug, Default, Args)]
+pub struct FirstPassword {
+    /// A file with the password of the user 'default' in its first line, which counts until
+    /// somebody changes that user: the same for all nodes [default: the environment's
+    /// FLOTILLA_PASSWORD]
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+}
+
+impl FirstPassword {
+    /// What nodes keep of it; `None` if the cluster is open.
+    pub fn hash(&self) -> anyhow::Result<Option<PasswordHash>> {
+        let password = read(self.password_file.as_deref())?;
+        Ok(password.map(|Password(text)| PasswordHash::of(text.as_bytes())))
+    }
+
+    /// The flag by which other verbs find it; none is needed for that of the environment.
+    pub fn flag(&self) -> String {
+        let file = self.password_file.as_ref();
+        file.map_or_else(String::new, |file| format!(" --password-file {}", file.display()))
+    }
+
+    /// With which the nodes can be asked.
+    pub fn login(&self) -> anyhow::Result<Login> {
+        Ok(Login { password: read(self.password_file.as_deref())?, ..Login::default() })
+    }
+}
+
+/// Who asks
+#[derive(Clone, Debug, Default, Args)]
+pub struct LoginFlags {
+    /// The user to log in as [default: default]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// A file with the user's password in its first line [default: the environment's
+    /// FLOTILLA_PASSWORD]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+}
+
+impl LoginFlags {
+    /// With what is in the file or the environment.
+    pub fn read(&self) -> anyhow::Result<Login> {
+        let password = read(self.password_file.as_deref())?;
+        Ok(Login { user: self.user.clone(), password, tls: None })
+    }
+}
+
+/// Who asks nodes, and whether by TLS
+#[derive(Clone, Debug, Default, Args)]
+pub struct NodeLogin {
+    #[command(flatten)]
+    login: LoginFlags,
+    /// A PEM file with the authorities of the nodes' certificates: ask by TLS
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// A PEM file with a certificate to show, where nodes ask for one
+    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    tls_cert: Option<PathBuf>,
+    /// A PEM file with the private key of --tls-cert
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+impl NodeLogin {
+    /// With what is in the files or the environment.
+    pub fn read(&self) -> anyhow::Result<Login> {
+        let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
+        let tls = self.tls_ca.as_ref().map(|file| TlsClient::read(file, own)).transpose()?;
+        let mut login = self.login.read()?;
+        login.tls = tls;
+        Ok(login)
+    }
+}
+
+/// A node does not let this verb ask. It will not later either.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refused(pub String);
+
+/// Who a verb is, if it has to say so.
+#[derive(Clone, Debug, Default)]
+pub struct Login {
+    user: Option<String>,
+    password: Option<Password>,
+    /// With it, nodes are asked by TLS.
+    pub tls: Option<TlsClient>,
+}
+
+impl Login {
+    /// The same for servers of any kind, whose password may be where `redis-cli` looks for it.
+    pub fn or_of_redis(self) -> Self {
+        let password = self.password.or_else(|| of_environment(VARIABLE_OF_REDIS));
+        Self { password, ..self }
+    }
+
+    /// Connects to the node at `ip:port` and logs in; connecting and each reply may take `timeout`.
+    pub fn connect(&self, address: &str, timeout: Duration) -> anyhow::Result<Client> {
+        let mut client = Client::over(self.reach(address, timeout)?);
+        self.tell(&mut client)?;
+        Ok(client)
+    }
+
+    /// Connects to any port of a node, and says nothing yet.
+    pub fn reach(&self, address: &str, timeout: Duration) -> anyhow::Result<Stream> {
+        let socket = connect(address, timeout)?;
+        let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
+        let covered = tls.handshake(socket, address);
+        let covered = covered.with_context(|| format!("no TLS connection to {address}"))?;
+        Ok(Stream::Tls(Box::new(covered)))
+    }
+
+    /// Whether there is a password.
+    pub fn has_password(&self) -> bool {
+        self.password.is_some()
+    }
+
+    /// Name and password, if there is either.
+    fn words(&self) -> Option<(&str, &str)> {
+        if self.user.is_none() && self.password.is_none() {
+            return None;
+        }
+        let password = self.password.as_ref().map_or("", |Password(text)| text);
+        Some((self.user.as_deref().unwrap_or(DEFAULT_USER), password))
+    }
+
+    /// Logs in on a new connection, if there is anything to say.
+    fn tell(&self, client: &mut Client) -> anyhow::Result<()> {
+        let Some((user, password)) = self.words() else { return Ok(()) };
+        match client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])? {
+            Value::Error(text) => {
+                let text = format!("the password of user '{user}' is another one: {text}");
+                Err(Refused(text).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same on a connection to a server of any kind: older ones know no users, and some take
+    /// no password.
+    pub fn tell_any_server(&self, client: &mut Client) -> anyhow::Result<()> {
+        let needs_none = |text: &str| {
+            text.contains("without any password configured") || text.contains("no password is set")
+        };
+        match (&self.user, &self.password) {
+            (None, Some(Password(text))) => match client.command(&[b"AUTH", text.as_bytes()])? {
+                Value::Error(text) if !needs_none(&text) => {
+                    bail!("the password is not accepted: {text}")
+                }
+                _ => Ok(()),
+            },
+            _ => self.tell(client),
+        }
+    }
+
+    /// The header by which HTTP has it; empty if there is nothing to say.
+    pub fn header(&self) -> String {
+        self.words().map_or_else(String::new, |(user, password)| {
+            let both = base64(format!("{user}:{password}").as_bytes());
+            format!("Authorization: Basic {both}\r\n")
+        })
+    }
+}
+
+/// The password in a file, or else that of the environment.
+fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
+    let Some(file) = file else { return Ok(of_environment(VARIABLE)) };
+    let text = std::fs::read_to_string(file)
+        .with_context(|| format!("can't read the password in {}", file.display()))?;
+    let line = text.lines().next().unwrap_or_default();
+    ensure!(!line.is_empty(), "the first line of {} is empty: it is the password", file.display());
+    Ok(Some(Password(line.to_owned())))
+}
+
+fn of_environment(variable: &str) -> Option<Password> {
+    std::env::var(variable).ok().filter(|text| !text.is_empty()).map(Password)
+}
+
+/// [RFC 4648 §4]
+fn base64(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut text = String::new();
+    for three in bytes.chunks(3) {
+        let all = three.iter().fold(0_u32, |all, byte| all << 8 | u32::from(*byte));
+        let all = all << (8 * (3 - three.len()));
+        for place in 0..4 {
+            let digit = DIGITS[(all >> (18 - 6 * place) & 63) as usize];
+            text.push(if place > three.len() { '=' } else { char::from(digit) });
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_of_a_file_is_the_password() {
+        let file = tempfile::NamedTempFile::new().expect("a file for the test");
+        let password = |text: &str| {
+            std::fs::write(file.path(), text).expect("it can be written");
+            read(Some(file.path())).map_err(|error| error.to_string())
+        };
+        let secret = Some(Password("my secret ".to_owned()));
+        assert_eq!(password("my secret "), Ok(secret.clone()));
+        assert_eq!(password("my secret \r\nmore\n"), Ok(secret.clone()));
+        assert!(password("\nmore").is_err_and(|text| text.contains("is empty")));
+        assert!(!format!("{secret:?}").contains("secret"));
+    }
+
+    #[test]
+    fn http_gets_name_and_password() {
+        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
+            assert_eq!(base64(bytes.as_bytes()), text);
+        }
+        assert_eq!(base64(b"foobar\xff\xfe"), "Zm9vYmFy//4=");
+        let password = Some(Password("pw".to_owned()));
+        let login = Login { password, ..Login::default() };
+        assert_eq!(login.header(), "Authorization: Basic ZGVmYXVsdDpwdw==\r\n");
+        assert_eq!(Login::default().header(), "");
+    }
+}

@@ -1,0 +1,109 @@
+//! 64-bit hash functions, for digests and for the lookup of command names.
+
+/// Hashes a byte string.
+pub(crate) const fn hash_bytes(bytes: &[u8]) -> u64 {
+    chain(0, bytes)
+}
+
+/// Hashes three integers; their order matters.
+pub(crate) const fn hash_words(a: u64, b: u64, c: u64) -> u64 {
+    fold(fold(a ^ MIX_CONSTANTS[0], b ^ MIX_CONSTANTS[1]) ^ MIX_CONSTANTS[2], c ^ MIX_CONSTANTS[3])
+}
+
+/// Hashes a byte string, seeded with `start`: sixteen bytes per step, as in wyhash. The last step
+/// mixes in the length, and its bytes may overlap those of the step before.
+#[inline(always)]
+pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
+    let (mut word, mut rest) = (start ^ MIX_CONSTANTS[0], bytes);
+    while rest.len() > 16
+        && let Some((&sixteen, behind)) = rest.split_first_chunk()
+    {
+        let (a, b) = halves(sixteen);
+        word = fold(a ^ word, b ^ MIX_CONSTANTS[1]);
+        rest = behind;
+    }
+    let (a, b) = match bytes.last_chunk() {
+        Some(&last) => halves(last),
+        None => ends(bytes),
+    };
+    let length = (bytes.len() as u64).wrapping_mul(MIX_CONSTANTS[3]);
+    fold(a ^ word, b ^ MIX_CONSTANTS[2] ^ length)
+}
+
+/// The first and last eight bytes, or four, or all bytes of a shorter input. The two integers cover
+/// every byte of an input of up to sixteen bytes, and may overlap.
+#[inline]
+pub(crate) const fn ends(bytes: &[u8]) -> (u64, u64) {
+    if let (Some(first), Some(last)) = (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
+        return (u64::from_le_bytes(*first), u64::from_le_bytes(*last));
+    }
+    if let (Some(first), Some(last)) = (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
+        return (u32::from_le_bytes(*first) as u64, u32::from_le_bytes(*last) as u64);
+    }
+    let length = bytes.len();
+    if length == 0 {
+        return (0, 0);
+    }
+    let few = [bytes[0], bytes[length / 2], bytes[length - 1], 0];
+    (u32::from_le_bytes(few) as u64, 0)
+}
+
+/// Compares two byte strings; without a call of `memcmp` if they are as short as most keys.
+#[inline]
+pub(crate) fn are_equal(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && if a.len() <= 16 { ends(a) == ends(b) } else { a == b }
+}
+
+const fn halves(sixteen: [u8; 16]) -> (u64, u64) {
+    let both = u128::from_le_bytes(sixteen);
+    (both as u64, (both >> 64) as u64)
+}
+
+/// Mixing constants: the fractional bits of the square roots of 2, 3, 5 and 7.
+pub(crate) const MIX_CONSTANTS: [u64; 4] =
+    [0x6a09_e667_f3bc_c908, 0xbb67_ae85_84ca_a73b, 0x3c6e_f372_fe94_f82b, 0xa54f_f53a_5f1d_36f1];
+
+/// XORs the halves of the 128-bit product, so every bit of both factors affects the result.
+const fn fold(a: u64, b: u64) -> u64 {
+    let product = (a as u128) * (b as u128);
+    product as u64 ^ (product >> 64) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn strings_that_differ_in_one_byte_or_in_length_are_not_equal() {
+        for len in 0..40 {
+            let bytes = vec![0; len];
+            assert!(are_equal(&bytes, &bytes.clone()) && !are_equal(&bytes, &vec![0; len + 1]));
+            for at in 0..len {
+                let mut other = bytes.clone();
+                other[at] = 1;
+                assert!(!are_equal(&bytes, &other), "{len} {at}");
+            }
+        }
+    }
+
+    /// The hash depends on every byte, on its position, and on the length.
+    #[test]
+    fn what_differs_in_anything_has_another_word() {
+        let mut words = BTreeSet::new();
+        let mut is_new = |word| assert!(words.insert(word), "{word:x} twice");
+        for len in 0..100 {
+            let mut bytes = vec![0; len];
+            is_new(hash_bytes(&bytes));
+            for at in 0..len {
+                for bit in 0..8 {
+                    bytes[at] = 1 << bit;
+                    is_new(hash_bytes(&bytes));
+                }
+                bytes[at] = 0;
+            }
+            (1..10).for_each(|start| is_new(chain(hash_words(start, 0, 0), &bytes)));
+        }
+    }
+}

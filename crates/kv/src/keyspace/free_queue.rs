@@ -1,0 +1,148 @@
+//! The deferred-free queue: removed data waits here and is freed in bounded steps.
+
+use std::vec::IntoIter;
+
+use super::item::Item;
+use super::slot_table::{Part, SlotTable};
+use super::slots::Page;
+use super::snapshot_view::{CowEntries, CowEntry};
+
+/// An item larger than this is queued and freed later, in a step of its own.
+const BIG_BYTES: usize = 64 << 10;
+
+/// Beyond this many queued bytes, items are freed at once: one entry may create and remove many.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// Freeing this many bytes counts like freeing one more item.
+const BYTES_PER_STEP: usize = 4 << 10;
+
+/// Memory that waits to be freed.
+#[derive(Default)]
+pub(super) struct FreeQueue {
+    items: Vec<Item>,
+    /// Bytes of `items`.
+    waiting: usize,
+    slots: Vec<SlotTable>,
+    pages: Vec<Box<Page>>,
+    cow_entries: Vec<CowEntries>,
+    opened: Option<IntoIter<Item>>,
+}
+
+impl FreeQueue {
+    /// Queues a big item, unless the queue is full; frees a small item at once. A big tree is
+    /// always queued: commands had to carry each of its entries, and freeing it takes long.
+    pub(super) fn push_item(&mut self, item: Item) {
+        let bytes = item.allocated();
+        let may_wait = self.waiting < WAITING_BYTES_MAX || item.large().is_some();
+        if bytes > BIG_BYTES && may_wait {
+            self.waiting += bytes;
+            self.items.push(item);
+        }
+    }
+
+    /// Queues the table of a slot.
+    pub(super) fn push_table(&mut self, slot: SlotTable) {
+        if !slot.is_unused() {
+            self.slots.push(slot);
+        }
+    }
+
+    /// Queues a page of tables.
+    pub(super) fn push_page(&mut self, page: Box<Page>) {
+        self.pages.push(page);
+    }
+
+    /// Queues the copy-on-write entries of a snapshot view.
+    pub(super) fn push_cow_entries(&mut self, cow_entries: CowEntries) {
+        self.cow_entries.push(cow_entries);
+    }
+
+    /// Frees about `at_most` items (a big one counts as several); returns whether all are freed.
+    pub(super) fn free(&mut self, at_most: usize) -> bool {
+        let mut steps = 0;
+        while steps < at_most {
+            steps += 1;
+            if let Some(opened) = &mut self.opened {
+                match opened.next() {
+                    Some(item) if item.large().is_some() => self.push_item(item),
+                    Some(item) => steps += item.allocated() / BYTES_PER_STEP,
+                    None => self.opened = None,
+                }
+            } else if let Some(item) = self.items.last_mut() {
+                if item.free_step() {
+                    let bytes = item.allocated();
+                    self.waiting -= bytes;
+                    steps += item.bytes().len() / BYTES_PER_STEP;
+                    self.items.pop();
+                }
+            } else if let Some(slot) = self.slots.last_mut() {
+                match slot.free_step() {
+                    Part::Table(table) => {
+                        steps += table.allocated() / BYTES_PER_STEP;
+                        self.opened = Some(table.into_large());
+                    }
+                    Part::Expiry => {}
+                    Part::Nothing => drop(self.slots.pop()),
+                }
+            } else if let Some(page) = self.pages.pop() {
+                self.slots.extend((*page).into_iter().filter(|slot| !slot.is_unused()));
+            } else if let Some(cow_entries) = self.cow_entries.last_mut() {
+                match cow_entries.pop_first() {
+                    Some((_, cow_entries)) => {
+                        for cow_entry in cow_entries {
+                            match cow_entry {
+                                CowEntry::Item(item) if item.large().is_some() => {
+                                    self.push_item(item);
+                                }
+                                CowEntry::Item(item) => steps += item.allocated() / BYTES_PER_STEP,
+                                CowEntry::Absent(_) | CowEntry::Within { .. } => {}
+                            }
+                            steps += 1;
+                        }
+                    }
+                    None => drop(self.cow_entries.pop()),
+                }
+            } else {
+                return true;
+            }
+        }
+        self.is_empty()
+    }
+
+    /// Whether the queue is empty.
+    pub(super) fn is_empty(&self) -> bool {
+        self.opened.is_none()
+            && self.items.is_empty()
+            && self.slots.is_empty()
+            && self.pages.is_empty()
+            && self.cow_entries.is_empty()
+    }
+}
+
+impl std::fmt::Debug for FreeQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "FreeQueue(empty: {})", self.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::item::Flat;
+    use super::*;
+
+    /// Without the bound, short alternating `SETRANGE` and `DEL` commands would fill the memory of
+    /// every replica within one entry.
+    #[test]
+    fn what_waits_is_bounded() {
+        let mut free_queue = FreeQueue::default();
+        let value = vec![b'x'; 8 << 20];
+        for _ in 0..20 {
+            free_queue.push_item(Item::new(b"k", Flat::string(&value), None));
+        }
+        let allocated: usize = free_queue.items.iter().map(Item::allocated).sum();
+        assert_eq!(allocated, free_queue.waiting);
+        assert!((WAITING_BYTES_MAX..WAITING_BYTES_MAX + (9 << 20)).contains(&allocated));
+        while !free_queue.free(1) {}
+        assert_eq!(free_queue.waiting, 0);
+    }
+}

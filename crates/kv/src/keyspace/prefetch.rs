@@ -1,0 +1,55 @@
+//! Prefetching: loads the memory that upcoming key lookups will need.
+//!
+//! A lookup reads the slot's table, then the key's bucket, then the item. Each address depends on
+//! the previous load, so every cache miss stalls the lookup and the lookups after it. This module
+//! reads all tables first, then all buckets, then all items. The loads of one pass are independent,
+//! so the processor overlaps their misses.
+
+use std::hint::black_box;
+use std::ops::BitXor;
+
+use flotilla_shard::Slot;
+
+use super::Keyspace;
+use super::slot_table::SlotTable;
+use crate::args::Args;
+
+/// Number of commands prefetched together: more than the cache misses that a processor overlaps,
+/// and few enough that the data is still in the L1 cache when it is needed.
+pub const LOOKED_AT: usize = 32;
+
+/// Bytes of a CPU cache line.
+const CACHE_LINE: usize = 64;
+
+impl Keyspace {
+    /// Prefetches the keys of the first [`LOOKED_AT`] commands, given with their slots, and returns
+    /// the hash of each command's first argument. Changes no state. Covers only database 0.
+    pub(crate) fn prefetch_keys<'a>(
+        &self,
+        commands: impl Iterator<Item = (u16, Args<'a>)>,
+    ) -> [u64; LOOKED_AT] {
+        let (mut tables, mut hashes, mut count) = ([None; LOOKED_AT], [0; LOOKED_AT], 0);
+        for ((table, hash), (slot, args)) in tables.iter_mut().zip(&mut hashes).zip(commands) {
+            // Most commands have one key, in the first argument.
+            if let Some(key) = args.first() {
+                (*table, *hash) = (self.slots.get(Slot(slot).into()), self.hasher.hash(key));
+            }
+            count += 1;
+        }
+        let tables = &tables[..count];
+        read(tables.iter().map(|table| table.map_or(0, SlotTable::read)));
+        let mut items = [None; LOOKED_AT];
+        for (item, (table, &hash)) in items.iter_mut().zip(tables.iter().zip(&hashes)) {
+            *item = table.and_then(|table| table.likely_item(hash));
+        }
+        // Most items end in the next cache line; loading that line need not wait for the length.
+        let items = items[..count].iter().flatten();
+        read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
+        hashes
+    }
+}
+
+/// Forces these values to be loaded, and discards them.
+fn read<T: Default + BitXor<Output = T>>(values: impl Iterator<Item = T>) {
+    black_box(values.fold(T::default(), BitXor::bitxor));
+}

@@ -1,0 +1,431 @@
+//! The snapshot view: a copy-on-write view of the keys at one moment, which a snapshot writes while
+//! the keys keep changing [P11].
+//!
+//! The snapshot writer visits the keys in the order of (slot, hash, key). A change below the
+//! writer's `position` needs no copy. From `position` on, the first change of a key saves a
+//! *copy-on-write entry*. Such an entry holds the old item, or records that the key was absent, or
+//! records that the old value is a prefix of the current one (after an append or a new expiry, so
+//! that a big value is never copied). For each hash, the writer emits the table's unchanged keys
+//! and the entries' old items. A slot that is cleared before the writer reaches it is kept whole.
+//! The caller can exclude slots that an earlier snapshot has written: the writer skips these slots,
+//! and their changes need no copy.
+//!
+//! Invariants: at any time, the written keys and [table − changed keys + old items] from `position`
+//! on are the keys at the snapshot's start; no copy-on-write entry is below `position`; a kept slot
+//! gets no new copy-on-write entry.
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::{SLOTS, Slot};
+use smallvec::SmallVec;
+
+use super::Keyspace;
+use super::free_queue::FreeQueue;
+use super::hasher::KeyHasher;
+use super::item::{Item, ItemView};
+use super::slot_table::{KEYS_PER_TABLE, SlotTable};
+use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
+use crate::scope::SlotSet;
+use crate::values::Large;
+
+/// Number of keys after which one call stops; the last sub-table is still listed whole.
+const STEPS_PER_CALL: usize = KEYS_PER_TABLE;
+
+/// The old states of changed keys, by table and hash.
+pub(super) type CowEntries = BTreeMap<(TableId, u64), SmallVec<[CowEntry; 1]>>;
+
+/// A copy-on-write entry: a changed key's state at the start of the snapshot.
+#[derive(Debug)]
+pub(super) enum CowEntry {
+    /// The key did not exist.
+    Absent(Box<[u8]>),
+    /// The item is still in the table, but had a shorter value or another expiry.
+    Within { key: Box<[u8]>, value_len: usize, expires_at_ms: Option<u64> },
+    /// The old item.
+    Item(Item),
+}
+
+impl CowEntry {
+    fn key(&self) -> &[u8] {
+        match self {
+            Self::Absent(key) | Self::Within { key, .. } => key,
+            Self::Item(item) => item.key(),
+        }
+    }
+}
+
+/// A key as it was at the start of the snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OldItem<'a> {
+    /// The key's slot.
+    pub(crate) slot: Slot,
+    /// The table number of the key's database.
+    pub(crate) database: u8,
+    /// When the key expires, in Unix milliseconds.
+    pub(crate) expires_at_ms: Option<u64>,
+    /// Length of the key in `body`; the rest is the value.
+    pub(crate) key_len: usize,
+    /// Key and value.
+    pub(crate) body: &'a [u8],
+    /// Whether the value is a packed collection.
+    pub(crate) is_packed: bool,
+    /// The collection, if it is a tree. Then the value in `body` is empty.
+    pub(crate) large: Option<&'a Large>,
+}
+
+/// The progress in writing one item.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Written {
+    /// Complete entries of a tree; the key counts as the first entry.
+    pub(crate) entries: usize,
+    /// Bytes of key and value; for a tree, bytes of the next entry.
+    pub(crate) bytes: usize,
+}
+
+impl<'a> OldItem<'a> {
+    fn of(at: TableId, item: ItemView<'a>) -> Self {
+        let ItemView { expires_at_ms, key_len, body, is_packed, large } = item;
+        let (slot, database) = (at.slot(), at.database());
+        Self { slot, database, expires_at_ms, key_len, body, is_packed, large }
+    }
+
+    fn key(&self) -> &'a [u8] {
+        &self.body[..self.key_len]
+    }
+
+    /// Whether `written` covers the whole item.
+    fn is_whole(&self, written: Option<Written>) -> bool {
+        written.is_some_and(|written| match self.large {
+            None => written.bytes == self.body.len(),
+            Some(large) => written.entries == 1 + large.len(),
+        })
+    }
+}
+
+/// The snapshot writer's position, and the old data that the writer still needs.
+#[derive(Debug)]
+pub(super) struct SnapshotView {
+    hasher: KeyHasher,
+    /// The first table and hash that are not completely written; [`TableId::END`] when all are.
+    position: (TableId, u64),
+    /// The hashes of the part of the slot that is being written, the lowest last.
+    pending: Vec<u64>,
+    /// The last hash of the part that is being written.
+    pending_end: Option<u64>,
+    /// The next key to write for the current hash, and the progress within that key.
+    resume: Option<(Box<[u8]>, Option<Written>)>,
+    cow_entries: CowEntries,
+    kept: Slots,
+    kept_tables: TableSet,
+    left_out: SlotSet,
+}
+
+impl Keyspace {
+    /// Starts a view of the current keys for [`Keyspace::serialize_view`]. Panics if a view exists.
+    pub(crate) fn begin_view(&mut self) {
+        assert!(self.snapshot_view.is_none(), "only one snapshot view may exist at a time");
+        self.snapshot_view = Some(Box::new(SnapshotView::new(self.hasher)));
+    }
+
+    /// Passes a bounded number of the view's keys to `put`, in the order of (slot, hash, key);
+    /// returns whether all keys are written. `put` receives a key and its progress so far (`None`
+    /// for a new key), and returns the new progress. A partly written key ends the call.
+    pub(crate) fn serialize_view(
+        &mut self,
+        put: &mut dyn FnMut(&OldItem<'_>, Option<Written>) -> Option<Written>,
+    ) -> bool {
+        let snapshot_view = self.snapshot_view.as_mut().expect("a snapshot view exists");
+        snapshot_view.serialize(&self.slots, &mut self.free_queue, put)
+    }
+
+    /// Excludes these slots from the view. No key must have been written yet.
+    pub(crate) fn exclude_from_view(&mut self, slots: &SlotSet) {
+        let snapshot_view = self.snapshot_view.as_mut().expect("a snapshot view exists");
+        snapshot_view.leave_out(slots, &self.slots, &mut self.free_queue);
+    }
+
+    /// Discards the view, whether or not all keys are written.
+    pub(crate) fn end_view(&mut self) {
+        let Some(mut snapshot_view) = self.snapshot_view.take() else { return };
+        for database in 0..snapshot_view.kept.databases() {
+            for page in 0..PAGES {
+                if let Some(page) = snapshot_view.kept.page_mut(database, page).take() {
+                    self.free_queue.push_page(page);
+                }
+            }
+        }
+        self.free_queue.push_cow_entries(snapshot_view.cow_entries);
+    }
+}
+
+impl SnapshotView {
+    fn new(hasher: KeyHasher) -> Self {
+        Self {
+            hasher,
+            position: (Slot(0).into(), 0),
+            pending: Vec::new(),
+            pending_end: None,
+            resume: None,
+            cow_entries: CowEntries::new(),
+            kept: Slots::default(),
+            kept_tables: TableSet::default(),
+            left_out: SlotSet::new(),
+        }
+    }
+
+    fn leave_out(&mut self, slots: &SlotSet, live: &Slots, free_queue: &mut FreeQueue) {
+        assert_eq!(
+            self.position,
+            (Slot(0).into(), 0),
+            "slots must be excluded before the first key is written"
+        );
+        self.left_out = slots.clone();
+        let unneeded = self.cow_entries.extract_if(.., |at, _| slots.contains(at.0.slot()));
+        free_queue.push_cow_entries(unneeded.collect());
+        if slots.contains(Slot(0)) {
+            self.next_table(live, free_queue);
+        }
+    }
+
+    /// Whether a change of this key replaces an item that the writer has yet to write.
+    pub(super) fn needs_item(&self, at: TableId, hash: u64, key: &[u8]) -> bool {
+        self.covers(at, hash)
+            && matches!(self.cow_entry(at, hash, key), None | Some(CowEntry::Within { .. }))
+    }
+
+    /// Records that a key was absent, before the key is inserted.
+    pub(super) fn note_absent(&mut self, at: TableId, hash: u64, key: &[u8]) {
+        if self.covers(at, hash) && self.cow_entry(at, hash, key).is_none() {
+            self.cow_entries.entry((at, hash)).or_default().push(CowEntry::Absent(key.into()));
+        }
+    }
+
+    /// Records an item's length and expiry, before the item gets a longer value or another expiry.
+    pub(super) fn note_edit(&mut self, at: TableId, hash: u64, item: ItemView<'_>) {
+        let key = item.key();
+        if self.covers(at, hash) && self.cow_entry(at, hash, key).is_none() {
+            let (value_len, expires_at_ms) = (item.value().len(), item.expires_at_ms());
+            let cow_entry = CowEntry::Within { key: key.into(), value_len, expires_at_ms };
+            self.cow_entries.entry((at, hash)).or_default().push(cow_entry);
+        }
+    }
+
+    /// Keeps an item that was removed from the table and for which [`SnapshotView::needs_item`] holds.
+    pub(super) fn preserve_item(&mut self, at: TableId, hash: u64, mut item: Item) {
+        let cow_entries = self.cow_entries.entry((at, hash)).or_default();
+        match cow_entries.iter_mut().find(|cow_entry| cow_entry.key() == item.key()) {
+            None => cow_entries.push(CowEntry::Item(item)),
+            Some(cow_entry) => {
+                let CowEntry::Within { value_len, expires_at_ms, .. } = *cow_entry else {
+                    panic!("an item that the snapshot needs must not be preserved already");
+                };
+                item.truncate(value_len);
+                item.set_expiry(expires_at_ms);
+                *cow_entry = CowEntry::Item(item);
+            }
+        }
+    }
+
+    /// Accepts a cleared table, and keeps the table if the writer has not passed it yet.
+    pub(super) fn keep_table(&mut self, at: TableId, table: SlotTable, free_queue: &mut FreeQueue) {
+        let written = at < self.position.0 || self.left_out.contains(at.slot());
+        if written || self.kept_tables.contains(at) {
+            free_queue.push_table(table);
+        } else {
+            *self.kept.obtain(at) = table;
+            self.kept_tables.insert(at);
+        }
+    }
+
+    /// Accepts a cleared page, and keeps the tables that the writer has not passed yet.
+    pub(super) fn keep_page(
+        &mut self,
+        database: u8,
+        number: usize,
+        page: Box<Page>,
+        free_queue: &mut FreeQueue,
+    ) {
+        let first = (number * PAGE_SLOTS) as u16;
+        let slots = first..first + PAGE_SLOTS as u16;
+        let tables = slots.map(|slot| TableId::new(slot, database));
+        let kept = self.kept.page_mut(database, number);
+        if TableId::new(first, database) >= self.position.0 && kept.is_none() {
+            *kept = Some(page);
+            tables.for_each(|at| self.kept_tables.insert(at));
+        } else {
+            for (at, table) in tables.zip(*page) {
+                self.keep_table(at, table, free_queue);
+            }
+        }
+    }
+
+    /// Whether the writer has yet to write this table's keys with this hash.
+    fn covers(&self, at: TableId, hash: u64) -> bool {
+        (at, hash) >= self.position
+            && !self.kept_tables.contains(at)
+            && !self.left_out.contains(at.slot())
+    }
+
+    fn cow_entry(&self, at: TableId, hash: u64, key: &[u8]) -> Option<&CowEntry> {
+        self.cow_entries.get(&(at, hash))?.iter().find(|cow_entry| cow_entry.key() == key)
+    }
+
+    fn serialize(
+        &mut self,
+        live: &Slots,
+        free_queue: &mut FreeQueue,
+        put: &mut dyn FnMut(&OldItem<'_>, Option<Written>) -> Option<Written>,
+    ) -> bool {
+        let mut steps = 0;
+        while self.position.0 < TableId::END {
+            if steps >= STEPS_PER_CALL {
+                return false;
+            }
+            if let Some(&hash) = self.pending.last() {
+                if !self.write_hash(live, hash, put) {
+                    return false;
+                }
+                self.pending.pop();
+                self.pass(hash, live, free_queue);
+                steps += 1;
+            } else {
+                steps += self.collect(live, free_queue) + 1;
+            }
+        }
+        true
+    }
+
+    /// Passes the keys of one hash to `put`; returns whether `put` accepted them all.
+    fn write_hash(
+        &mut self,
+        live: &Slots,
+        hash: u64,
+        put: &mut dyn FnMut(&OldItem<'_>, Option<Written>) -> Option<Written>,
+    ) -> bool {
+        let resume = self.resume.take();
+        let mut stopped = None;
+        for old in self.old_items(live, hash) {
+            let mut written = None;
+            if let Some((key, so_far)) = &resume {
+                if old.key() < &key[..] {
+                    continue;
+                }
+                written = so_far.filter(|_| old.key() == &key[..]);
+            }
+            written = put(&old, written);
+            if !old.is_whole(written) {
+                stopped = Some((old.key().into(), written));
+                break;
+            }
+        }
+        self.resume = stopped;
+        self.resume.is_none()
+    }
+
+    /// Returns the view's keys with this hash in the current table, ascending.
+    fn old_items<'a>(&'a self, live: &'a Slots, hash: u64) -> SmallVec<[OldItem<'a>; 2]> {
+        let at = self.position.0;
+        let mut old_items = SmallVec::new();
+        for item in
+            self.source(live).into_iter().flat_map(|table| table.with_hash(&self.hasher, hash))
+        {
+            match self.cow_entry(at, hash, item.key()) {
+                None => old_items.push(OldItem::of(at, item)),
+                Some(&CowEntry::Within { value_len, expires_at_ms, .. }) => {
+                    let whole = OldItem::of(at, item);
+                    let body = &whole.body[..whole.key_len + value_len];
+                    old_items.push(OldItem { expires_at_ms, body, ..whole });
+                }
+                Some(CowEntry::Absent(_) | CowEntry::Item(_)) => {}
+            }
+        }
+        for cow_entry in self.cow_entries.get(&(at, hash)).into_iter().flatten() {
+            if let CowEntry::Item(item) = cow_entry {
+                old_items.push(OldItem::of(at, item.view()));
+            }
+        }
+        old_items.sort_unstable_by_key(OldItem::key);
+        old_items
+    }
+
+    /// Returns the table that holds the unchanged keys at the writer's position.
+    fn source<'a>(&'a self, live: &'a Slots) -> Option<&'a SlotTable> {
+        let at = self.position.0;
+        if self.kept_tables.contains(at) { self.kept.get(at) } else { live.get(at) }
+    }
+
+    /// Lists the hashes of the next part of the current table, or moves to the next slot. Returns
+    /// the number of keys examined.
+    fn collect(&mut self, live: &Slots, free_queue: &mut FreeQueue) -> usize {
+        let (at, from) = self.position;
+        let mut end = u64::MAX;
+        let mut pending = std::mem::take(&mut self.pending);
+        let mut looked_at = 0;
+        if let Some(table) = self.source(live) {
+            let (items, last) = table.sub_table(from);
+            let hashes = items.map(|item| self.hasher.hash(item.key())).inspect(|_| looked_at += 1);
+            pending.extend(hashes.filter(|&hash| hash >= from));
+            end = last;
+        }
+        // A slot with few keys left may have many copy-on-write entries, so these bound the part
+        // too.
+        let mut cow_entries = self.cow_entries.range((at, from)..=(at, end)).map(|(at, _)| at.1);
+        pending.extend(cow_entries.by_ref().take(KEYS_PER_TABLE).inspect(|_| looked_at += 1));
+        if let Some(beyond) = cow_entries.next() {
+            end = beyond - 1;
+            pending.retain(|&hash| hash <= end);
+        }
+        pending.sort_unstable_by(|a, b| b.cmp(a));
+        pending.dedup();
+        self.pending = pending;
+        self.pending_end = Some(end);
+        if self.pending.is_empty() {
+            self.pass(end, live, free_queue);
+        }
+        looked_at
+    }
+
+    /// Advances the position past the written `hash`, and past the part and the slot if they end
+    /// there.
+    fn pass(&mut self, hash: u64, live: &Slots, free_queue: &mut FreeQueue) {
+        let end = self.pending_end.expect("a part is being written");
+        let passed = if self.pending.is_empty() { end } else { hash };
+        self.drop_cow_entries_to(passed, free_queue);
+        match passed.checked_add(1) {
+            Some(next) => self.position.1 = next,
+            None => self.next_table(live, free_queue),
+        }
+    }
+
+    fn next_table(&mut self, live: &Slots, free_queue: &mut FreeQueue) {
+        let at = self.position.0;
+        if self.kept_tables.contains(at) {
+            free_queue.push_table(std::mem::take(self.kept.obtain(at)));
+        }
+        let mut next = at.next();
+        while next < TableId::END {
+            let next_changed = self.cow_entries.range((next, 0)..).next().map(|(&(at, _), _)| at);
+            let used = [live.next_used(next), self.kept.next_used(next), next_changed];
+            next = used.into_iter().flatten().min().unwrap_or(TableId::END);
+            if next == TableId::END || !self.left_out.contains(next.slot()) {
+                break;
+            }
+            let wanted = self.left_out.next_absent(next.slot().0);
+            next = if wanted == SLOTS { TableId::END } else { Slot(wanted).into() };
+        }
+        self.position = (next, 0);
+    }
+
+    /// Releases the current table's copy-on-write entries up to this hash.
+    fn drop_cow_entries_to(&mut self, hash: u64, free_queue: &mut FreeQueue) {
+        let bound = (self.position.0, hash);
+        while let Some(first) = self.cow_entries.first_entry().filter(|first| *first.key() <= bound)
+        {
+            for cow_entry in first.remove() {
+                if let CowEntry::Item(item) = cow_entry {
+                    free_queue.push_item(item);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Support for blocking commands: whether a key can serve blocked clients.
+
+use flotilla_shard::slot_of;
+
+use crate::args::Args;
+use crate::command::{Spec, entry_of};
+use crate::execute::stream::reading;
+use crate::keyspace::{AwaitedChanges, AwaitedKey, KeyEvent};
+use crate::machine::Machine;
+use crate::values::{Rows, SortedSet, list};
+
+/// The state of a key, from the view of a blocked command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// The key has nothing to serve.
+    Nothing,
+    /// The key can serve this many clients.
+    For(usize),
+    /// A value of another type: an error on the first attempt, while a blocked client keeps
+    /// waiting. Also a stream that has nothing for this command, but may have entries for others.
+    WrongKind,
+}
+
+/// The keys that a command waits for, in the order in which it checks them. Excludes destination
+/// keys.
+pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    let count = if spec.other_key_flags.is_empty() { usize::MAX } else { 1 };
+    spec.keys(args).into_iter().flatten().map(|(_, key)| key).take(count)
+}
+
+/// Tracking of awaited keys, for the shard's leader. None of this is replicated state.
+impl Machine {
+    /// The identifier of a key; `None` if this shard does not own the key.
+    pub fn awaited_key(&self, database: u8, key: &[u8]) -> Option<AwaitedKey> {
+        let slot = slot_of(key);
+        self.owns(slot).then(|| self.keyspace.awaited_key(slot, database, key))
+    }
+
+    /// Starts or stops reporting changes of a key.
+    pub fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
+        self.keyspace.set_awaited(key, is_awaited);
+    }
+
+    /// Takes the changes to awaited keys since the last call.
+    pub fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
+        self.keyspace.take_awaited_changes()
+    }
+
+    /// Whether changes to awaited keys or keyspace events are pending.
+    pub fn has_pending_events(&self) -> bool {
+        self.keyspace.has_pending_events()
+    }
+
+    /// Whether keyspace events are recorded.
+    pub fn has_listeners(&self) -> bool {
+        self.keyspace.has_listeners()
+    }
+
+    /// Starts or stops recording keyspace events.
+    pub fn set_listeners(&mut self, any: bool) {
+        self.keyspace.set_listeners(any);
+    }
+
+    /// Takes the keyspace events since the last call.
+    pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
+        self.keyspace.take_events()
+    }
+
+    /// Whether a key can serve this blocked command.
+    pub fn readiness(&self, args: Args<'_>, key: &[u8]) -> Readiness {
+        let Some(spec) = entry_of(args) else { return Readiness::Nothing };
+        let at = self.keyspace.table(slot_of(key), args.database());
+        let found = self.keyspace.find(at, key, self.clock_ms);
+        if spec.group == "stream" {
+            return reading::readiness(found.map(|entry| entry.value), args, key);
+        }
+        let Some(entry) = found else { return Readiness::Nothing };
+        let len = match (spec.group, entry.value) {
+            ("list", value) => list::rows_of(value).map(Rows::len),
+            ("sorted-set", value) => {
+                SortedSet::of(self.keyspace.hasher(), value).map(SortedSet::len)
+            }
+            _ => None,
+        };
+        len.map_or(Readiness::WrongKind, Readiness::For)
+    }
+}

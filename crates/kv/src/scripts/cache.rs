@@ -1,0 +1,127 @@
+//! A shard's cache of script sources.
+//!
+//! A script that was used within the last minute, by the shard's clock, is never evicted. So a node
+//! that has just used a script can refer to it by its SHA-1. A full cache evicts the least recently
+//! used scripts; if none may be evicted, the new script is not cached.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::args::{Malformed, Reader};
+use crate::hashing::hash_words;
+
+/// Maximum bytes of cached script sources per shard.
+const BYTES_MAX: usize = 4 << 20;
+
+/// Milliseconds after its last use during which a script can't be evicted.
+const KEPT_MS: u64 = 60_000;
+
+type Name = [u8; 20];
+
+/// Scripts by their SHA-1.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScriptCache {
+    scripts: BTreeMap<Name, Script>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Script {
+    text: Arc<[u8]>,
+    used_ms: u64,
+}
+
+impl ScriptCache {
+    /// Returns a script's source and marks it as used; caches `text` if the script is new.
+    pub(crate) fn take(
+        &mut self,
+        name: &Name,
+        text: Option<&[u8]>,
+        now_ms: u64,
+    ) -> Option<Arc<[u8]>> {
+        if let Some(script) = self.scripts.get_mut(name) {
+            script.used_ms = now_ms;
+            return Some(script.text.clone());
+        }
+        let text: Arc<[u8]> = text?.into();
+        if self.evict_to_fit(text.len(), now_ms) {
+            self.bytes += text.len();
+            self.scripts.insert(*name, Script { text: text.clone(), used_ms: now_ms });
+        }
+        Some(text)
+    }
+
+    /// Whether a script is cached.
+    pub(crate) fn has(&self, name: &Name) -> bool {
+        self.scripts.contains_key(name)
+    }
+
+    /// Evicts old scripts until `bytes` more bytes fit; returns whether they do.
+    fn evict_to_fit(&mut self, bytes: usize, now_ms: u64) -> bool {
+        while self.bytes + bytes > BYTES_MAX {
+            let oldest = self.scripts.iter().min_by_key(|(name, script)| (script.used_ms, *name));
+            let old = oldest.filter(|(_, script)| script.used_ms + KEPT_MS < now_ms);
+            let Some(name) = old.map(|(name, _)| *name) else { return false };
+            self.bytes -= self.scripts.remove(&name).map_or(0, |script| script.text.len());
+        }
+        true
+    }
+
+    /// A hash of the cache; 0 if the cache is empty.
+    pub(crate) fn digest(&self) -> u64 {
+        self.scripts.iter().fold(0, |sum, (name, script)| {
+            let (first, _) = name.split_first_chunk().expect("a name has more than 8 bytes");
+            hash_words(sum, u64::from_le_bytes(*first), script.used_ms)
+        })
+    }
+
+    /// Encodes the cache for a snapshot: name, time, length and source of each script.
+    pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for (name, Script { text, used_ms }) in &self.scripts {
+            bytes.extend_from_slice(name);
+            bytes.extend_from_slice(&used_ms.to_le_bytes());
+            bytes.extend_from_slice(&(text.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(text);
+        }
+        Some(bytes).filter(|bytes| !bytes.is_empty())
+    }
+
+    /// Decodes the cache from a snapshot.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
+        let (mut cache, mut reader) = (Self::default(), Reader::new(bytes));
+        while !reader.is_empty() {
+            let name = reader.array("name of a script")?;
+            let used_ms = reader.u64("time of a script")?;
+            let len = reader.u32("length of a script")?;
+            let text: Arc<[u8]> = reader.take(len as usize, "script")?.into();
+            cache.bytes += text.len();
+            cache.scripts.insert(name, Script { text, used_ms });
+        }
+        Ok(cache)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_in_use_stays_and_an_old_one_is_evicted() {
+        let (mut cache, long) = (ScriptCache::default(), vec![b'x'; BYTES_MAX / 2]);
+        let name = |number: u8| [number; 20];
+        assert!(cache.take(&name(1), None, 0).is_none());
+        for number in 1..=2 {
+            assert!(cache.take(&name(number), Some(&long), 10).is_some());
+        }
+        assert!(cache.take(&name(3), Some(&long), 20).is_some(), "an uncached script still runs");
+        assert!(!cache.has(&name(3)) && cache.has(&name(1)));
+        assert!(cache.take(&name(1), None, KEPT_MS).is_some());
+        assert!(cache.take(&name(3), Some(&long), KEPT_MS + 11).is_some());
+        assert!(cache.has(&name(3)) && cache.has(&name(1)) && !cache.has(&name(2)));
+        let copy =
+            ScriptCache::from_bytes(&cache.to_bytes().expect("some are known")).expect("whole");
+        assert_eq!((copy.digest(), copy.bytes), (cache.digest(), cache.bytes));
+        assert_eq!((ScriptCache::default().digest(), ScriptCache::default().to_bytes()), (0, None));
+    }
+}

@@ -1,0 +1,377 @@
+//! The lock queue: transactions that hold key locks, and commands that wait for them.
+//!
+//! Groups of commands take their places in log order. A waiting group may run as soon as no earlier
+//! group needs one of its keys. A transaction that holds locks keeps its place until the
+//! transaction ends; other groups leave the queue when they are executed. So access to each key is
+//! first come, first served. The queue exists only while a cross-shard transaction holds locks in
+//! this shard, or scripts are deferred to the next entry.
+//!
+//! Keys are identified by slot and hash, whatever their database; a collision causes a needless
+//! wait.
+//!
+//! Invariants: `by_key` and `whole` index the places by the locks they need, `waiting` indexes the
+//! waiting places, and `by_transaction` the places of transactions; between entries `candidates` is empty, and
+//! every waiter outside `deferred` has a lock conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use foldhash::fast::FixedState;
+use hashbrown::hash_map::{Entry, HashMap};
+use smallvec::SmallVec;
+
+use super::{OpenTransaction, TransactionId, TransactionRole};
+use crate::args::{Malformed, Reader};
+use crate::entry::{Chunk, ChunkHead, Origin};
+
+/// A key, by its slot and its hash.
+pub(crate) type LockedKey = (u16, u64);
+
+/// The locks that a group of commands needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LockSet {
+    /// These keys, in ascending order.
+    keys: Vec<LockedKey>,
+    /// All keys of the shard.
+    pub(crate) whole: bool,
+}
+
+impl LockSet {
+    /// The locks on these keys, which may repeat, and perhaps on the whole shard.
+    pub(crate) fn new(mut keys: Vec<LockedKey>, whole: bool) -> Self {
+        keys.sort_unstable();
+        keys.dedup();
+        Self { keys, whole }
+    }
+
+    /// The keys, in ascending order.
+    pub(crate) fn keys(&self) -> &[LockedKey] {
+        &self.keys
+    }
+
+    /// Whether a key is among the keys.
+    pub(crate) fn has(&self, key: LockedKey) -> bool {
+        self.keys.binary_search(&key).is_ok()
+    }
+
+    /// Adds a key.
+    pub(crate) fn add(&mut self, key: LockedKey) {
+        if let Err(at) = self.keys.binary_search(&key) {
+            self.keys.insert(at, key);
+        }
+    }
+}
+
+/// The numbers of the places that need one lock, in ascending order. Most locks have one.
+#[derive(Clone, Debug, Default)]
+struct Queue(SmallVec<[u64; 2]>);
+
+impl Queue {
+    fn first(&self) -> Option<u64> {
+        self.0.first().copied()
+    }
+
+    fn insert(&mut self, number: u64) {
+        self.0.insert(self.0.partition_point(|it| *it < number), number);
+    }
+
+    fn remove(&mut self, number: u64) {
+        if let Ok(at) = self.0.binary_search(&number) {
+            self.0.remove(at);
+        }
+    }
+}
+
+/// The inputs of a command besides its keys: a command that is executed again with the same context
+/// has the same result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplayContext {
+    /// The shard's clock.
+    pub(crate) now_ms: u64,
+    /// The seed of random choices: an entry's index, and the number of earlier draws in that entry.
+    pub(crate) seed: (u64, u64),
+    /// Milliseconds by which the shard's clock is ahead of the wall clock.
+    pub(crate) ahead_ms: u64,
+}
+
+/// A prepared transaction, which holds its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Prepared {
+    /// The transaction's id.
+    pub(crate) id: TransactionId,
+    /// The primary shard, which decides the transaction.
+    pub(crate) primary: u32,
+    /// The context in which the replies were computed.
+    pub(crate) context: ReplayContext,
+}
+
+/// The reason why a group is in the lock queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// Waits for locks. If its transaction ends meanwhile, the group never runs.
+    Waits(Option<TransactionId>),
+    /// Holds locks until its transaction ends.
+    Holds(Prepared),
+}
+
+/// An entry of the lock queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) locks: LockSet,
+    pub(crate) state: State,
+    /// The joined commands, encoded as a batch.
+    pub(crate) group: Vec<u8>,
+}
+
+/// The lock queue: all places, by number.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LockQueue {
+    places: BTreeMap<u64, Place>,
+    /// Never iterated, so its order has no effect.
+    by_key: HashMap<LockedKey, Queue, FixedState>,
+    whole: Queue,
+    /// The places of transactions, whether they hold locks or wait.
+    by_transaction: BTreeMap<TransactionId, u64>,
+    /// The waiting places, by origin and position of their last command.
+    waiting: BTreeMap<(Origin, u64), u64>,
+    /// Places that may have become runnable.
+    candidates: BTreeSet<u64>,
+    /// Runnable places deferred to the next entry, because this entry's script budget is used up.
+    deferred: BTreeSet<u64>,
+}
+
+/// The range of place numbers reserved for one log entry.
+const PLACES_PER_ENTRY: u64 = 1 << 24;
+
+impl LockQueue {
+    /// Whether a place ahead of `before` conflicts with these locks.
+    pub(crate) fn has_lock_conflict(&self, locks: &LockSet, before: u64) -> bool {
+        let has_one = |places: &Queue| places.first().is_some_and(|it| it < before);
+        let has_any = || self.places.first_key_value().is_some_and(|(first, _)| *first < before);
+        (locks.whole && has_any())
+            || ((locks.whole || !locks.keys.is_empty()) && has_one(&self.whole))
+            || locks.keys.iter().any(|key| self.by_key.get(key).is_some_and(has_one))
+    }
+
+    /// The number of the next place, in the entry at `index`.
+    pub(crate) fn next(&self, index: u64) -> u64 {
+        let last = self.places.last_key_value().map_or(0, |(last, _)| last + 1);
+        last.max(index * PLACES_PER_ENTRY)
+    }
+
+    /// Adds a place to the queue.
+    pub(crate) fn add(&mut self, number: u64, place: Place) {
+        match place.state {
+            State::Waits(id) => {
+                self.waiting.insert(waiter_of(&place.group), number);
+                id.map(|id| self.by_transaction.insert(id, number));
+            }
+            State::Holds(held) => _ = self.by_transaction.insert(held.id, number),
+        }
+        for key in &place.locks.keys {
+            self.by_key.entry(*key).or_default().insert(number);
+        }
+        if place.locks.whole {
+            self.whole.insert(number);
+        }
+        self.places.insert(number, place);
+    }
+
+    /// Removes a place, which may make the places behind it runnable.
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Place> {
+        let place = self.places.remove(&number)?;
+        self.deferred.remove(&number);
+        match place.state {
+            State::Waits(id) => {
+                self.waiting.remove(&waiter_of(&place.group));
+                id.map(|id| self.by_transaction.remove(&id));
+            }
+            State::Holds(held) => _ = self.by_transaction.remove(&held.id),
+        }
+        self.whole.remove(number);
+        for key in &place.locks.keys {
+            if let Entry::Occupied(mut places) = self.by_key.entry(*key) {
+                places.get_mut().remove(number);
+                match places.get().first() {
+                    Some(next) => _ = self.candidates.insert(next),
+                    None => _ = places.remove(),
+                }
+            }
+        }
+        if place.locks.whole {
+            self.candidates.extend(self.places.keys());
+        } else {
+            self.candidates.extend(self.whole.first());
+        }
+        Some(place)
+    }
+
+    /// The next runnable place.
+    pub(crate) fn next_runnable(&mut self) -> Option<u64> {
+        while let Some(number) = self.candidates.pop_first() {
+            if let Some(place) = self.places.get(&number)
+                && matches!(place.state, State::Waits(_))
+                && !self.has_lock_conflict(&place.locks, number)
+            {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    /// Whether a place ahead of `before` needs this key, or any transaction holds it.
+    pub(crate) fn is_taken(&self, key: LockedKey, before: u64) -> bool {
+        let is_taken = |places: &Queue| places.0.iter().any(|it| *it < before || self.holds(*it));
+        is_taken(&self.whole) || self.by_key.get(&key).is_some_and(is_taken)
+    }
+
+    /// Whether any place is ahead of `before`, or holds any lock.
+    pub(crate) fn is_any_taken(&self, before: u64) -> bool {
+        self.places.keys().any(|it| *it < before || self.holds(*it))
+    }
+
+    /// Adds a runnable place, deferred to the next entry.
+    pub(crate) fn defer(&mut self, number: u64, place: Place) {
+        self.add(number, place);
+        self.deferred.insert(number);
+    }
+
+    /// Whether any place is deferred to the next entry.
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Wakes the deferred places at the start of an entry; returns whether there were any.
+    pub(crate) fn begin_entry(&mut self) -> bool {
+        let is_waited_for = self.has_deferred();
+        self.candidates.append(&mut self.deferred);
+        is_waited_for
+    }
+
+    /// Whether the command with this origin and position is waiting.
+    pub(crate) fn has_waiting(&self, origin: Origin, seq: u64) -> bool {
+        self.waiting.contains_key(&(origin, seq))
+    }
+
+    /// When an epoch begins, removes the origin's waiting groups from earlier epochs whose
+    /// positions the origin no longer lists as pending.
+    pub(crate) fn remove_abandoned(&mut self, head: &ChunkHead) {
+        let (Some(open), origin) = (&head.unsettled, head.origin) else { return };
+        let own = self.waiting.range((origin, 0)..=(origin, u64::MAX));
+        let abandoned = own.filter(|((_, seq), number)| {
+            let group = self.places.get(number).map(|place| Chunk::validated(&place.group));
+            let is_earlier = group.is_some_and(|group| group.head().epoch < head.epoch);
+            is_earlier && open.binary_search(seq).is_err()
+        });
+        for number in abandoned.map(|(_, number)| *number).collect::<Vec<_>>() {
+            self.remove(number);
+        }
+    }
+
+    /// The place of a transaction.
+    pub(crate) fn place_of(&self, id: TransactionId) -> Option<u64> {
+        self.by_transaction.get(&id).copied()
+    }
+
+    /// Whether a place holds its locks.
+    pub(crate) fn holds(&self, number: u64) -> bool {
+        self.places.get(&number).is_some_and(|place| matches!(place.state, State::Holds(_)))
+    }
+
+    /// Whether a transaction holds a lock on this key, or on the whole shard.
+    pub(crate) fn is_held(&self, key: LockedKey) -> bool {
+        let holds = |places: &Queue| places.first().is_some_and(|first| self.holds(first));
+        holds(&self.whole) || self.by_key.get(&key).is_some_and(holds)
+    }
+
+    /// The transactions that hold locks.
+    pub(crate) fn held(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.places.values().filter_map(|place| match place.state {
+            State::Waits(_) => None,
+            State::Holds(Prepared { id, primary, context }) => Some(OpenTransaction {
+                id,
+                since_ms: context.now_ms,
+                role: TransactionRole::Prepared(primary),
+            }),
+        })
+    }
+
+    /// Whether the queue is empty.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// Encodes the queue for a snapshot.
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
+        put(out, &[self.places.len() as u64]);
+        for (number, place) in &self.places {
+            let locks = &place.locks;
+            put(out, &[*number, u64::from(locks.whole), locks.keys.len() as u64]);
+            for (slot, hash) in &locks.keys {
+                out.extend_from_slice(&slot.to_le_bytes());
+                put(out, &[*hash]);
+            }
+            match place.state {
+                State::Waits(None) => out.push(0),
+                State::Waits(Some(id)) => {
+                    out.push(1);
+                    id.write_to(out);
+                }
+                State::Holds(Prepared { id, primary, context }) => {
+                    out.push(2);
+                    id.write_to(out);
+                    out.extend_from_slice(&primary.to_le_bytes());
+                    put(out, &[context.now_ms, context.seed.0, context.seed.1, context.ahead_ms]);
+                }
+            }
+            put(out, &[place.group.len() as u64]);
+            out.extend_from_slice(&place.group);
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let mut lock_queue = Self::default();
+        for _ in 0..reader.u64("number of places")? {
+            let number = reader.u64("place")?;
+            let mut locks = LockSet { whole: reader.u64("whole shard")? > 0, ..LockSet::default() };
+            for _ in 0..reader.u64("number of keys")? {
+                locks.add((reader.u16("slot of a key")?, reader.u64("hash of a key")?));
+            }
+            let state = match reader.u8("state of a place")? {
+                0 => State::Waits(None),
+                1 => State::Waits(Some(TransactionId::read(reader)?)),
+                2 => State::Holds(Prepared {
+                    id: TransactionId::read(reader)?,
+                    primary: reader.u32("primary shard of a transaction")?,
+                    context: ReplayContext {
+                        now_ms: reader.u64("time of a transaction")?,
+                        seed: (reader.u64("entry")?, reader.u64("draws")?),
+                        ahead_ms: reader.u64("clock offset")?,
+                    },
+                }),
+                _ => return Err(Malformed::new("state of a place")),
+            };
+            let length = reader.u64("length of a group")?;
+            let length = usize::try_from(length).map_err(|_| Malformed::new("group"))?;
+            let group = reader.take(length, "group")?.to_vec();
+            Chunk::parse(&group)?;
+            lock_queue.add(number, Place { locks, state, group });
+        }
+        let places = lock_queue.places.iter();
+        let deferred = places.filter(|(number, place)| {
+            matches!(place.state, State::Waits(_))
+                && !lock_queue.has_lock_conflict(&place.locks, **number)
+        });
+        lock_queue.deferred = deferred.map(|(number, _)| *number).collect();
+        Ok(lock_queue)
+    }
+}
+
+fn put(out: &mut Vec<u8>, numbers: &[u64]) {
+    out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+}
+
+/// Origin and last position of joined commands.
+fn waiter_of(group: &[u8]) -> (Origin, u64) {
+    let chunk = Chunk::validated(group);
+    (chunk.head().origin, chunk.commands().last().map_or(0, |command| command.seq))
+}

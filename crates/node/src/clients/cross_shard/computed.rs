@@ -1,0 +1,542 @@
+//! Cross-shard commands that cannot be split, such as `RENAME` or `SUNIONSTORE` (P16).
+//!
+//! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
+//! on a small temporary keyspace, then writes the changed keys back in a transaction that already
+//! holds the locks. The cost is proportional to the total size of the values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_access::Reason;
+use flotilla_kv::command::{Combine, resolve};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::scripts::{Message, ScriptCall, ScriptContext, key_in_other_database, run_script};
+use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, TransactionId, execute};
+use flotilla_raft::Time;
+use flotilla_resp::{Value, encode, parse_value};
+use flotilla_shard::{META, SLOTS, ShardId, slot_of};
+
+use super::element::{Move, pops_first_nonempty, with_single_key};
+use super::query::{KeyspaceQuery, SuspendedCommands};
+use super::script::{BorrowedKeys, MissingInput};
+use super::second_phase::SecondPhase;
+use super::stream_reads::{GroupRead, is_without_group};
+use super::{Attempt, CONTROL_PART, Participant, WaitingClient, internal_command};
+use crate::clients::Clients;
+use crate::clients::cross_shard::unreachable_error;
+use crate::clients::gather::Gather;
+use crate::clients::plan::Requests;
+use crate::clients::refusals::is_refusal;
+use crate::context::Context;
+use crate::shards::Shards;
+
+/// The most bytes that one transaction may borrow.
+const BORROWED_BYTES_MAX: usize = 64 << 20;
+const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
+    from several shards\r\n";
+
+/// The most restarts of a script for undeclared keys or whole-keyspace queries.
+const RUNS_MAX: u32 = 16;
+const ALL_KEYS: &[u8] = b"-ERR the script was not executed: it lists, counts \
+    or deletes all keys, which a script can do only if one shard has all keys\r\n";
+const TOO_MANY_KEYS: &[u8] =
+    b"-ERR the script was not executed: it uses too many keys that KEYS does \
+    not name\r\n";
+
+/// Commands that wait for the values of their keys.
+#[derive(Debug)]
+pub(super) struct Computation {
+    id: TransactionId,
+    client: WaitingClient,
+    gather: Gather,
+    requests: Requests,
+    /// Set if the computation is a single command that moves one element.
+    moves: Option<Move>,
+    /// Whether the computation is a single command that pops from its first non-empty key.
+    is_pop: bool,
+    /// Set if the computation is a single `XREADGROUP`.
+    group_read: Option<GroupRead>,
+    keys: Vec<BorrowedKey>,
+    /// The shards in which the client watches keys.
+    watched: Vec<ShardId>,
+    /// The participants, by ascending number.
+    shards: Vec<ShardId>,
+    /// The shard that decides the transaction.
+    primary: ShardId,
+    /// The number of shards that were sent a lock request, and the number that hold their locks.
+    asked: usize,
+    locked: usize,
+    /// Shards that certainly did not get the request.
+    refused: Vec<ShardId>,
+    /// Bytes borrowed so far.
+    bytes: usize,
+    /// Messages that scripts publish.
+    to_publish: Vec<Message>,
+    /// The ACL denials of scripts.
+    denied: Vec<(Reason, Vec<u8>)>,
+    retry_state: RetryState,
+}
+
+/// The parameters of a computation that carry over to a retry.
+#[derive(Clone, Debug)]
+pub(super) struct RetryState {
+    /// Whether the shards are asked one at a time.
+    sequential: bool,
+    /// When the commands time out.
+    deadline: Time,
+    /// Undeclared keys that scripts have used, with their databases.
+    extra_keys: Vec<(u8, Vec<u8>)>,
+    /// The scripts' whole-keyspace queries and their results.
+    pub(super) known: Vec<(ArgsBuf, Vec<u8>)>,
+    /// The number of restarts for undeclared keys or such queries.
+    runs: u32,
+}
+
+impl RetryState {
+    /// The parameters of the first attempt.
+    pub(super) fn new(deadline: Time) -> Self {
+        Self { sequential: false, deadline, extra_keys: Vec::new(), known: Vec::new(), runs: 0 }
+    }
+
+    /// The parameters of a retry, which locks in shard order and so cannot deadlock.
+    pub(super) fn sequential(self) -> Self {
+        Self { sequential: true, ..self }
+    }
+}
+
+/// A borrowed key with its `DUMP` and `PEXPIRETIME` replies, or the replies to the queries of a
+/// [`Move`] or a [`GroupRead`].
+#[derive(Debug)]
+struct BorrowedKey {
+    shard: ShardId,
+    database: u8,
+    key: Vec<u8>,
+    value: Option<Vec<u8>>,
+    expires_at: Option<Vec<u8>>,
+}
+
+impl BorrowedKey {
+    /// The key's expiry, in Unix milliseconds.
+    fn expires_at_ms(&self) -> Option<u64> {
+        number(self.expires_at.as_ref()?)
+    }
+
+    /// Builds a command on this key, with its slot and database.
+    fn command(&self, words: &[&[u8]]) -> (u16, ArgsBuf) {
+        let mut args = ArgsBuf::from_slices(words);
+        args.set_database(self.database);
+        (slot_of(&self.key).0, args)
+    }
+
+    /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
+    fn write(&self, value: &[u8], expires_at: &[u8]) -> (u16, ArgsBuf) {
+        match parse_value(value) {
+            Ok(Some((Value::Bulk(payload), _))) => {
+                let at = number(expires_at).unwrap_or(0).to_string();
+                let at = at.as_bytes();
+                self.command(&[b"RESTORE", &self.key, at, &payload, b"REPLACE", b"ABSTTL"])
+            }
+            _ => self.command(&[b"DEL", &self.key]),
+        }
+    }
+}
+
+/// Parses a non-negative integer reply.
+fn number(reply: &[u8]) -> Option<u64> {
+    str::from_utf8(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).ok()?.parse().ok()
+}
+
+impl Clients {
+    /// Begins a computation whose scripts also use the undeclared keys `extra_keys`.
+    pub(in crate::clients) fn begin_computation_with(
+        &mut self,
+        cx: &mut Context,
+        client: WaitingClient,
+        asked: (Requests, &[ShardId]),
+        gather: Gather,
+        extra_keys: Vec<(u8, Vec<u8>)>,
+    ) {
+        let retry_state = RetryState { extra_keys, ..RetryState::new(cx.request_deadline()) };
+        self.begin_computation(cx, client, asked, gather, retry_state);
+    }
+
+    /// Begins a computation: commands of which at least one has keys in several shards.
+    pub(super) fn begin_computation(
+        &mut self,
+        cx: &mut Context,
+        client: WaitingClient,
+        (requests, watched): (Requests, &[ShardId]),
+        mut gather: Gather,
+        retry_state: RetryState,
+    ) {
+        gather.reset();
+        let (mut keys, mut known): (Vec<BorrowedKey>, _) = (Vec::new(), BTreeSet::new());
+        let mut add_key = |database: u8, key: &[u8]| {
+            let owner = cx.map.as_ref().and_then(|map| map.owner(slot_of(key)));
+            if let Some(shard) = owner.filter(|_| known.insert((database, key.to_vec()))) {
+                let (value, expires_at) = (None, None);
+                keys.push(BorrowedKey { shard, database, key: key.to_vec(), value, expires_at });
+            }
+        };
+        for request in &requests {
+            let args = request.args();
+            if let Some(script) = ScriptCall::of(args) {
+                script.keys.iter().for_each(|key| add_key(args.database(), key));
+            }
+            let named = resolve(args).ok().and_then(|spec| spec.keys(args).ok());
+            named.into_iter().flatten().for_each(|(_, key)| add_key(args.database(), key));
+            if let Some((database, key)) = key_in_other_database(args) {
+                add_key(database, key);
+            }
+        }
+        retry_state.extra_keys.iter().for_each(|(database, key)| add_key(*database, key));
+        let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
+        // Most commands that store a result store it in their first key.
+        let primary = shards.first().copied().unwrap_or(META);
+        shards.extend(watched);
+        shards.sort_unstable();
+        shards.dedup();
+        self.last_seq += 1;
+        let number = self.last_seq;
+        let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
+        let (asked, locked) = (0, 0);
+        let computation = Computation {
+            id,
+            client,
+            gather,
+            moves: Move::of(&requests),
+            is_pop: pops_first_nonempty(&requests),
+            group_read: GroupRead::of(&requests),
+            requests,
+            keys,
+            watched: watched.to_vec(),
+            shards,
+            primary,
+            asked,
+            locked,
+            refused: Vec::new(),
+            bytes: 0,
+            to_publish: Vec::new(),
+            denied: Vec::new(),
+            retry_state,
+        };
+        let has_keys = !computation.shards.is_empty();
+        self.transactions.computing.insert(number, computation);
+        if has_keys {
+            self.lock_and_fetch(number);
+        } else {
+            self.compute(cx, number, cx.last_now.wall_ms);
+        }
+    }
+
+    /// Asks shards to lock their keys and return the values.
+    fn lock_and_fetch(&mut self, number: u64) {
+        let Some(computation) = self.transactions.computing.get_mut(&number) else { return };
+        let until = if computation.retry_state.sequential {
+            computation.asked + 1
+        } else {
+            computation.shards.len()
+        };
+        let shards = computation.shards[computation.asked..until].to_vec();
+        computation.asked = until;
+        let (id, primary, deadline) =
+            (computation.id, computation.primary, computation.retry_state.deadline);
+        let waits = if computation.retry_state.sequential { "WAIT" } else { "TRY" };
+        for shard in shards {
+            let Some(computation) = self.transactions.computing.get(&number) else { return };
+            let client =
+                if computation.watched.contains(&shard) { computation.client.number } else { 0 };
+            let words = [primary.0.to_string(), waits.to_owned(), client.to_string()];
+            let mut commands =
+                vec![(CONTROL_PART, WHOLE_SHARD, internal_command(b"HOLD", id, &words))];
+            for (at, borrowed) in
+                computation.keys.iter().enumerate().filter(|(_, borrowed)| borrowed.shard == shard)
+            {
+                let key_queries = match (&computation.moves, &computation.group_read) {
+                    (Some(moves), _) => moves.key_queries(at == 0, &borrowed.key),
+                    (_, Some(read)) => read.key_queries(&borrowed.key),
+                    _ if computation.is_pop => {
+                        [&b"TYPE"[..], b"EXISTS"].map(|verb| vec![verb, &borrowed.key])
+                    }
+                    _ => [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| vec![verb, &borrowed.key]),
+                };
+                let key_queries = key_queries.map(|words| borrowed.command(&words));
+                let parts = key_queries.into_iter().zip(2 * at as u32..);
+                commands.extend(parts.map(|((slot, args), part)| (part, slot, args)));
+            }
+            self.submit_joined(shard, number, commands, deadline);
+        }
+    }
+
+    /// Handles a shard's reply to the lock request or to a value query.
+    pub(super) fn on_fetch_reply(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        (number, shard, part): (u64, ShardId, u32),
+        reply: &[u8],
+    ) {
+        let Some(computation) = self.transactions.computing.get_mut(&number) else { return };
+        if part != CONTROL_PART {
+            let borrowed = &mut computation.keys[part as usize / 2];
+            let fetched =
+                if part.is_multiple_of(2) { &mut borrowed.value } else { &mut borrowed.expires_at };
+            *fetched = Some(reply.to_vec());
+            computation.bytes += reply.len();
+            let is_expected = computation.group_read.is_some() && is_without_group(reply);
+            let has_failed = reply.first() == Some(&b'-') && !is_expected;
+            if has_failed || computation.bytes > BORROWED_BYTES_MAX {
+                let reply = if has_failed { reply } else { TOO_MUCH };
+                return self.end_computation(cx, number, reply);
+            }
+        } else if reply == encode::OK {
+            computation.locked += 1;
+            if computation.locked == computation.asked
+                && computation.asked < computation.shards.len()
+            {
+                return self.lock_and_fetch(number);
+            }
+        } else if reply.starts_with(b"-BUSY ") {
+            return self.retry_computation(cx, number);
+        } else if reply.starts_with(b"-UNCERTAIN ") {
+            let reply = unreachable_error(cx, shard);
+            return self.end_computation(cx, number, reply.as_bytes());
+        } else {
+            if is_refusal(reply) {
+                computation.refused.push(shard);
+            }
+            return self.end_computation(cx, number, reply);
+        }
+        let Some(computation) = self.transactions.computing.get(&number) else { return };
+        let is_fetched =
+            |borrowed: &BorrowedKey| borrowed.value.is_some() && borrowed.expires_at.is_some();
+        if computation.locked == computation.shards.len() && computation.keys.iter().all(is_fetched)
+        {
+            self.compute(cx, number, shards.clock.of_cluster_ms(cx));
+        }
+    }
+
+    /// Executes the commands at `now_ms`, once all values have arrived, and starts the write-back.
+    fn compute(&mut self, cx: &mut Context, number: u64, now_ms: u64) {
+        let Some(mut computation) = self.transactions.computing.remove(&number) else { return };
+        let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
+        let seeds = (hash_seed, cx.jitter(u64::MAX));
+        let is_split = computation.group_read.is_some();
+        let writes = computation
+            .plan_move()
+            .or_else(|| computation.plan_pop())
+            .or_else(|| computation.plan_group_read());
+        let (writes, missing) = match writes {
+            Some(writes) => (writes, MissingInput::default()),
+            None => computation.execute(seeds, (now_ms, cx.level)),
+        };
+        if missing.all_keys {
+            self.transactions.computing.insert(number, computation);
+            return self.end_computation(cx, number, ALL_KEYS);
+        }
+        if missing.query.is_some() || !missing.keys.is_empty() {
+            computation.retry_state.extra_keys.extend(missing.keys);
+            computation.retry_state.runs += 1;
+            let is_endless = computation.retry_state.runs > RUNS_MAX;
+            self.transactions.computing.insert(number, computation);
+            return match missing.query {
+                _ if is_endless => self.end_computation(cx, number, TOO_MANY_KEYS),
+                Some(query) => self.query_keyspace(cx, number, query),
+                None => self.retry_computation(cx, number),
+            };
+        }
+        self.log_denials_of_script(
+            computation.client.conn,
+            std::mem::take(&mut computation.denied),
+            cx.last_now,
+        );
+        // For a pop or an `XREADGROUP`, the replies come from the shards that execute it.
+        let replies = if computation.gather.is_complete() {
+            computation.gather.answers()
+        } else {
+            Vec::new()
+        };
+        if computation.shards.is_empty() {
+            self.publish_all(cx, computation.to_publish);
+            return self.answer_waiting(cx, &computation.client, &[], &replies);
+        }
+        // Commit even without writes: the primary confirms that all locks were held throughout.
+        let part = |shard: ShardId| {
+            let own = writes.iter().enumerate().filter(|(_, (of, ..))| *of == shard);
+            let part_of = |at| if is_split { at } else { 0 };
+            let commands = own.map(|(at, (_, slot, args))| (part_of(at), *slot, args.clone()));
+            let commands = commands.collect();
+            Participant { shard, commands, is_watched: computation.watched.contains(&shard) }
+        };
+        let others =
+            computation.shards.iter().copied().filter(|shard| *shard != computation.primary);
+        let shards: Vec<Participant> = others.chain([computation.primary]).map(part).collect();
+        let attempt = Attempt {
+            id: computation.id,
+            client: computation.client,
+            gather: computation.gather,
+            shards,
+            asked: 0,
+            answered: 0,
+            refused: Vec::new(),
+            sequential: false,
+            deadline: computation.retry_state.deadline,
+            is_committed: false,
+            computed: Some((computation.requests, replies)),
+            to_publish: computation.to_publish,
+        };
+        self.transactions.open.insert(number, attempt);
+        self.prepare_or_commit(cx, number);
+    }
+
+    /// Releases the locks and runs a script's whole-keyspace query; the script then restarts.
+    fn query_keyspace(&mut self, cx: &mut Context, number: u64, query: KeyspaceQuery) {
+        let Some(computation) = self.transactions.computing.remove(&number) else { return };
+        self.release_locks(cx, &computation, number);
+        let Computation { client, requests, watched, gather, retry_state, .. } = computation;
+        self.query_all_shards(
+            cx,
+            query,
+            SuspendedCommands { client, requests, watched, gather, retry_state },
+        );
+    }
+
+    /// Releases the locks and retries in shard order, which cannot deadlock.
+    fn retry_computation(&mut self, cx: &mut Context, number: u64) {
+        let Some(computation) = self.transactions.computing.remove(&number) else { return };
+        self.release_locks(cx, &computation, number);
+        let Computation { client, requests, watched, gather, retry_state, .. } = computation;
+        self.begin_computation(cx, client, (requests, &watched), gather, retry_state.sequential());
+    }
+
+    /// Aborts the computation and sends `reply` to the client.
+    fn end_computation(&mut self, cx: &mut Context, number: u64, reply: &[u8]) {
+        let Some(computation) = self.transactions.computing.remove(&number) else { return };
+        self.release_locks(cx, &computation, number);
+        self.answer_waiting(cx, &computation.client, &computation.watched, &[reply.to_vec()]);
+    }
+
+    fn release_locks(&mut self, cx: &mut Context, computation: &Computation, number: u64) {
+        let asked = computation.shards[..computation.asked].iter().copied();
+        let shards = asked.filter(|shard| !computation.refused.contains(shard)).collect();
+        self.begin_second_phase(
+            cx,
+            number,
+            SecondPhase::new(computation.id, computation.primary, Some(false), shards),
+        );
+    }
+}
+
+impl Computation {
+    /// Reduces a pop over several keys to the same command on the first non-empty key.
+    fn plan_pop(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
+        let request = self.requests.first().filter(|_| self.is_pop)?;
+        let has_value = |borrowed: &&BorrowedKey| borrowed.value.as_deref() != Some(b"+none\r\n");
+        let Some(borrowed) = self.keys.iter().find(has_value) else {
+            let nothing: &[u8] = if request.args().is_resp2() { b"*-1\r\n" } else { b"_\r\n" };
+            self.gather.answer(0, nothing);
+            return Some(Vec::new());
+        };
+        Some(vec![(
+            borrowed.shard,
+            slot_of(&borrowed.key).0,
+            with_single_key(request.args(), &borrowed.key)?,
+        )])
+    }
+
+    /// Splits an `XREADGROUP` into one command per stream.
+    fn plan_group_read(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
+        let read = self.group_read.take()?;
+        let keys: BTreeMap<&[u8], &BorrowedKey> =
+            self.keys.iter().map(|borrowed| (&borrowed.key[..], borrowed)).collect();
+        let pending =
+            |key: &[u8]| keys.get(key).and_then(|borrowed| borrowed.expires_at.as_deref());
+        let commands = read.commands(|key| pending(key).is_none_or(is_without_group));
+        let to_write = |(key, args): (Vec<u8>, ArgsBuf)| {
+            Some((keys.get(&key[..])?.shard, slot_of(&key).0, args))
+        };
+        let writes: Vec<_> = commands.into_iter().map(to_write).collect::<Option<_>>()?;
+        self.gather.split_only_request(writes.len(), Combine::Streams);
+        Some(writes)
+    }
+
+    /// Computes the reply and the writes of a single-element move.
+    fn plan_move(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
+        let (moves, [from, to]) = (self.moves.as_ref()?, self.keys.as_slice()) else {
+            return None;
+        };
+        let kinds = [from.value.as_deref()?, to.value.as_deref()?];
+        let found = from.expires_at.as_deref()?;
+        let (reply, writes) = moves.plan((&from.key, &to.key), kinds, found);
+        let to_write = |(borrowed, mut args): (&BorrowedKey, ArgsBuf)| {
+            args.set_database(borrowed.database);
+            (borrowed.shard, slot_of(&borrowed.key).0, args)
+        };
+        let writes = writes.into_iter().flatten();
+        let writes = [from, to].into_iter().zip(writes).map(to_write).collect();
+        self.gather.answer(0, &reply);
+        Some(writes)
+    }
+
+    /// Executes the commands on the borrowed values in a temporary keyspace. Returns the writes
+    /// (shard, slot, arguments) and any input that scripts still lack.
+    fn execute(
+        &mut self,
+        (hash_seed, seed): (u64, u64),
+        (now_ms, level): (u64, u8),
+    ) -> (Vec<(ShardId, u16, ArgsBuf)>, MissingInput) {
+        let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
+        let mut keyspace = Keyspace::new(hash_seed);
+        keyspace.set_random_seed(seed);
+        // The shards have already decided which keys expired, so none may expire here.
+        let expiries = self.keys.iter().filter_map(BorrowedKey::expires_at_ms);
+        let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(now_ms, u64::min);
+        let borrowed =
+            self.keys.iter().map(|borrowed| (borrowed.database, borrowed.key.as_slice()));
+        let borrowed: BTreeSet<(u8, &[u8])> = borrowed.collect();
+        let known = &self.retry_state.known;
+        let (missing, user, denied) =
+            (MissingInput::default(), &*self.client.user, &mut self.denied);
+        let mut access = BorrowedKeys { borrowed: &borrowed, known, missing, user, denied };
+        let (to_publish, slots) = (&mut self.to_publish, &owned);
+        let mut run = |slot: u16, args: Args<'_>| {
+            let keyspace = &mut keyspace;
+            if let Some(script) = ScriptCall::of(args) {
+                let database = args.database();
+                let place = ScriptContext { keyspace, slots, now_ms, database, level };
+                let (reply, mut messages) = run_script(place, &script, &mut access);
+                to_publish.append(&mut messages);
+                return reply;
+            }
+            let slot = (slot != WHOLE_SHARD).then_some(Slot(slot));
+            let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
+            let mut reply = Vec::new();
+            execute::write(keyspace, &scope, args, &mut reply);
+            reply
+        };
+        for borrowed in &self.keys {
+            let (Some(value), Some(expires_at)) = (&borrowed.value, &borrowed.expires_at) else {
+                continue;
+            };
+            let (slot, args) = borrowed.write(value, expires_at);
+            run(slot, args.as_args());
+        }
+        for (part, request) in self.requests.iter().enumerate() {
+            self.gather.answer(part, &run(request.slot, request.args()));
+        }
+        let mut writes = Vec::new();
+        for borrowed in &self.keys {
+            let fetched = [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| {
+                let (slot, args) = borrowed.command(&[verb, &borrowed.key]);
+                run(slot, args.as_args())
+            });
+            let [value, expires_at] = &fetched;
+            if Some(value) != borrowed.value.as_ref()
+                || Some(expires_at) != borrowed.expires_at.as_ref()
+            {
+                let (slot, args) = borrowed.write(value, expires_at);
+                writes.push((borrowed.shard, slot, args));
+            }
+        }
+        (writes, access.missing)
+    }
+}

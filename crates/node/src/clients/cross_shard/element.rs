@@ -1,0 +1,144 @@
+//! Cross-shard commands that move or pop elements without borrowing the whole collection.
+
+use flotilla_kv::command::{FurtherKeys, resolve};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::{Value, encode, parse_value};
+
+use crate::clients::plan::Requests;
+
+/// The error for a value of the wrong type.
+const WRONG_KIND: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+
+/// A command that moves one element between two keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    /// A move from one end of a list to one end of another.
+    List {
+        /// Whether to pop from the left of the source.
+        from_left: bool,
+        /// Whether to push to the left of the destination.
+        to_left: bool,
+    },
+    /// A move of this member from one set to another.
+    Member(Vec<u8>),
+}
+
+impl Move {
+    /// Recognizes requests that consist of a single move command.
+    pub(super) fn of(requests: &Requests) -> Option<Self> {
+        let [request] = requests.as_slice() else { return None };
+        let args = request.args();
+        let is_named = |name: &[u8]| args.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
+        if is_named(b"smove") {
+            return Some(Self::Member(args.get(3)?.to_vec()));
+        }
+        if is_named(b"rpoplpush") || is_named(b"brpoplpush") {
+            return Some(Self::List { from_left: false, to_left: true });
+        }
+        let (from_left, to_left) = (is_left(args, 3), is_left(args, 4));
+        let is_move = is_named(b"lmove") || is_named(b"blmove");
+        is_move.then_some(Self::List { from_left: from_left?, to_left: to_left? })
+    }
+
+    /// The two queries about the source key (`is_first`) or the destination key.
+    pub(super) fn key_queries<'a>(&'a self, is_first: bool, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
+        let about = match self {
+            _ if !is_first => vec![b"EXISTS", key],
+            Self::List { from_left: true, .. } => vec![b"LINDEX", key, b"0"],
+            Self::List { .. } => vec![b"LINDEX", key, b"-1"],
+            Self::Member(member) => vec![b"SISMEMBER", key, member],
+        };
+        [vec![b"TYPE", key], about]
+    }
+
+    /// Computes the reply and the writes to both keys, if any. `kinds` holds the types of both
+    /// keys, and `found` is the result of the element query on the source.
+    pub(super) fn plan(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        kinds: [&[u8]; 2],
+        found: &[u8],
+    ) -> (Vec<u8>, Option<[ArgsBuf; 2]>) {
+        let own: &[u8] = if matches!(self, Self::Member(_)) { b"+set\r\n" } else { b"+list\r\n" };
+        let mut reply = Vec::new();
+        if kinds[0] == b"+none\r\n" {
+            match self {
+                Self::List { .. } => encode::null(&mut reply),
+                Self::Member(_) => encode::integer(&mut reply, 0),
+            }
+            return (reply, None);
+        }
+        if kinds[0] != own || (kinds[1] != own && kinds[1] != b"+none\r\n") {
+            return (WRONG_KIND.to_vec(), None);
+        }
+        let (take, give, element): (&[u8], &[u8], _) = match self {
+            Self::Member(_) if found != b":1\r\n" => return (found.to_vec(), None),
+            Self::Member(member) => (b"SREM", b"SADD", member.clone()),
+            Self::List { from_left, to_left } => {
+                let Ok(Some((Value::Bulk(element), _))) = parse_value(found) else {
+                    return (found.to_vec(), None);
+                };
+                let (take, give) = (
+                    if *from_left { b"LPOP" } else { b"RPOP" },
+                    if *to_left { b"LPUSH" } else { b"RPUSH" },
+                );
+                (take, give, element)
+            }
+        };
+        let mut taken = vec![take, from];
+        if matches!(self, Self::Member(_)) {
+            taken.push(&element);
+        }
+        let writes = [taken, vec![give, to, &element]].map(|words| ArgsBuf::from_slices(&words));
+        (found.to_vec(), Some(writes))
+    }
+}
+
+/// Whether the requests are a single command that pops from its first non-empty key.
+pub(super) fn pops_first_nonempty(requests: &Requests) -> bool {
+    const NAMES: [&[u8]; 8] =
+        [b"blpop", b"brpop", b"lmpop", b"blmpop", b"bzpopmin", b"bzpopmax", b"zmpop", b"bzmpop"];
+    let [request] = requests.as_slice() else { return false };
+    let name = request.args().name().unwrap_or_default();
+    NAMES.iter().any(|it| name.eq_ignore_ascii_case(it))
+}
+
+/// Rewrites a command to use only `key`.
+pub(super) fn with_single_key(args: Args<'_>, key: &[u8]) -> Option<ArgsBuf> {
+    let spec = resolve(args).ok()?;
+    let keys: Vec<usize> = spec.keys(args).ok()?.map(|(at, _)| at).collect();
+    let first = *keys.first()?;
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    if let FurtherKeys::Counted(at) = spec.further_keys {
+        words[at] = b"1";
+    }
+    words[first] = key;
+    words.drain(first + 1..=*keys.last()?);
+    Some(ArgsBuf::from_slices(&words).with_context_of(args))
+}
+
+/// True for `LEFT`, false for `RIGHT`, `None` for any other argument.
+fn is_left(args: Args<'_>, at: usize) -> Option<bool> {
+    let side = args.get(at)?;
+    let is = |word: &[u8]| side.eq_ignore_ascii_case(word);
+    (is(b"left") || is(b"right")).then(|| is(b"left"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_left_with_one_key() {
+        let only = |line: &str, key: &str| {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let left = with_single_key(ArgsBuf::from_slices(&words).as_args(), key.as_bytes());
+            let left = left.expect("the command has keys");
+            let words: Vec<_> = left.as_args().iter().map(String::from_utf8_lossy).collect();
+            words.join(" ")
+        };
+        assert_eq!(only("BLPOP a b c 5", "b"), "BLPOP b 5");
+        assert_eq!(only("BLMPOP 0 2 a b LEFT COUNT 3", "b"), "BLMPOP 0 1 b LEFT COUNT 3");
+        assert_eq!(only("ZMPOP 1 a MIN", "a"), "ZMPOP 1 a MIN");
+    }
+}

@@ -1,0 +1,179 @@
+//! Atomic cross-shard reads, such as `MGET`, by optimistic validation (P16).
+//!
+//! Each shard serves its part together with a *mark* that says when those keys last changed. After
+//! all shards have answered, the node fetches the marks again. If none has changed, all values were
+//! current at the last reply of the first round. This takes no locks and writes nothing. If the
+//! keys keep changing, the read falls back to a locking transaction.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::resolve;
+use flotilla_raft::Time;
+use flotilla_shard::{ShardId, slot_of};
+
+use super::WaitingClient;
+use crate::clients::Clients;
+use crate::clients::callers::OpenRequests;
+use crate::clients::gather::Gather;
+use crate::clients::plan::Requests;
+use crate::clients::refusals::is_refusal;
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::context::Context;
+
+/// The number of optimistic attempts before the keys are locked.
+const ATTEMPTS_MAX: u32 = 3;
+/// Part numbers from here on belong to marks, not to commands.
+const FIRST_MARK: u32 = 1 << 30;
+
+/// A read over several shards.
+#[derive(Debug)]
+pub(super) struct OptimisticRead {
+    client: WaitingClient,
+    gather: Gather,
+    requests: Requests,
+    marks: Vec<Mark>,
+    /// The number of marks still unanswered in this round.
+    missing: usize,
+    /// Whether this is the validation round.
+    is_validating: bool,
+    attempts: u32,
+    deadline: Time,
+}
+
+/// The last change of some keys in one shard.
+#[derive(Debug)]
+struct Mark {
+    shard: ShardId,
+    slot: u16,
+    /// The `FLOTILLA MARK` command.
+    args: ArgsBuf,
+    /// The shard's reply.
+    last_reply: Option<Vec<u8>>,
+}
+
+/// A request: shard, part number, slot and arguments.
+type ShardRead = (ShardId, u32, u16, ArgsBuf);
+
+impl OptimisticRead {
+    fn mark_requests(&self) -> impl Iterator<Item = ShardRead> {
+        let marks = self.marks.iter().zip(FIRST_MARK..);
+        marks.map(|(mark, part)| (mark.shard, part, mark.slot, mark.args.clone()))
+    }
+}
+
+/// Builds one mark for each shard and database.
+fn marks_of(requests: &Requests) -> Vec<Mark> {
+    let mut marks: Vec<Mark> = Vec::new();
+    for request in requests {
+        let (shard, args) = (request.shard, request.args());
+        let keys = resolve(args).ok().and_then(|spec| spec.keys(args).ok());
+        for (_, key) in keys.into_iter().flatten() {
+            let is_same = |mark: &&mut Mark| {
+                (mark.shard, mark.args.as_args().database()) == (shard, args.database())
+            };
+            if let Some(mark) = marks.iter_mut().find(is_same) {
+                mark.args.push(key);
+                continue;
+            }
+            let mut about = ArgsBuf::from_slices(&[b"FLOTILLA", b"MARK", key]);
+            about.set_database(args.database());
+            marks.push(Mark { shard, slot: slot_of(key).0, args: about, last_reply: None });
+        }
+    }
+    marks
+}
+
+impl Clients {
+    /// Begins a cross-shard read.
+    pub(crate) fn begin_optimistic_read(
+        &mut self,
+        cx: &mut Context,
+        client: WaitingClient,
+        requests: Requests,
+        gather: Gather,
+    ) {
+        let marks = marks_of(&requests);
+        let deadline = cx.request_deadline();
+        let (missing, is_validating, attempts) = (0, false, 0);
+        let optimistic_read = OptimisticRead {
+            client,
+            gather,
+            requests,
+            marks,
+            missing,
+            is_validating,
+            attempts,
+            deadline,
+        };
+        self.start_read_attempt(cx, optimistic_read);
+    }
+
+    /// Starts an attempt under a new number, since replies to earlier attempts may still arrive.
+    fn start_read_attempt(&mut self, cx: &mut Context, mut read: OptimisticRead) {
+        read.attempts += 1;
+        if read.attempts > ATTEMPTS_MAX {
+            return self.begin_cross_shard(cx, read.client, read.requests, &[], read.gather);
+        }
+        read.gather.reset();
+        (read.missing, read.is_validating) = (read.marks.len(), false);
+        let requests = read.requests.iter().zip(0..);
+        let reads = requests.map(|(request, part)| {
+            (request.shard, part, request.slot, ArgsBuf::from(request.args()))
+        });
+        let mut reads: Vec<ShardRead> = reads.chain(read.mark_requests()).collect();
+        // Group the parts by shard, so that each shard serves them from one state.
+        reads.sort_by_key(|(shard, ..)| *shard);
+        self.last_seq += 1;
+        let (number, deadline) = (self.last_seq, read.deadline);
+        self.transactions.optimistic_read.insert(number, read);
+        self.submit_reads(number, reads, deadline);
+    }
+
+    fn submit_reads(&mut self, number: u64, reads: Vec<ShardRead>, deadline: Time) {
+        let shards: Vec<ShardId> = reads.iter().map(|(shard, ..)| *shard).collect();
+        for (at, (shard, part, slot, args)) in reads.into_iter().enumerate() {
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let joined = shards.get(at + 1) == Some(&shard);
+            let reply_to = ReplyTo::Transaction { number, shard, part };
+            let submission = Submission { slot, joined, args, reply_to, deadline };
+            queue.submit(
+                RequestKind::Read,
+                submission,
+                &mut OpenRequests::default(),
+                &mut self.last_seq,
+            );
+        }
+    }
+
+    /// Handles a shard's reply to a read or a mark query.
+    pub(super) fn on_read_reply(&mut self, cx: &mut Context, number: u64, part: u32, reply: &[u8]) {
+        let Some(read) = self.transactions.optimistic_read.get_mut(&number) else { return };
+        if is_refusal(reply) {
+            let client = read.client.clone();
+            self.transactions.optimistic_read.remove(&number);
+            return self.answer_waiting(cx, &client, &[], &[reply.to_vec()]);
+        }
+        let mut has_changed = false;
+        match part.checked_sub(FIRST_MARK) {
+            None => _ = read.gather.answer(part as usize, reply),
+            Some(at) => {
+                let last_reply = &mut read.marks[at as usize].last_reply;
+                has_changed = read.is_validating && last_reply.as_deref() != Some(reply);
+                *last_reply = Some(reply.to_vec());
+                read.missing -= 1;
+            }
+        }
+        if !has_changed && (read.missing > 0 || !read.gather.is_complete()) {
+            return;
+        }
+        if !has_changed && !read.is_validating {
+            (read.missing, read.is_validating) = (read.marks.len(), true);
+            let (reads, deadline) = (read.mark_requests().collect(), read.deadline);
+            return self.submit_reads(number, reads, deadline);
+        }
+        let Some(read) = self.transactions.optimistic_read.remove(&number) else { return };
+        if has_changed {
+            return self.start_read_attempt(cx, read);
+        }
+        self.answer_waiting(cx, &read.client, &[], &read.gather.answers());
+    }
+}

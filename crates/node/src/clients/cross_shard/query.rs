@@ -1,0 +1,106 @@
+//! Whole-keyspace queries in scripts, such as `KEYS`.
+//!
+//! Such a query aborts the script without effect, as an undeclared key does. The node runs the
+//! query on all shards and restarts the script with the result. The result therefore reflects the
+//! state shortly before the script.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Combine, PartReply};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_shard::ShardId;
+
+use super::WaitingClient;
+use super::computed::RetryState;
+use crate::clients::Clients;
+use crate::clients::callers::OpenRequests;
+use crate::clients::gather::Gather;
+use crate::clients::plan::Requests;
+use crate::clients::refusals::is_refusal;
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::context::Context;
+
+/// A query sent to all shards, and the commands that wait for its result.
+#[derive(Debug)]
+pub(super) struct KeyspaceQuery {
+    pub(super) args: ArgsBuf,
+    pub(super) combine: Combine,
+    /// One reply for each shard.
+    replies: Vec<Option<Vec<u8>>>,
+    commands: Option<SuspendedCommands>,
+}
+
+/// Commands to restart.
+#[derive(Debug)]
+pub(super) struct SuspendedCommands {
+    pub(super) client: WaitingClient,
+    pub(super) requests: Requests,
+    pub(super) watched: Vec<ShardId>,
+    pub(super) gather: Gather,
+    pub(super) retry_state: RetryState,
+}
+
+impl KeyspaceQuery {
+    /// Creates a query whose replies from the shards are merged by `combine`.
+    pub(super) fn new(args: ArgsBuf, combine: Combine) -> Self {
+        Self { args, combine, replies: Vec::new(), commands: None }
+    }
+}
+
+impl Clients {
+    /// Sends the query to all data shards.
+    pub(super) fn query_all_shards(
+        &mut self,
+        cx: &mut Context,
+        mut query: KeyspaceQuery,
+        commands: SuspendedCommands,
+    ) {
+        let shards = cx.data_shards.clone();
+        query.replies = vec![None; shards.len()];
+        query.commands = Some(commands);
+        self.last_seq += 1;
+        let (number, deadline) = (self.last_seq, cx.request_deadline());
+        for (shard, part) in shards.into_iter().zip(0..) {
+            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let reply_to = ReplyTo::Transaction { number, shard, part };
+            let args = query.args.clone();
+            let submission =
+                Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
+            queue.submit(
+                RequestKind::Read,
+                submission,
+                &mut OpenRequests::default(),
+                &mut self.last_seq,
+            );
+        }
+        self.transactions.queries.insert(number, query);
+    }
+
+    /// Records a shard's reply, and restarts the commands after the last one.
+    pub(super) fn on_query_reply(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        part: u32,
+        reply: &[u8],
+    ) {
+        let Some(query) = self.transactions.queries.get_mut(&number) else { return };
+        query.replies[part as usize] = Some(reply.to_vec());
+        if !is_refusal(reply) && !query.replies.iter().all(Option::is_some) {
+            return;
+        }
+        let query = self.transactions.queries.remove(&number);
+        let Some(KeyspaceQuery { args, combine, replies, commands: Some(commands) }) = query else {
+            return;
+        };
+        let SuspendedCommands { client, requests, watched, gather, mut retry_state } = commands;
+        if is_refusal(reply) {
+            return self.answer_waiting(cx, &client, &watched, &[reply.to_vec()]);
+        }
+        let replies = replies.iter().flatten();
+        let replies = replies.map(|reply| PartReply { reply, positions: &[] });
+        let mut answer = Vec::new();
+        combine.replies(&replies.collect::<Vec<_>>(), &mut answer);
+        retry_state.known.push((args, answer));
+        self.begin_computation(cx, client, (requests, &watched), gather, retry_state);
+    }
+}

@@ -1,0 +1,103 @@
+//! Recovers transactions whose coordinator has failed (P16).
+//!
+//! Several times a second, each leader checks its shard for transactions whose coordinator is gone
+//! or too slow. The primary shard decides their outcome. A live coordinator that is mistaken for
+//! dead loses only one attempt.
+//!
+//! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
+//! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
+//! reads continue.
+
+use flotilla_kv::{OpenTransaction, TransactionId, TransactionRole};
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, ShardId};
+
+use super::second_phase::SecondPhase;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::event::Now;
+use crate::shards::Shards;
+use crate::shards::leader::LeaderState;
+use crate::transport::peers::Peer;
+
+/// The interval between checks, microseconds.
+const CHECK_MICROS: u64 = 100_000;
+/// A transaction this old is ended regardless of its coordinator, milliseconds.
+const AGE_MS_MAX: u64 = 10_000;
+
+impl Clients {
+    /// Resolves orphaned transactions in the shards led here.
+    pub(crate) fn recover_transactions(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        if now.time < self.next_recovery_at(shards) {
+            return;
+        }
+        self.transactions.check_at = now.time + CHECK_MICROS;
+        let mut orphans: Vec<(ShardId, OpenTransaction, bool)> = Vec::new();
+        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
+            let Some(replica) = shards.replicas.get(shard) else { continue };
+            let Some(machine) = replica.machine() else { continue };
+            let is_full = replica.lead.as_ref().is_some_and(LeaderState::is_refusing);
+            let clock_ms = machine.clock_ms();
+            let is_orphaned = |open: &OpenTransaction| {
+                let age_ms = clock_ms.saturating_sub(open.since_ms);
+                let is_silent =
+                    age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
+                let is_stuck = is_full && matches!(open.role, TransactionRole::Prepared(_));
+                age_ms >= AGE_MS_MAX || is_silent || is_stuck || self.is_gone(cx, open.id)
+            };
+            orphans.extend(
+                machine.open_transactions().filter(is_orphaned).map(|it| (shard, it, is_full)),
+            );
+        }
+        for (shard, OpenTransaction { id, role, .. }, is_full) in orphans {
+            let needs_own = is_full && matches!(role, TransactionRole::Prepared(_));
+            let is_ended = |second_phase: &SecondPhase| {
+                second_phase.id == id && (second_phase.is_for_participant() || !needs_own)
+            };
+            if self.transactions.second_phase.values().any(is_ended) {
+                continue;
+            }
+            let second_phase = match role {
+                TransactionRole::Prepared(primary) => {
+                    SecondPhase::for_participant(id, ShardId(primary), shard)
+                }
+                TransactionRole::Committed(shards) => {
+                    let shards = shards.into_iter().map(ShardId).collect();
+                    SecondPhase::new(id, shard, Some(true), shards)
+                }
+            };
+            self.last_seq += 1;
+            self.begin_second_phase(cx, self.last_seq, second_phase);
+        }
+    }
+
+    /// Whether a transaction's coordinator is disconnected, has restarted or has forgotten it.
+    fn is_gone(&self, cx: &Context, id: TransactionId) -> bool {
+        if id.node == cx.me.0 {
+            let is_known = self.transactions.knows(id.number);
+            return id.incarnation != cx.origin.incarnation || !is_known;
+        }
+        let node = NodeId(id.node);
+        let origin = cx.peers.map.get(&node).and_then(Peer::origin);
+        !cx.peers.is_linked(node)
+            || origin.is_none_or(|origin| origin.incarnation != id.incarnation)
+    }
+
+    /// When [`Clients::recover_transactions`] next has work to do.
+    pub(crate) fn next_recovery_at(&self, shards: &Shards) -> Time {
+        if shards.replicas.summary().has_transactions {
+            self.transactions.check_at
+        } else {
+            Time::NEVER
+        }
+    }
+}
+
+impl Context {
+    /// Whether a node has sent nothing for an election timeout. The node may merely be idle.
+    fn is_silent(&self, node: u32, now: Now) -> bool {
+        let peer = self.peers.map.get(&NodeId(node));
+        let timeout = self.options.election_timeout_ms * 1_000;
+        peer.is_some_and(|peer| now.time.since(peer.heard_at) >= timeout)
+    }
+}

@@ -1,0 +1,76 @@
+//! Key access for scripts that run on this node, on values borrowed from the shards: cross-shard
+//! scripts, and all scripts of users with ACL restrictions.
+//!
+//! A script that uses a key that was not borrowed has no effect, and restarts with that key
+//! borrowed too ([`super::computed`]).
+
+use std::collections::BTreeSet;
+
+use flotilla_access::{Reason, User};
+use flotilla_kv::command::{Reach, Spec};
+use flotilla_kv::scripts::ScriptAccess;
+use flotilla_kv::{Args, ArgsBuf, Keyspace};
+
+use super::query::KeyspaceQuery;
+use crate::clients::connection::reason_of;
+
+/// The keys that a script may use.
+pub(super) struct BorrowedKeys<'a> {
+    /// The borrowed keys, with their databases.
+    pub(super) borrowed: &'a BTreeSet<(u8, &'a [u8])>,
+    /// The scripts' whole-keyspace queries and their results.
+    pub(super) known: &'a [(ArgsBuf, Vec<u8>)],
+    /// The input that the script still lacks.
+    pub(super) missing: MissingInput,
+    /// The user who runs the script.
+    pub(super) user: &'a User,
+    /// The script's ACL denials.
+    pub(super) denied: &'a mut Vec<(Reason, Vec<u8>)>,
+}
+
+/// Input that scripts need and do not have yet.
+#[derive(Debug, Default)]
+pub(super) struct MissingInput {
+    /// Keys that were not borrowed, with their databases.
+    pub(super) keys: BTreeSet<(u8, Vec<u8>)>,
+    /// The first whole-keyspace query without a result.
+    pub(super) query: Option<KeyspaceQuery>,
+    /// Whether a script used a whole-keyspace command that cannot run here, such as a flush.
+    pub(super) all_keys: bool,
+}
+
+impl ScriptAccess for BorrowedKeys<'_> {
+    fn admits(&mut self, _: &Keyspace, database: u8, key: &[u8]) -> bool {
+        let is_borrowed = self.borrowed.contains(&(database, key));
+        if !is_borrowed {
+            self.missing.keys.insert((database, key.to_vec()));
+        }
+        is_borrowed
+    }
+
+    fn admits_all(&mut self, _: &mut Keyspace) -> bool {
+        false
+    }
+
+    fn denied(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
+        let Err(denied) = self.user.check(spec, args) else {
+            return self.user.sort_error(spec, args).filter(|_| !is_question);
+        };
+        if !is_question {
+            self.denied.push((reason_of(denied), denied.object(spec, args).to_vec()));
+        }
+        Some(format!("ERR {}", denied.error_of_script()))
+    }
+
+    fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {
+        let Reach::EveryShardRead(combine) = spec.reach else {
+            self.missing.all_keys = true;
+            return None;
+        };
+        let known = self.known.iter().find(|(asked, _)| asked.as_args() == args);
+        if known.is_none() {
+            self.missing.query.get_or_insert_with(|| KeyspaceQuery::new(args.into(), combine));
+        }
+        known.map(|(_, answer)| answer.clone())
+    }
+}

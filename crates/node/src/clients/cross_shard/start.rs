@@ -1,0 +1,134 @@
+//! Starts cross-shard commands and batches the pipelined commands behind them.
+//!
+//! Writes pipelined behind a cross-shard write join its transaction, and reads join a read, so a
+//! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
+//! cannot distinguish from serial execution.
+
+use std::sync::Arc;
+
+use flotilla_kv::command::{Combine, Reach, Spec};
+
+use super::WaitingClient;
+use crate::clients::Clients;
+use crate::clients::connection::Next;
+use crate::clients::gather::{Gather, Member};
+use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+
+/// The most commands in a write batch. `BYTES_MAX` limits a batch beyond its first command.
+const COMMANDS_MAX: usize = 128;
+/// The most commands in a read batch, whose replies may be long.
+const READS_MAX: usize = 16;
+const BYTES_MAX: usize = 64 << 10;
+
+/// A batch of pipelined commands.
+struct Batch {
+    requests: Requests,
+    /// One member for each command.
+    members: Vec<Member>,
+    places: Vec<u64>,
+    is_write: bool,
+    /// The total length of the requests, bytes.
+    bytes: usize,
+}
+
+fn bytes_of(requests: &[Request]) -> usize {
+    requests.iter().map(|request| request.args().bytes().len()).sum()
+}
+
+impl Batch {
+    fn has_room(&self) -> bool {
+        let commands_max = if self.is_write { COMMANDS_MAX } else { READS_MAX };
+        self.members.len() < commands_max && self.bytes < BYTES_MAX
+    }
+}
+
+impl Clients {
+    /// Starts an atomic cross-shard command, batched with the commands behind it. Returns the
+    /// command that the client must wait with, if any: this one or a later one.
+    pub(crate) fn start_cross_shard(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        requests: Requests,
+        combine: Option<Combine>,
+    ) -> Option<&'static Spec> {
+        let caller = self.callers.get_mut(conn)?;
+        if caller.client.pending() > 0 {
+            return Some(spec);
+        }
+        let members = vec![Member::Parts(requests.len(), combine)];
+        let places = vec![caller.client.defer_with_command()];
+        let is_write = spec.is_write() || spec.is_of_node();
+        let spans_shards = requests.iter().any(|request| request.spans_shards);
+        let mut batch = Batch { bytes: bytes_of(&requests), requests, members, places, is_write };
+        let mut left = None;
+        while !spans_shards && batch.has_room() && left.is_none() {
+            let level = cx.level_for_clients();
+            let caller = self.callers.get_mut(conn)?;
+            let Next::Command(next) = caller.client.next(&cx.options, level) else { break };
+            self.commands.count(next);
+            if self.monitors.has_any() {
+                self.monitors.record(&caller.client, next, caller.client.args(), cx.last_now);
+            }
+            left = (!self.try_join(cx, shards, conn, next, &mut batch)).then_some(next);
+        }
+        let Batch { requests, members, places, is_write, .. } = batch;
+        let caller = self.callers.get_mut(conn)?;
+        let gather = Gather::of_batch(places[0], is_write, members, positions_of(&requests));
+        let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
+        let user = Arc::clone(caller.client.user());
+        let client = WaitingClient { conn, places, number, usual_bytes, is_write, user };
+        if is_write || spans_shards {
+            self.begin_cross_shard(cx, client, requests, &[], gather);
+        } else {
+            self.begin_optimistic_read(cx, client, requests, gather);
+        }
+        left
+    }
+
+    /// Adds the client's next command to the batch if it fits. Returns whether it did.
+    fn try_join(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        batch: &mut Batch,
+    ) -> bool {
+        // Do not mix reads with writes: every replica would have to store the reads' replies.
+        let is_alike = spec.is_write() == batch.is_write;
+        if !is_alike || !matches!(spec.reach, Reach::Read | Reach::Write) {
+            return false;
+        }
+        let mut pool = std::mem::take(&mut cx.pool);
+        let client = self.callers.get(conn).map(|caller| &caller.client);
+        let plan = client
+            .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool));
+        cx.pool = pool;
+        let Some(Plan::Requests(requests, combine)) = plan else { return false };
+        let concerned = requests.iter().map(|request| request.shard);
+        if requests.iter().any(|request| request.spans_shards)
+            || shards.growth.refusal(spec, concerned).is_some()
+            || self.must_wait(cx, conn, spec.is_write(), &requests)
+        {
+            return false;
+        }
+        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        batch.places.push(caller.client.defer_with_command());
+        batch.members.push(Member::Parts(requests.len(), combine));
+        batch.bytes += bytes_of(&requests);
+        batch.requests.extend(requests);
+        true
+    }
+}
+
+/// Whether the requests span several shards and the feature level can run them atomically.
+pub(crate) fn are_cross_shard(cx: &Context, requests: &[Request]) -> bool {
+    let is_other = |request: &Request| request.spans_shards || request.shard != requests[0].shard;
+    cx.level > 0 && requests.iter().any(is_other)
+}

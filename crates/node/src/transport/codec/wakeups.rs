@@ -1,0 +1,115 @@
+//! Wakeups of clients that are blocked on keys: the messages between their nodes and the leaders of
+//! their shards.
+
+use flotilla_shard::ShardId;
+
+use super::LinkError;
+use super::wire::{Reader, put_bytes, put_number};
+
+/// The id of a blocked client within its node: the earlier client is served first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BlockedId {
+    /// The time at which the client blocked, by its node's wall clock, milliseconds.
+    pub(crate) at_ms: u64,
+    /// A number that is unique within the node.
+    pub(crate) number: u64,
+}
+
+/// One message about a blocked client.
+///
+/// | field | |
+/// |---|---|
+/// | verb | u8: 1 register, 2 register again, 3 cancel, 4 wake |
+/// | shard | number, at most 32 bits |
+/// | blocked since | number |
+/// | client | number |
+/// | command | bytes, only after 1 and 2 |
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WakeupMessage<'a> {
+    /// Requests a wakeup when one of the command's keys has data for the client.
+    Register {
+        /// Whether the client has not tried the command yet: a value of another type is an error
+        /// then.
+        is_first: bool,
+        /// The command, encoded as [`flotilla_kv::Args`].
+        command: &'a [u8],
+    },
+    /// The client is no longer blocked.
+    Cancel,
+    /// A key has data for the client.
+    Wake,
+}
+
+/// A message with its shard and its client.
+pub(crate) type WakeupItem<'a> = (ShardId, BlockedId, WakeupMessage<'a>);
+
+/// Appends one item to the body of a packet.
+pub(crate) fn put_wakeup(out: &mut Vec<u8>, (shard, since, update): WakeupItem<'_>) {
+    out.push(match update {
+        WakeupMessage::Register { is_first: true, .. } => 1,
+        WakeupMessage::Register { .. } => 2,
+        WakeupMessage::Cancel => 3,
+        WakeupMessage::Wake => 4,
+    });
+    put_number(out, u64::from(shard.0));
+    put_number(out, since.at_ms);
+    put_number(out, since.number);
+    if let WakeupMessage::Register { command, .. } = update {
+        put_bytes(out, command);
+    }
+}
+
+/// The items in the body of a packet.
+#[derive(Clone, Debug)]
+pub(crate) struct WakeupItems<'a>(Reader<'a>);
+
+impl<'a> WakeupItems<'a> {
+    /// Reads `body`.
+    pub(crate) fn new(body: &'a [u8]) -> Self {
+        Self(Reader::new(body))
+    }
+
+    fn read(&mut self) -> Result<WakeupItem<'a>, LinkError> {
+        let reader = &mut self.0;
+        let verb = reader.byte("verb of a wakeup")?;
+        let shard = ShardId(reader.small("shard of a wakeup")?);
+        let at_ms = reader.number("time of a wakeup")?;
+        let since = BlockedId { at_ms, number: reader.number("number of a wakeup")? };
+        let update = match verb {
+            1 | 2 => {
+                let command = reader.bytes("command of a wakeup")?;
+                WakeupMessage::Register { is_first: verb == 1, command }
+            }
+            3 => WakeupMessage::Cancel,
+            4 => WakeupMessage::Wake,
+            _ => return Err(LinkError::Value { field: "verb of a wakeup" }),
+        };
+        Ok((shard, since, update))
+    }
+}
+
+impl<'a> Iterator for WakeupItems<'a> {
+    type Item = Result<WakeupItem<'a>, LinkError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        (!self.0.is_empty()).then(|| self.read())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn there_and_back() {
+        let (shard, since) = (ShardId(3), BlockedId { at_ms: 1 << 40, number: 9 });
+        let hang = |is_first| WakeupMessage::Register { is_first, command: b"abc" };
+        let all = [hang(true), WakeupMessage::Cancel, hang(false), WakeupMessage::Wake];
+        let mut body = Vec::new();
+        for update in all {
+            put_wakeup(&mut body, (shard, since, update));
+        }
+        assert!(WakeupItems::new(&body).eq(all.map(|update| Ok((shard, since, update)))));
+        assert!(WakeupItems::new(&[5, 1, 1, 1]).any(|item| item.is_err()));
+    }
+}

@@ -1,0 +1,195 @@
+//! TLS connections: detection by the first byte, the handshake, and rejections.
+//!
+//! A handshake costs as much time as hundreds of requests. So a turn runs only a few handshake
+//! steps, and further connections wait for later turns. Each handshake has a deadline.
+
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+use flotilla_node::{ConnId, Event};
+
+use super::Network;
+use crate::connection::{Connection, Encryption, LINGER_TIMEOUT, Phase};
+use crate::console::{Level, log_line};
+use crate::tls::{Session, Stage, server_name};
+
+/// The most handshake steps in one turn.
+pub(super) const HANDSHAKES_PER_TURN: usize = 4;
+/// The time limit of a handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The least interval between log lines about refused connections.
+const REFUSALS_EVERY: Duration = Duration::from_secs(1);
+/// The reply to a plain client on a port that requires TLS.
+pub(super) const ONLY_TLS: &[u8] = b"-ERR this port takes TLS connections only\r\n";
+
+impl Network {
+    /// Marks an accepted connection as one that may or must use TLS.
+    pub(super) fn expect_tls(&mut self, at: usize, only_tls: bool) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        if only_tls {
+            connection.encryption = Encryption::Required;
+            self.set_deadline(at, Instant::now() + HANDSHAKE_TIMEOUT);
+        } else if self.tls.is_some() {
+            connection.encryption = Encryption::Undecided;
+        }
+    }
+
+    /// Handles received bytes that are or may be TLS. Returns whether to keep reading.
+    pub(super) fn receive_tls(
+        &mut self,
+        at: usize,
+        bytes: &[u8],
+        sink: &mut impl FnMut(Event<'_>),
+    ) -> bool {
+        let Some(connection) = self.connections[at].as_mut() else { return false };
+        if !matches!(connection.phase, Phase::Open | Phase::Handshake) {
+            return self.receive(at, bytes, sink);
+        }
+        if !matches!(connection.encryption, Encryption::Tls(_)) {
+            if !Session::begins_handshake(bytes) {
+                return self.on_plain(at, bytes, sink);
+            }
+            self.begin_tls(at);
+        }
+        let mut plaintext = std::mem::take(&mut self.plaintext);
+        let keep_reading = self.decrypt(at, bytes, &mut plaintext, sink);
+        plaintext.clear();
+        self.plaintext = plaintext;
+        keep_reading
+    }
+
+    /// Handles first bytes that do not begin a handshake.
+    fn on_plain(&mut self, at: usize, bytes: &[u8], sink: &mut impl FnMut(Event<'_>)) -> bool {
+        let Some(connection) = self.connections[at].as_mut() else { return false };
+        if matches!(connection.encryption, Encryption::Undecided) {
+            connection.encryption = Encryption::None;
+            return self.receive(at, bytes, sink);
+        }
+        let _ = connection.socket.write(ONLY_TLS);
+        self.refuse(at, "the connection does not use TLS, which this port requires");
+        false
+    }
+
+    /// Starts a session for a connection whose first byte begins a handshake.
+    fn begin_tls(&mut self, at: usize) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        let Some(tls) = &self.tls else { return };
+        connection.encryption = Encryption::Tls(Box::new(Session::accept(tls.current())));
+        // A connection beyond the client limit already has a deadline.
+        if !connection.over_limit {
+            self.set_deadline(at, Instant::now() + HANDSHAKE_TIMEOUT);
+        }
+    }
+
+    /// Begins TLS on a new connection to another node, if links use it.
+    pub(super) fn dial_tls(&mut self, at: usize) -> bool {
+        let Some(tls) = self.tls.as_ref().filter(|tls| tls.encrypts_links()) else { return false };
+        let Some(connection) = self.connections[at].as_mut() else { return false };
+        let ip = || connection.socket.peer_addr().map(|address| address.ip().to_canonical().into());
+        let name = connection.name.as_deref().map_or_else(ip, server_name);
+        let session = name.ok().and_then(|node| Session::dial(&tls.current(), node));
+        let Some(session) = session else {
+            self.on_broken(at);
+            return true;
+        };
+        connection.encryption = Encryption::Tls(Box::new(session));
+        connection.phase = Phase::Handshake;
+        self.mark_dirty(at);
+        self.queue(at);
+        true
+    }
+
+    fn decrypt(
+        &mut self,
+        at: usize,
+        bytes: &[u8],
+        plaintext: &mut Vec<u8>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) -> bool {
+        let Some(connection) = self.connections[at].as_mut() else { return false };
+        let Encryption::Tls(session) = &mut connection.encryption else { return false };
+        let was_open = session.is_open();
+        let stage = match session.decrypt(bytes, plaintext, &mut connection.socket) {
+            Ok(stage) => stage,
+            Err(reason) => {
+                self.refuse(at, &reason);
+                return false;
+            }
+        };
+        let is_open = session.is_open();
+        if !was_open {
+            self.handshakes_left = self.handshakes_left.saturating_sub(1);
+            if is_open && !connection.over_limit {
+                connection.deadline = None;
+                self.timed.retain(|&timed| timed != at);
+            }
+            if is_open && connection.phase == Phase::Handshake {
+                connection.phase = Phase::Open;
+                sink(Event::Dialed { conn: connection.id, connected: true });
+            }
+        }
+        // Send handshake messages, and any data that waited for the handshake.
+        if self.connections[at].as_ref().is_some_and(Connection::has_unsent) {
+            self.mark_dirty(at);
+        }
+        if !plaintext.is_empty() && !self.receive(at, plaintext, sink) {
+            return false;
+        }
+        if stage == Stage::Ended {
+            self.on_end(at);
+        }
+        stage != Stage::Ended
+    }
+
+    /// Closes a connection that violates TLS or is not authorized. The remote side can still read
+    /// the reason; the node is notified of the close.
+    pub(super) fn refuse(&mut self, at: usize, reason: &str) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        self.refusals.log(connection, reason);
+        if connection.phase != Phase::Open {
+            return self.on_broken(at);
+        }
+        self.pending_events.push_back(Event::Closed { conn: connection.id });
+        self.index_by_id.remove(&connection.id);
+        connection.paused = false;
+        self.set_deadline(at, Instant::now() + LINGER_TIMEOUT);
+        self.connections[at].iter_mut().for_each(Connection::shut_down);
+    }
+
+    /// Logs a handshake that has timed out.
+    pub(super) fn note_late_handshake(&mut self, at: usize) {
+        let Some(connection) = self.connections[at].as_ref() else { return };
+        let is_known = matches!(connection.phase, Phase::Open | Phase::Handshake);
+        if is_known && connection.is_in_handshake() && !connection.over_limit {
+            self.refusals.log(connection, "the handshake took too long");
+        }
+    }
+}
+
+/// Logs refused connections, rate-limited so that a remote client cannot fill the disk.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    logged_at: Option<Instant>,
+    suppressed: u64,
+}
+
+impl Refusals {
+    fn log(&mut self, connection: &Connection, reason: &str) {
+        let now = Instant::now();
+        if self.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < REFUSALS_EVERY) {
+            self.suppressed += 1;
+            return;
+        }
+        self.logged_at = Some(now);
+        let remote = connection.socket.peer_addr();
+        let remote =
+            remote.map_or_else(|_| "(unknown)".to_owned(), super::inputs::canonical_address);
+        let whose = if connection.id < ConnId::FIRST_DIALED { "from" } else { "to node" };
+        let others = match std::mem::take(&mut self.suppressed) {
+            0 => String::new(),
+            suppressed => format!(" ({suppressed} others were refused since the last such line)"),
+        };
+        let text = format_args!("refused the connection {whose} {remote}: {reason}{others}");
+        log_line(Level::Warning, text);
+    }
+}
