@@ -158,7 +158,8 @@ fn explore(options: &[String]) -> anyhow::Result<()> {
 
 /// The scenes of the server's threads, which need its own threads replaced by those of Shuttle.
 fn threads() -> anyhow::Result<()> {
-    let mut scenes = cargo("test --package flotilla-server --features threads --lib -- threads::");
+    let mut scenes =
+        cargo("test --workspace --features flotilla-server/threads --lib -- threads::");
     if !scenes.status().context("can't run cargo")?.success() {
         bail!("some order of the threads does not go well: Shuttle says which");
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use flotilla_sim::{Change, Healing, Sector, sectors, try_sector};
 
-use crate::sim_many::{QUICK, build};
+use crate::sim_many::{RELEASE, build};
 
 /// No more failures than this are shown.
 const SHOWN_MAX: usize = 20;
@@ -50,7 +50,7 @@ type Sums = [u64; 6];
 /// Tries the positions; an error says how many did not heal.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Options { positions, first, jobs } = *options;
-    let (program, began) = (build(QUICK)?, Instant::now());
+    let (program, began) = (build(RELEASE)?, Instant::now());
     let worker = |job: u64| -> anyhow::Result<(Sums, Vec<String>)> {
         let arguments = [first, positions, job, jobs].map(|number| number.to_string());
         let mut child = Command::new(&program)

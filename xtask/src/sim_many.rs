@@ -1,6 +1,6 @@
 //! `cargo xtask sim-many`: the simulator with many seeds, on all cores.
 //!
-//! This program is built once with the profile `quick` and started once per core as a *worker*,
+//! This program is built once with the release profile and started once per core as a *worker*,
 //! which runs every n-th seed and says a line about each. So a run that aborts or overflows its
 //! stack takes no more with it than its worker, and the seed is known. What failed is made smaller,
 //! and its script and its trace are written to `target/sim`.
@@ -25,7 +25,7 @@ use flotilla_sim::{
 use crate::{cargo, cpu, shown, target};
 
 /// The profile that runs the most seeds in a second.
-pub(crate) const QUICK: &str = "quick";
+pub(crate) const RELEASE: &str = "release";
 /// The usual one, with all checks.
 const DEBUG: &str = "dev";
 /// No more failures than this are made smaller.
@@ -112,7 +112,7 @@ pub(crate) struct Sum {
 
 /// Runs the seeds; an error names what failed, or what was not seen often enough.
 pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
-    let program = build(QUICK)?;
+    let program = build(RELEASE)?;
     let first = options.first();
     eprintln!("seeds from {first} on, {} at a time", options.jobs);
     let sum = run_workers(&program, options, first);
@@ -145,12 +145,12 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     bail!("not as it should be:\n  {}", wrong.join("\n  "));
 }
 
-/// Runs every seed by the quick build and, in other processes, by the debug build; an error names
+/// Runs every seed by the release build and, in other processes, by the debug build; an error names
 /// those that did not come to the same both times.
 pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
-    let (quick, debug) = (build(QUICK)?, build(DEBUG)?);
+    let (release, debug) = (build(RELEASE)?, build(DEBUG)?);
     let first = options.first();
-    let one = run_workers(&quick, options, first);
+    let one = run_workers(&release, options, first);
     let failures = one.failures.iter().map(|(seed, why)| format!("seed {seed} fails: {why}"));
     let mut wrong: Vec<String> = failures.collect();
     wrong.extend(differences(&one, &run_workers(&debug, options, first)));
@@ -160,10 +160,10 @@ pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the debug build came to otherwise than the quick build, a line each. Says of how many
+/// What the debug build came to otherwise than the release build, a line each. Says of how many
 /// seeds both came to the same.
-fn differences(quick: &Sum, debug: &Sum) -> Vec<String> {
-    let is_same = |seed: &u64| quick.digests.get(seed) == debug.digests.get(seed);
+fn differences(release: &Sum, debug: &Sum) -> Vec<String> {
+    let is_same = |seed: &u64| release.digests.get(seed) == debug.digests.get(seed);
     let (same, others): (Vec<u64>, Vec<u64>) = debug.digests.keys().partition(|seed| is_same(seed));
     println!("{} seeds come to the same in two processes of two builds", same.len());
     let failures = debug.failures.iter();

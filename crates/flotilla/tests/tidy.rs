@@ -82,7 +82,7 @@ const PURE: [&str; 8] = ["raft", "resp", "shard", "kv", "access", "storage", "no
 
 /// What pure crates may take from others: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 12] = [
+const PURE_DEPENDENCIES: [&str; 13] = [
     "crc-fast",
     "foldhash",
     "hashbrown",
@@ -94,6 +94,7 @@ const PURE_DEPENDENCIES: [&str; 12] = [
     "sha2",
     "smallvec",
     "thiserror",
+    "triomphe",
     "xxhash-rust",
 ];
 

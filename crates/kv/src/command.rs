@@ -110,6 +110,11 @@ pub struct Spec {
     pub(crate) options_level: Option<LevelFn>,
     /// The cost of one call.
     pub complexity: &'static str,
+    /// What the work of one call is proportional to.
+    pub cost: Cost,
+    /// Whether the reply to these arguments can be as long as a value. Without this function, that
+    /// holds for reads and for pops.
+    pub(crate) has_long_reply: Option<fn(Args<'_>) -> bool>,
     /// Differences from Redis 7; empty if there are none.
     pub difference: &'static str,
     /// Whether the reply has a different structure in RESP2: a flat list in place of pairs, or a
@@ -125,6 +130,26 @@ pub struct Spec {
     pub(crate) argument_error: Option<ArgumentErrorFn>,
     /// The function that executes the command on a replica.
     pub(crate) run: Run,
+}
+
+/// What the work of a command is proportional to, at most (P15).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cost {
+    /// The number of arguments.
+    Arguments,
+    /// A count among the arguments.
+    Count,
+    /// The number of elements in the values of its keys.
+    Values,
+    /// The length of a serialized value among the arguments.
+    Payload,
+    /// The values of the keys that a script declares.
+    Script,
+    /// One page of the shard's keys.
+    Page,
+    /// All keys of the shard.
+    Shard,
 }
 
 /// The location of a command's keys, other than those at fixed positions.

@@ -49,13 +49,12 @@ mod number;
 mod options;
 mod pages;
 mod random;
+mod work;
 
 pub use glob::Glob;
 pub(crate) use number::parse_i64;
 pub use range::padding;
 pub use whole::cursor;
-
-use std::cell::Cell;
 
 use crate::args::Args;
 use crate::command::{Rejected, Run, Spec, entry_of, find};
@@ -69,6 +68,10 @@ pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 use random::Random;
+pub(crate) use work::take_work;
+use work::{
+    BYTES_PER_ELEMENT, WORK_MAX, check_lowered_limit, check_work, record_work, reply_max, work_max,
+};
 
 /// The longest string that a command may build up in place, in bytes (P15).
 ///
@@ -77,10 +80,6 @@ pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
 /// The longest reply of a multi-key command, in bytes; such a command may name one key many times.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
-
-/// Maximum number of elements that one command may process: more would block all other work for
-/// longer than a quarter of an election timeout.
-pub(crate) const WORK_MAX: usize = 1_000_000;
 
 /// The RESP error that replaces a reply above the limit.
 pub const REPLY_TOO_LONG: &[u8] =
@@ -148,32 +147,51 @@ fn write_without_events(
 /// Executes a read at its read index and appends its reply to `out`; a write is refused.
 pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let start = out.len();
-    let done = match admit(scope, args) {
-        None => Err(rejection_error(args)),
-        Some(spec) => match spec.run {
-            Run::Read(run) => {
-                run_read(run, keyspace, scope, spec, args, keyspace.seed_of_read(), out)
-            }
-            Run::Write(_) | Run::Node => Err(Failure::NotExecutableHere),
-        },
+    finish_reply(admit_and_read(keyspace, scope, args, out), start, out);
+}
+
+/// Executes a read like [`read()`], unless it would process more than `elements` elements. Returns
+/// whether a reply was appended.
+#[inline]
+pub(crate) fn try_read(
+    keyspace: &Keyspace,
+    scope: &Scope<'_>,
+    args: Args<'_>,
+    elements: usize,
+    out: &mut Vec<u8>,
+) -> bool {
+    let start = out.len();
+    let Some(done) = work::try_within(elements, || admit_and_read(keyspace, scope, args, out))
+    else {
+        out.truncate(start);
+        return false;
     };
     finish_reply(done, start, out);
+    true
+}
+
+#[inline]
+fn admit_and_read(
+    keyspace: &Keyspace,
+    scope: &Scope<'_>,
+    args: Args<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let spec = admit(scope, args).ok_or_else(|| rejection_error(args))?;
+    let Run::Read(run) = spec.run else { return Err(Failure::NotExecutableHere) };
+    run_read(run, keyspace, scope, spec, args, keyspace.seed_of_read(), out)
 }
 
 /// Whether the reply of a logged command can be as long as a value; all other replies are short.
 #[cold]
 pub(crate) fn may_have_long_reply(args: Args<'_>) -> bool {
     let Some(spec) = args.name().and_then(find) else { return false };
-    let has = |option: &[u8]| args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
-    match (spec.run, spec.name) {
-        (Run::Read(_), _)
-        | (_, "getset" | "getex" | "bitfield" | "xreadgroup" | "xclaim" | "xautoclaim") => true,
-        (_, "set") => has(b"get"),
-        (_, "sort") => spec.keys(args).is_ok_and(|keys| keys.count() == 1),
-        (_, "rename" | "renamenx") => false,
+    let by_default = || {
         // A command that reads and removes data replies with that data.
-        _ => ["access", "delete"].iter().all(|flag| spec.key_flags.contains(flag)),
-    }
+        let pops = ["access", "delete"].iter().all(|flag| spec.key_flags.contains(flag));
+        pops || matches!(spec.run, Run::Read(_))
+    };
+    spec.has_long_reply.map_or_else(by_default, |has_long_reply| has_long_reply(args))
 }
 
 /// Finds the command and repeats the node's checks, since the node may run another version.
@@ -491,38 +509,15 @@ impl<'a> WriteCall<'a> {
     }
 }
 
-thread_local! {
-    static WORK: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The number of string bytes that count as the same work as one element of a collection.
-const BYTES_PER_ELEMENT: usize = 1_024;
-
-/// Counts elements that a command examines, beyond those in its reply.
-pub(crate) fn record_work(elements: usize) {
-    WORK.set(WORK.get() + elements as u64);
-}
-
-/// Returns and resets the number of elements that commands have examined on this thread.
-pub(crate) fn take_work() -> u64 {
-    WORK.take()
-}
-
-/// Counts the work, and fails if `elements` exceeds [`WORK_MAX`].
-fn check_work(elements: usize) -> Result<(), Failure> {
-    record_work(elements);
-    if elements > WORK_MAX { Err(Failure::TooMuchWork) } else { Ok(()) }
-}
-
 /// Writes elements, if they fit into a reply.
 fn write_all<'a>(
     mut elements: impl Iterator<Item = Element<'a>>,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let start = out.len();
+    let end = out.len() + reply_max();
     elements.try_for_each(|element| {
         element.write_to(out);
-        if out.len() - start > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
+        if out.len() > end { Err(Failure::ReplyTooLong) } else { Ok(()) }
     })
 }
 

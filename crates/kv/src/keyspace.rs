@@ -97,6 +97,8 @@ pub struct Keyspace {
     lookups: Cell<(u64, u64)>,
     /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
+    /// Whether a key has ever held a tree. Until then no command scans a large value.
+    pub(crate) has_had_tree: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
     /// Whether the last command has aborted its transaction.
@@ -172,6 +174,7 @@ impl Keyspace {
             documents: None,
             index: 0,
             seed: (0, 0),
+            has_had_tree: false,
             reads: Cell::new(0),
             lookups: Cell::new((0, 0)),
             expired: 0,
@@ -311,6 +314,7 @@ impl Keyspace {
     ) {
         let (hash, expires_at_ms) = (self.hasher.hash(key), nonzero_expiry(expires_at_ms));
         let item = Item::tree(key, large, expires_at_ms);
+        self.has_had_tree = true;
         self.change(at, |change| change.set_item(hash, key, item));
     }
 

@@ -10,6 +10,7 @@
 //! Invariants: `applied_index` and `clock_ms` never decrease; a command is executed only if the
 //! shard owns the slot at the generation that the command names.
 
+mod cost;
 mod groups;
 mod scripts;
 
@@ -242,12 +243,34 @@ impl Machine {
         now_ms: u64,
         out: &mut Vec<u8>,
     ) -> ReadOutcome {
-        let Some(scope) = scope_of(&self.ownership, slot, generation, self.clock_ms) else {
+        let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return ReadOutcome::NotOwner;
         };
-        let scope = Scope { ttl_clock_ms: now_ms.max(self.clock_ms), ..scope };
         execute::read(&self.keyspace, &scope, args, out);
         ReadOutcome::Done
+    }
+
+    /// Like [`Machine::read`], but returns `None` and appends nothing if the read would process
+    /// more than `elements` elements, or have a reply of that order.
+    #[inline]
+    pub fn try_read(
+        &self,
+        args: Args<'_>,
+        (slot, generation): (u16, u32),
+        now_ms: u64,
+        elements: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<ReadOutcome> {
+        let Some(scope) = self.read_scope(slot, generation, now_ms) else {
+            return Some(ReadOutcome::NotOwner);
+        };
+        execute::try_read(&self.keyspace, &scope, args, elements, out).then_some(ReadOutcome::Done)
+    }
+
+    #[inline]
+    fn read_scope(&self, slot: u16, generation: u32, now_ms: u64) -> Option<Scope<'_>> {
+        let scope = scope_of(&self.ownership, slot, generation, self.clock_ms)?;
+        Some(Scope { ttl_clock_ms: now_ms.max(self.clock_ms), ..scope })
     }
 
     /// The keys that expire after the applied clock and no later than `clock_ms`. The leader must

@@ -54,7 +54,7 @@ impl Node {
 
     /// The reason why a stopping node should keep running for now, if any.
     pub fn stop_blocker(&self) -> Option<String> {
-        self.cluster.stop_blocker(&self.cx)
+        self.cluster.stop_blocker(&self.cx, &self.shards)
     }
 
     /// Whether every data shard has a reachable leader.

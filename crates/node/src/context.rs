@@ -8,7 +8,7 @@
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
-use flotilla_raft::Time;
+use flotilla_raft::{SplitMix64, Time};
 use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, SlotMap};
 
 use crate::buffer_pool::BufferPool;
@@ -77,7 +77,7 @@ pub(crate) struct Context {
     /// Reusable buffers for commands and outgoing bytes.
     pub(crate) pool: BufferPool,
     /// The state of the jitter's generator.
-    random: u64,
+    random: SplitMix64,
     pub(crate) outputs: Vec<Output>,
     pub(crate) notifications: Notifications,
 }
@@ -145,7 +145,7 @@ impl Context {
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
             pool: BufferPool::default(),
-            random: boot.seed,
+            random: SplitMix64::new(boot.seed),
             outputs: Vec::new(),
             notifications: Notifications::default(),
         }
@@ -195,10 +195,6 @@ impl Context {
 
     /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.
     pub(crate) fn jitter(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound.max(1)
+        self.random.below(bound)
     }
 }

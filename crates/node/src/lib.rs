@@ -38,18 +38,21 @@ mod boot;
 mod buffer_pool;
 mod clients;
 mod cluster;
+mod cluster_events;
 mod context;
 mod durations;
 mod event;
 mod link_events;
 mod log_writes;
 mod node;
+mod offload;
 mod options;
 mod shards;
 #[cfg(test)]
 mod single_node;
 mod small_map;
 mod status;
+mod timers;
 mod transport;
 
 /// Properties that hold for any bytes from other nodes, for the fuzz targets.
@@ -75,6 +78,7 @@ pub use durations::Durations;
 pub use event::*;
 pub use flotilla_access::{LinkSecrets, PasswordHash, Secrets, Users, Wanted, Withheld};
 pub use node::Node;
+pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};
 pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;

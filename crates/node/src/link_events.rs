@@ -1,10 +1,9 @@
 //! Connection events: telling clients from links, dispatching packets, and closing links.
 
 use flotilla_raft::{Input, ReplicaId};
-use flotilla_shard::{Membership, NodeId, Request};
+use flotilla_shard::{NodeId, Request};
 
 use crate::clients::connection::Connected;
-use crate::cluster::founding::Output as FoundingOutput;
 use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::node::Node;
 use crate::transport::codec::{
@@ -12,7 +11,6 @@ use crate::transport::codec::{
     PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, sniff,
 };
 use crate::transport::links::{Link, NewConnection};
-use crate::transport::peers::Peer;
 
 /// The maximum number of bytes that a link may send before its hello is complete.
 const HELLO_BYTES_MAX: usize = 64 << 10;
@@ -267,42 +265,6 @@ impl Node {
         }
     }
 
-    /// Updates the peers to match the membership: dials nodes that have joined, and closes the
-    /// links to nodes that have left. If this node has left, it keeps no peer.
-    pub(crate) fn follow_members(&mut self, now: Now) {
-        let has_left = !self.cx.members.node_ids().any(|node| node == self.cx.me);
-        let others = self.cx.members.node_ids().filter(|node| *node != self.cx.me && !has_left);
-        let others: Vec<NodeId> = others.collect();
-        let gone = self.cx.peers.map.keys().filter(|node| !others.contains(node));
-        for node in gone.copied().collect::<Vec<_>>() {
-            for conn in self.cx.links.links_with(node) {
-                self.close_link(conn, now);
-            }
-            self.cx.peers.map.remove(&node);
-        }
-        for node in others {
-            let address = self.cluster.founding.address_of(&self.cx.members, node);
-            let peer = self.cx.peers.map.get_or_insert(node, || Peer::new(String::new(), false));
-            peer.is_dialed = self.cx.me < node;
-            if peer.link.is_none() && peer.address != address {
-                peer.move_to(address.to_owned(), now.time);
-            }
-        }
-        if has_left {
-            let replicas = self.shards.replicas.values().map(|it| (it.shard, it.id));
-            for replica in replicas.collect::<Vec<_>>() {
-                self.cluster.delete_replica(&mut self.cx, &mut self.shards, replica);
-            }
-        }
-    }
-
-    /// Handles a membership change in the cluster map.
-    fn on_members_changed(&mut self, before: &Membership, now: Now) {
-        self.follow_members(now);
-        self.shards.follow_preferred_leaders(&self.cx, before, now.time);
-        self.shards.update_growth_limits(&mut self.cx, now);
-    }
-
     fn link_up(&mut self, conn: ConnId, hello: Hello, now: Now) {
         let node = hello.from;
         let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
@@ -382,48 +344,6 @@ impl Node {
             self.link_lost(node, now);
         } else if peer.dialing == Some(conn) {
             peer.on_down(now.time);
-        }
-    }
-
-    /// Dispatches the notifications that parts have left for higher parts.
-    #[inline]
-    pub(crate) fn dispatch_notifications(&mut self, now: Now) {
-        if self.cx.notifications.concerns_cluster() || self.cluster.founding.has_outputs() {
-            self.notify_cluster(now);
-        }
-    }
-
-    #[cold]
-    fn notify_cluster(&mut self, now: Now) {
-        if let Some((shard, incarnation)) = self.cx.notifications.fenced.take() {
-            self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
-        }
-        if let Some(before) = self.cx.notifications.members_before.take() {
-            self.on_members_changed(&before, now);
-        }
-        for (conn, reason) in std::mem::take(&mut self.cx.notifications.refused_links) {
-            self.drop_link(conn, reason, now);
-        }
-        self.after_founding(now);
-    }
-
-    /// Executes the outputs of the founding protocol.
-    fn after_founding(&mut self, now: Now) {
-        loop {
-            let outputs = self.cluster.founding.take_outputs();
-            if outputs.is_empty() {
-                return;
-            }
-            for output in outputs {
-                match output {
-                    FoundingOutput::Log(state) => self.cx.log_writes.log_state(state.encode()),
-                    FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
-                    FoundingOutput::Founded(record) => self.join(record, now),
-                    FoundingOutput::Fatal(text) => self.cx.notice(Notice::Fatal(text)),
-                    FoundingOutput::Renewed(reason) => self.cx.notice(Notice::Restart(reason)),
-                    FoundingOutput::Warning(text) => self.cx.notice(Notice::Warning(text)),
-                }
-            }
         }
     }
 }

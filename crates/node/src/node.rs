@@ -8,19 +8,16 @@
 //! [`Shards`], and [`Cluster`] may call [`Shards`]; none calls upwards. Only the node knows them
 //! all.
 
-use flotilla_raft::{Input, Time};
-use flotilla_shard::{FoundingRecord, Layout, META, NodeId, ShardId};
-use smallvec::SmallVec;
+use flotilla_raft::Input;
+use flotilla_shard::NodeId;
 
 use crate::clients::Clients;
-use crate::clients::requests::queue::RequestQueue;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::event::{Event, Notice, Now, Output, WriteBatch};
+use crate::event::{Event, Now, Output, WriteBatch};
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::shards::Shards;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
-use crate::transport::peers::Peers;
 
 /// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
 const PASSES_MAX: usize = 32;
@@ -117,107 +114,6 @@ impl Node {
         write
     }
 
-    /// The time at which the node next needs an [`Event::Wake`].
-    pub fn deadline(&self) -> Time {
-        let Self { cx, shards, cluster, clients } = self;
-        if cx.stopped {
-            return Time::NEVER;
-        }
-        let replicas = shards.replicas.summary();
-        let work = if shards.freeing || self.has_work() || replicas.has_backlog {
-            cx.last_now.time
-        } else {
-            shards.next_snapshot_slice_at()
-        };
-        replicas
-            .due
-            .min(work)
-            .min(clients.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER))
-            .min(clients.next_second_phase_at())
-            .min(clients.next_recovery_at(shards))
-            .min(clients.blocked.deadline())
-            .min(clients.pause.deadline())
-            .min(clients.access.replication.deadline())
-            .min(replicas.wakeups_at)
-            .min(cx.next_dial_at())
-            .min(shards.next_entry_at(cx))
-            .min(shards.next_sending_at(cx))
-            .min(shards.transfer_at)
-            .min(shards.handbacks.deadline())
-            .min(shards.idle_check_at)
-            .min(shards.next_clock_entry_at(cx))
-            .min(cluster.next_waiting_notice_at(cx))
-            .min(cluster.upgrade.deadline(cx))
-            .min(cluster.votes_allowed_at.unwrap_or(Time::NEVER))
-            .min(cluster.next_request_at(cx))
-            .min(cluster.next_introduction_at(cx))
-            .min(cluster.next_joining_at())
-            .min(cluster.next_report_at(cx))
-            .min(cluster.next_transfer_at())
-            .min(shards.catch_up.deadline(cx.last_now.time))
-    }
-
-    /// Starts this node's replicas once the cluster is founded, also after a restart (P10: the
-    /// founding record creates them).
-    pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
-        self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
-        self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
-        self.clients.open_queues(&self.cx);
-        self.adopt_layout(&record.layout, now);
-        let Self { cx, cluster, .. } = self;
-        cx.map = Some(record.map.clone());
-        cx.record = Some(record);
-        cluster.begin_with_map(cx);
-        self.follow_members(now);
-        let Self { cx, shards, cluster, .. } = self;
-        cluster.begin_rollback_check(cx, now);
-        cluster.check_earlier_hellos(cx, shards, now);
-        cluster.start_if_confirmed(cx, shards, now);
-    }
-
-    /// Adopts the founding record's layout. Peers linked under another layout say hello again.
-    fn adopt_layout(&mut self, layout: &Layout, now: Now) {
-        let same = *layout == self.cx.layout;
-        for conn in self.cx.links.ids(same) {
-            self.close_link(conn, now);
-        }
-        if !same {
-            self.cx.layout = layout.clone();
-            self.cx.peers = Peers::of(layout, self.cx.me);
-        }
-    }
-
-    /// Runs all timers that are due.
-    fn run_timers(&mut self, now: Now) {
-        let Self { cx, shards, .. } = self;
-        let is_due = |it: &crate::shards::replicas::Summary| it.due <= now.time;
-        let due: SmallVec<[ShardId; 16]> = shards.replicas.shards_of(is_due);
-        for shard in due {
-            shards.step(cx, shard, Input::Wake, now);
-        }
-        self.dial_peers(now);
-        let Self { cx, shards, cluster, clients } = self;
-        cluster.start_if_confirmed(cx, shards, now);
-        shards.retry_lost_states(cx, now);
-        cluster.request_replicas(cx, shards, now);
-        clients.expire_requests(cx, shards, now);
-        clients.retry_second_phases(cx, now);
-        clients.recover_transactions(cx, shards, now);
-        clients.expire_blocked(cx, shards, now.time);
-        if clients.pause.deadline() <= now.time {
-            clients.end_pause();
-        }
-        shards.retry_transfers(cx, now);
-        shards.transfer_to_preferred(cx, now);
-        shards.check_idle_shards(cx, now);
-        cluster.report_waiting(cx, now);
-        cluster.join_or_found(cx, now);
-        cluster.transfer_leaderships(cx, shards, now);
-        let is_idle = cx.is_draining && !clients.has_pending_requests();
-        cluster.plan(cx, shards, is_idle, now);
-        self.dispatch_notifications(now);
-    }
-
     /// Loops over client commands, request queues, proposals, reads and replies until no work is
     /// left or the turn's budget is used.
     fn run_passes(&mut self, now: Now) {
@@ -254,7 +150,7 @@ impl Node {
     }
 
     /// Whether another pass has work to do now.
-    fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.clients.ready.is_empty()
             || self.clients.blocked.has_replies()
             || !self.cx.notifications.woken.is_empty()

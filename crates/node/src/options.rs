@@ -1,7 +1,7 @@
 //! The limits and timeouts of a node, with their defaults.
 
 use flotilla_access::{LinkSecrets, PasswordHash};
-use flotilla_shard::Site;
+use flotilla_shard::{META, ShardId, Site};
 
 /// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
 pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
@@ -52,6 +52,9 @@ pub struct Options {
     /// The bytes of entries that fill one write of the log; further entries wait for the next
     /// write.
     pub max_write_bytes: usize,
+    /// An entry that may process more elements than this is applied by a job, off the event loop.
+    /// For a read the limit is a fifth of this.
+    pub max_inline_elements: usize,
     /// The largest value, bytes.
     pub max_value_bytes: usize,
     /// The largest request, bytes.
@@ -95,6 +98,13 @@ pub struct Serve {
     pub replicas: Option<u8>,
 }
 
+impl Options {
+    /// The inline limit of a shard. Meta's table never leaves, since every request may need it.
+    pub(crate) fn inline_elements_max(&self, shard: ShardId) -> usize {
+        if shard == META { usize::MAX } else { self.max_inline_elements }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -113,6 +123,7 @@ impl Default for Options {
             max_batch_bytes: 1 << 20,
             max_entry_bytes: 4 << 20,
             max_write_bytes: 2 << 20,
+            max_inline_elements: 50_000,
             max_value_bytes: 16 << 20,
             max_request_bytes: 64 << 20,
             max_pending_commands: 4_096,

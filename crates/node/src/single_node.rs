@@ -47,6 +47,9 @@ pub(crate) struct Host {
     creating: BTreeMap<ShardId, (SnapshotMeta, Vec<SnapshotChunk>)>,
     /// Reads that wait for the test, in their order.
     pub(crate) reads: VecDeque<(ShardId, Index, u32)>,
+    /// The jobs that the node has handed out, and whether they wait for the test.
+    pub(crate) jobs: Vec<crate::Job>,
+    pub(crate) holds_jobs: bool,
     /// The connections that the node dialled, and those that it closed.
     pub(crate) dialed: Vec<ConnId>,
     pub(crate) closed: Vec<ConnId>,
@@ -125,6 +128,8 @@ impl Host {
             disk,
             creating: BTreeMap::new(),
             reads: VecDeque::new(),
+            jobs: Vec::new(),
+            holds_jobs: false,
             dialed: Vec::new(),
             closed: Vec::new(),
             sent: BTreeMap::new(),
@@ -181,15 +186,28 @@ impl Host {
             let mut outputs = Vec::new();
             let write = self.node.end_turn(self.now, &mut outputs);
             self.node.note_turn(self.now, 0);
+            self.jobs.extend(std::iter::from_fn(|| self.node.take_job()));
             let mut more = self.node.deadline() <= self.now.time;
             if more {
                 self.node.handle(self.now, Event::Wake);
             }
             more |= self.carry_out_all(outputs, write);
+            more |= self.run_jobs();
             if !more {
                 return;
             }
         }
+    }
+
+    /// Runs the jobs, unless the test holds them back. Returns whether any has run.
+    fn run_jobs(&mut self) -> bool {
+        let jobs = if self.holds_jobs { Vec::new() } else { std::mem::take(&mut self.jobs) };
+        let any = !jobs.is_empty();
+        for mut job in jobs {
+            job.run();
+            self.node.finish_job(self.now, job);
+        }
+        any
     }
 
     /// Executes the outputs and the write of a turn. Returns whether an event resulted.

@@ -26,6 +26,7 @@ use crate::network::Network;
 use crate::space::Space;
 use crate::usage;
 use crate::watch::{Report, SharedState};
+use crate::worker::Worker;
 
 /// The lane runs a turn at least this often, so that the watchdog can detect a stuck lane.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -48,6 +49,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
 const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The thread that runs the node's jobs.
+type Executor = Worker<flotilla_node::Job, flotilla_node::Job>;
+
 /// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
 pub(crate) struct Lane {
@@ -58,6 +62,7 @@ pub(crate) struct Lane {
     helper: Helper,
     file_maker: Helper,
     remover: Helper,
+    executor: Executor,
     backups: LaneEnd,
     shared: Arc<SharedState>,
     console: Console,
@@ -100,6 +105,8 @@ pub(crate) struct Parts {
     pub(crate) file_maker: Helper,
     /// The thread that removes files, which frees their space slowly.
     pub(crate) remover: Helper,
+    /// The thread for commands that are too heavy for the lane.
+    pub(crate) executor: Executor,
     /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
     /// The state shared with other threads.
@@ -125,6 +132,7 @@ impl Lane {
             helper,
             file_maker,
             remover,
+            executor,
             backups,
             shared,
             space,
@@ -140,6 +148,7 @@ impl Lane {
             helper,
             file_maker,
             remover,
+            executor,
             backups,
             shared,
             console: Console::default(),
@@ -181,6 +190,9 @@ impl Lane {
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
+        while let Some(job) = self.executor.take()? {
+            self.node.finish_job(now, job);
+        }
         let node = &mut self.node;
         self.network.deliver(&mut |event| node.handle(now, event));
         self.wake_if_due(before, now);
@@ -271,6 +283,9 @@ impl Lane {
             let carried_out = outputs.drain(..).try_for_each(|output| self.execute(output));
             self.outputs = outputs;
             carried_out?;
+            while let Some(job) = self.node.take_job() {
+                self.executor.enqueue(job)?;
+            }
             self.network.flush_peers();
             if let Some(batch) = &write {
                 self.frames.append(batch)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{
-    Boot, BootError, FORMER_DISK_IS_LOST, Node, Options as NodeOptions, PortKind, Secrets,
+    Boot, BootError, FORMER_DISK_IS_LOST, Job, Node, Options as NodeOptions, PortKind, Secrets,
 };
 use flotilla_storage::{Options as StorageOptions, RecoverError, RecoveredLane, Recovery};
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -26,6 +26,7 @@ use crate::recovering::ObservedDisk;
 use crate::space::{Space, total_bytes};
 use crate::tls::{Tls, TlsConfig};
 use crate::watch::{SharedState, start_watchdog};
+use crate::worker::Worker;
 use crate::{admin, backup, helper};
 
 /// If startup takes longer than this, connections that are waiting to be accepted are closed.
@@ -101,6 +102,10 @@ pub(crate) fn run_node(
     let helper = helper::start("helper thread", disk.another(), network.waker())?;
     let file_maker = helper::start("file maker", disk.another(), network.waker())?;
     let remover = helper::start("file remover", disk.another(), network.waker())?;
+    let executor = Worker::start("job thread", network.waker(), |mut job: Job| {
+        job.run();
+        Some(job)
+    })?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
     let Ports { plain, cluster, tls: tls_port, .. } = ports;
@@ -132,6 +137,7 @@ pub(crate) fn run_node(
         helper,
         file_maker,
         remover,
+        executor,
         backups,
         shared,
         space,

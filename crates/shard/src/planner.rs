@@ -50,6 +50,9 @@ pub struct NodeFacts {
     pub is_unfit: bool,
     /// Whether the node leaves and has answered its last client.
     pub is_drained: bool,
+    /// Whether a shard's leader may have made the node a voter, or still may, although no placement
+    /// says so: a leader finishes a move whose goal was cancelled too late.
+    pub may_become_voter: bool,
     /// Where the node runs, if it has reported that.
     pub site: Option<Site>,
 }
@@ -99,7 +102,9 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
 /// The membership at which the planner ends if every move succeeds and nothing else changes.
 pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
     let (mut members, mut survey) = (members.clone(), survey.clone());
-    survey.nodes.values_mut().for_each(|facts| facts.is_drained = true);
+    for facts in survey.nodes.values_mut() {
+        (facts.is_drained, facts.may_become_voter) = (true, false);
+    }
     loop {
         let next = next_steps(&members, &survey);
         if next == members && !survey.finish_moves(&next) {
@@ -335,12 +340,14 @@ impl<'a> Planner<'a> {
         found.is_some_and(|(shard, nodes)| self.try_move(shard, nodes, Reason::Balance))
     }
 
-    /// A leaving node has left once it votes nowhere and has no client.
+    /// A leaving node has left once it votes nowhere, never will, and has no client.
     fn end_leaves(&mut self) {
         for node in self.members.node_ids().collect::<Vec<_>>() {
-            let is_drained = self.survey.nodes.get(&node).is_some_and(|facts| facts.is_drained);
+            let facts = self.survey.nodes.get(&node);
+            let is_drained = facts.is_some_and(|facts| facts.is_drained);
             if !self.is_active(node)
                 && self.members.votes_of(node).next().is_none()
+                && !facts.is_some_and(|facts| facts.may_become_voter)
                 && (is_drained || !self.survey.is_up(node))
             {
                 self.members.nodes[position(node)].state = MemberState::Left;

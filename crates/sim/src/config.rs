@@ -2,7 +2,7 @@
 
 use flotilla_shard::Layout;
 
-use crate::elastic::{COPIES, LATE, LOST_SEED};
+use crate::elastic::{COPIES, LATE, LOST_SEED, PLANNING, Play};
 use crate::fault::{Fault, Planned};
 use crate::queue::Micros;
 
@@ -42,6 +42,8 @@ pub struct Config {
     pub old_percent: u64,
     /// This many further machines may join; with any, all machines are started by seeds.
     pub joiners: usize,
+    /// The story that is played around the planner, if any.
+    pub play: Option<Play>,
     /// The numbers of replicas that an operator may set.
     pub replica_counts: &'static [u8],
     /// The clients.
@@ -65,7 +67,7 @@ pub struct Config {
 impl Config {
     /// Whether machines may move, join or leave in this run.
     pub(crate) fn changes_places(&self) -> bool {
-        matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES)
+        matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING)
     }
 
     /// The most by which a wall clock is ever wrong, milliseconds: one that stands still falls

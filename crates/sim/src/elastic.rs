@@ -9,6 +9,48 @@ use crate::scenario::{MILLI, Mix, SECOND, local};
 pub(crate) const LATE: &str = "late";
 pub(crate) const LOST_SEED: &str = "lost seed";
 pub(crate) const COPIES: &str = "copies";
+/// The family whose stories are played by `world/planning`.
+pub(crate) const PLANNING: &str = "planning";
+
+/// A story of the family `planning`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Play {
+    /// A node is told to leave while the id of its first replica is on its way.
+    LateAssignment,
+    /// The word that a replica is gone arrives when its node has a new one.
+    LateRemoval,
+    /// A node returns, and reaches only a node that has joined meanwhile.
+    UnknownMember,
+    /// Six nodes are in three processes.
+    SharedProcesses,
+    /// Two of five nodes fail together.
+    Outage,
+    /// The planner's node fails.
+    NewPlanner,
+    /// Five replicas become three while a node is dead.
+    DeadSurplus,
+    /// The planner's node leaves.
+    LeavingPlanner,
+    /// The target of a move leaves before the planner knows that the move is done.
+    TargetLeaves,
+    /// Such a target is told to stop.
+    TargetStops,
+}
+
+impl Play {
+    const ALL: [Self; 10] = [
+        Self::LateAssignment,
+        Self::LateRemoval,
+        Self::UnknownMember,
+        Self::SharedProcesses,
+        Self::Outage,
+        Self::NewPlanner,
+        Self::DeadSurplus,
+        Self::LeavingPlanner,
+        Self::TargetLeaves,
+        Self::TargetStops,
+    ];
+}
 
 /// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
 /// disks, with a budget for copies that clients can use up.
@@ -80,6 +122,17 @@ pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random)
     without_faults(config, mix);
     config.layout = local(1, random.between(1, 3) as usize, 1);
     config.joiners = random.between(2, 3) as usize;
+}
+
+/// A cluster of `serve` grows from three nodes, and one story is played.
+pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &mut Random) {
+    without_faults(config, mix);
+    let play = Play::ALL[seed as usize % Play::ALL.len()];
+    config.layout = local(3, random.between(3, 5) as usize, 3);
+    config.joiners = if play == Play::SharedProcesses { 3 } else { 2 };
+    config.play = Some(play);
+    config.node.election_timeout_ms = 200;
+    config.node.heartbeat_ms = 50;
 }
 
 /// A wiped node is copied to while clients write enough to use the budget for copies.

@@ -68,6 +68,7 @@ mod world;
 
 pub use config::{Config, Driver, Ending, Mutant, Workload};
 pub use counters::Counters;
+pub use elastic::Play;
 pub use evidence::lacking;
 pub use fault::{Fault, NOT_SURVIVED_YET, Planned};
 pub use history::{Answer, Call, History, KeyState, Operation, OperationId, Outcome};

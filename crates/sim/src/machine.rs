@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use flotilla_node::{ConnId, DiskSpace, Event, Inspection, Node, Output, PortKind, ReadChunk};
+use flotilla_node::{
+    ConnId, DiskSpace, Event, Inspection, Job, Node, Now, Output, PortKind, ReadChunk,
+};
 use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
 use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
@@ -313,17 +315,20 @@ pub(crate) enum Incoming {
     SnapshotFailed { shard: ShardId },
     DiskFull { is_full: bool },
     Disk(DiskSpace),
+    Job(Job),
     SnapshotChunk { shard: ShardId, index: Index, number: u32, result: Result<ReadChunk, String> },
 }
 
 impl Incoming {
-    /// Hands the event to `take` as the node sees it. Gives back the bytes that came with it.
-    pub(crate) fn deliver(self, take: impl FnOnce(Event<'_>)) -> Vec<u8> {
+    /// Hands the event to the node. Gives back the bytes that came with it.
+    pub(crate) fn deliver(self, node: &mut Node, now: Now) -> Vec<u8> {
+        let mut take = |event| node.handle(now, event);
         match self {
             Self::Received { conn, bytes } => {
-                take(Event::Received { conn, bytes: &bytes });
+                node.handle(now, Event::Received { conn, bytes: &bytes });
                 return bytes;
             }
+            Self::Job(job) => node.finish_job(now, job),
             Self::Accepted { conn, port_kind, remote, local } => {
                 take(Event::Accepted { conn, port_kind, remote, local });
             }

@@ -58,8 +58,17 @@ pub const FAMILIES: [&str; 35] = [
 ];
 
 /// Families of which no seed is without being asked for.
-pub(crate) const APART: [&str; 8] =
-    ["speed", "sectors", "collections", "transactions", "appends", LOCKS, "queues", "consumers"];
+pub(crate) const APART: [&str; 9] = [
+    "speed",
+    "sectors",
+    "collections",
+    "transactions",
+    "appends",
+    LOCKS,
+    "queues",
+    "consumers",
+    elastic::PLANNING,
+];
 /// A busy run has 50 operations per second; clients aim higher, since there are quiet times too.
 const PACE: u64 = 60;
 /// A node that has little to do takes its turn within this time.
@@ -94,6 +103,8 @@ const STREAMS_FROM: u64 = 3 << 20;
 const SCRIPTS_FROM: u64 = 1 << 22;
 /// From this one on they also run transactions over lists.
 const APPENDS_FROM: u64 = 5 << 20;
+/// From this one on jobs do the work of some commands, or of all.
+const JOBS_FROM: u64 = 6 << 20;
 /// Where there are collections, requests are held for so long at least.
 const COLLECTIONS_HOLD_MS: u64 = 1_000;
 
@@ -131,6 +142,10 @@ pub fn family(name: &str, seed: u64) -> Config {
         }
         if seed >= APPENDS_FROM {
             config.workload.appends_percent = config.workload.appends_percent.max(10);
+        }
+        if seed >= JOBS_FROM {
+            let usual = config.node.max_inline_elements;
+            config.node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);
         }
     }
     config
@@ -192,6 +207,7 @@ fn of_strings(name: &str, seed: u64) -> Config {
         "elastic" => elastic::elastic(&mut config, &mut mix, random),
         elastic::LATE => elastic::late(&mut config, &mut mix, random),
         elastic::LOST_SEED => elastic::lost_seed(&mut config, &mut mix, random),
+        elastic::PLANNING => elastic::planning(&mut config, &mut mix, seed, random),
         elastic::COPIES => elastic::copies(&mut config, &mut mix, random),
         "one victim" => one_victim(&mut config, &mut mix, random),
         other => panic!("there is no family {other}"),
@@ -272,6 +288,7 @@ fn usual(random: &mut Random) -> (Config, Mix) {
         latecomer: 0,
         old_percent: 0,
         joiners: 0,
+        play: None,
         replica_counts: &[3],
         workload: workload(random),
         plan: Vec::new(),

@@ -79,6 +79,7 @@ fn transfer(port: u16, seed: u64, is_over: &AtomicBool, done: &AtomicU64) {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn no_money_is_lost_or_made_while_nodes_are_killed() {
     let mut nodes = Nodes::start(3);
     let ports: Vec<u16> = (1..=3).map(|node| nodes.port(node)).collect();
@@ -129,6 +130,7 @@ fn no_money_is_lost_or_made_while_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_backup_has_each_transfer_whole_or_not_at_all() {
     let nodes = Nodes::start_sharing(3, 5);
     let total = open_accounts(&mut Wire::connect(nodes.port(1)).expect("it listens"));

@@ -119,6 +119,7 @@ fn bench_finds_the_keys_of_a_run_before() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn bench_keeps_to_a_rate_and_counts_from_when_a_request_was_due() {
     let up = Up::start(3);
     let at = format!("127.0.0.1:{}", up.port(1));
@@ -153,6 +154,7 @@ fn bench_keeps_to_a_rate_and_counts_from_when_a_request_was_due() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn bench_compares_two_clusters_turn_by_turn() {
     let (ours, theirs) = (Nodes::start(1), Nodes::start(1));
     let at = [&ours, &theirs].map(|nodes| format!("127.0.0.1:{}", nodes.port(1)));

@@ -94,6 +94,7 @@ fn all_may_be_asked_before_an_answer_is_read() {
 
 /// The same with short replies, which pile up: more requests than a node holds at once.
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_pipeline_of_any_length_comes_to_its_end() {
     let nodes = Nodes::start(1);
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");

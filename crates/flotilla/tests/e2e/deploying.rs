@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::{Process, wait_for};
+use crate::support::{Process, program, wait_for};
 
 /// Three network namespaces at a bridge in a fourth; all go when the test ends.
 struct Machines {
@@ -77,7 +77,7 @@ impl Machines {
         let line = line.replace("/secrets", &files.to_string());
         let line = line.replace("$(POD)", &format!("flotilla-{}", machine - 1));
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(machine), env!("CARGO_BIN_EXE_flotilla")]);
+        command.args(["netns", "exec", &self.namespace(machine), program()]);
         command.args(line.split_whitespace());
         command
     }

@@ -128,6 +128,7 @@ fn two_nodes_that_are_started_without_their_disks_take_them_back() {
 /// Two nodes were started without their disks, one after the other, and have new ones since. Then
 /// somebody puts both former disks back at once.
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn former_disks_wait_for_those_that_are_needed() {
     let mut nodes = Nodes::start(3);
     write(&nodes, "before");
@@ -228,6 +229,7 @@ fn spoiled_at(node: usize) -> impl Iterator<Item = String> {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn damage_at_different_places_of_every_log_is_healed_and_served_in_time() {
     let mut nodes = Nodes::start(3);
     write(&nodes, "key");

@@ -43,6 +43,7 @@ fn work(port: u16, is_over: &AtomicBool, mut each: impl FnMut(&mut Wire) -> Opti
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn no_job_is_lost_or_done_twice_while_nodes_are_killed() {
     let mut nodes = Nodes::start(3);
     let ports: Vec<u16> = (1..=3).map(|node| nodes.port(node)).collect();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::support::wait_for;
+use crate::support::{program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -50,7 +50,7 @@ impl Network {
     fn start(&mut self, data: &Path) {
         for node in 1..=3 {
             let (port, data) = (format!("595{node}"), data.join(format!("n{node}")));
-            let mut command = self.command(env!("CARGO_BIN_EXE_flotilla"));
+            let mut command = self.command(program());
             command.args(["run", "127.0.0.1", &port, ADDRESSES, "--data"]).arg(data);
             let command = command.stdout(Stdio::null()).stderr(Stdio::null());
             self.nodes.push(command.spawn().expect("it starts"));
@@ -125,7 +125,7 @@ fn data_of_the_first_release_opens_and_is_upgraded() {
 
         assert!(ask(&["HSET", "hash", "field", "1"]).contains("needs feature level 1"));
         let finish = ["upgrade", "--finish", "--at", "127.0.0.1:5951"];
-        network.ask(env!("CARGO_BIN_EXE_flotilla"), &finish);
+        network.ask(program(), &finish);
         assert_eq!(ask(&["HSET", "hash", "field", "1"]), "1");
         network.stop();
         network.start(data.path());

@@ -20,6 +20,7 @@ const PIPELINE: usize = 1_000;
 const UNEVENNESS_MAX: f64 = 1.05;
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_hundred_thousand_lines_through_one_node_are_there_through_every_other() {
     let (source, lines) = text();
     assert!(lines.len() >= LINES_MIN, "{source} has only {} lines of use", lines.len());

@@ -13,6 +13,7 @@ const ROUNDS: usize = 30;
 const KEYS: usize = 16;
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn sixty_four_clients_count_on_one_key_and_on_many() {
     let nodes = Nodes::start(3);
     let seen: Vec<Vec<usize>> = thread::scope(|scope| {

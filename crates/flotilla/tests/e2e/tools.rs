@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use redis::Commands as _;
 
-use crate::support::{Up, client};
+use crate::support::{Up, client, program};
 
 /// Keys that are there.
 const KEYS: usize = 300;
@@ -96,7 +96,7 @@ fn redis_benchmark_runs_its_usual_tests() {
 #[test]
 fn the_shell_prints_the_messages_of_a_subscription() {
     let up = Up::start(3);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_flotilla"));
+    let mut shell = Command::new(program());
     shell.args(["shell", "--at", &format!("127.0.0.1:{}", up.port(1)), "SUBSCRIBE", "news"]);
     let mut shell = shell.stdout(Stdio::piped()).spawn().expect("the shell starts");
     let mut lines = BufReader::new(shell.stdout.take().expect("it is piped")).lines();

@@ -19,7 +19,7 @@ mod stream;
 mod string;
 mod transactions;
 
-use super::{Combine, FurtherKeys, Reach, Run, Spec, Timeout};
+use super::{Combine, Cost, FurtherKeys, Reach, Run, Spec, Timeout};
 use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The groups, in the order of the documentation.
@@ -209,6 +209,8 @@ const NODE: Spec = Spec {
     level: 0,
     options_level: None,
     complexity: "O(1)",
+    cost: Cost::Arguments,
+    has_long_reply: None,
     difference: "",
     replies_by_protocol: false,
     timeout: Timeout::None,

@@ -18,7 +18,7 @@ mod stream;
 use super::failure::Failure;
 use super::number::integer;
 use super::options::{Keyword, Unit};
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall};
+use super::{Lookup, ReadCall, WriteCall, reply_max, work_max};
 use crate::values::stream::stream_of;
 use crate::values::{
     Element, Hash, ListEdit, Set, SetEdit, SortedSet, SortedSetEdit, StreamEdit, Value, list,
@@ -133,7 +133,7 @@ fn begin(kind: Type, count: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
 }
 
 fn write_count(count: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
-    if count > WORK_MAX {
+    if count > work_max() {
         return Err(Failure::TooMuchWork);
     }
     payload::write_length(count as u64, out);
@@ -152,7 +152,7 @@ fn each<E, R>(
 ) -> Result<(), Failure> {
     for entry in entries {
         write(entry, out);
-        if out.len() > MAX_REPLY_BYTES {
+        if out.len() > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }

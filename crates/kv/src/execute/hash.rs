@@ -4,7 +4,7 @@ use super::failure::Failure;
 use super::number::{integer, parse_i64};
 use super::options::{Keyword, Unit};
 use super::pages::MemberPage;
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall};
+use super::{Lookup, ReadCall, WriteCall, reply_max};
 use crate::args::Args;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
@@ -88,7 +88,7 @@ pub(crate) fn hmget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     encode::array_header(out, call.args.len() - 2);
     for field in call.args.iter().skip(2) {
         value_or_null(hash, field, out);
-        if out.len() - start > MAX_REPLY_BYTES {
+        if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }
@@ -152,7 +152,7 @@ fn every_entry<R>(
     let start = out.len();
     for entry in hash.into_iter().flat_map(Hash::entries) {
         write(entry, out);
-        if out.len() - start > MAX_REPLY_BYTES {
+        if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }
@@ -185,7 +185,7 @@ pub(crate) fn hrandfield(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), F
             encode::array_header(out, 2);
         }
         entry.iter().take(1 + usize::from(with_values)).for_each(|it| it.write_to(out));
-        if out.len() - start > MAX_REPLY_BYTES {
+        if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }

@@ -7,7 +7,7 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, record_work};
+use super::{Lookup, ReadCall, check_lowered_limit, record_work, reply_max};
 use flotilla_resp::encode;
 
 /// Maximum number of table cells, as in Redis, which uses 4 bytes per cell and allows 512 MiB.
@@ -48,7 +48,9 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     if (one.len() + 1).saturating_mul(other.len() + 1) > CELLS_MAX {
         return Err(TOO_LONG);
     }
-    record_work(one.len() * other.len() / CELLS_PER_ELEMENT);
+    let work = one.len() * other.len() / CELLS_PER_ELEMENT;
+    check_lowered_limit(work)?;
+    record_work(work);
     let table = Table::new(one, other, !has_length);
     if has_length {
         encode::integer(out, table.length as i64);
@@ -75,7 +77,7 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
         if has_match_lengths {
             encode::integer(out, found.len as i64);
         }
-        if out.len() - start > MAX_REPLY_BYTES {
+        if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }

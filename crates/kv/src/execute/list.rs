@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::number::{at_least, integer, not_lowest};
 use super::options::Keyword;
 use super::{
-    Lookup, ReadCall, WORK_MAX, WriteCall, check_work, null_array, record_work, write_all,
+    Lookup, ReadCall, WriteCall, check_work, null_array, record_work, work_max, write_all,
 };
 use crate::args::Args;
 use crate::values::{Element, ListEdit, Rows, removal_work};
@@ -369,7 +369,7 @@ fn search(
     mut visitor: impl FnMut(usize) -> bool,
 ) -> Result<(), Failure> {
     let (len, wanted) = (list.len(), Element::new(text));
-    let first = at_most.min(WORK_MAX);
+    let first = at_most.min(work_max());
     record_work(first.min(len));
     let wants_more = match side {
         Side::Left => {

@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::number::{integer, parse_i64};
 use super::options::Keyword;
 use super::whole::cursor;
-use super::{Glob, MAX_REPLY_BYTES};
+use super::{Glob, reply_max};
 use crate::args::ArgsIter;
 use crate::command::until_nul;
 use flotilla_resp::encode;
@@ -97,7 +97,7 @@ impl MemberPage {
             if self.pattern.as_ref().is_none_or(|pattern| key_matches(entry, pattern)) {
                 elements += write(entry, &mut encoded);
             }
-            encoded.len() <= MAX_REPLY_BYTES
+            encoded.len() <= reply_max()
         };
         let mut fits = true;
         if let Some(hashed) = hashed {

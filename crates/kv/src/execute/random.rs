@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::WORK_MAX;
 use super::failure::Failure;
+use super::work_max;
 use crate::hashing::hash_words;
 
 /// A deterministic generator of random numbers.
@@ -43,7 +43,7 @@ impl Random {
             return Ok(self.distinct_below(len, count as usize));
         }
         let count = count.unsigned_abs();
-        if count > WORK_MAX as u64 {
+        if count > work_max() as u64 {
             return Err(Failure::OutOfRange);
         }
         Ok((0..count).map(|_| self.below(len)).collect())

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::number::{at_least, not_lowest};
 use super::pages::MemberPage;
-use super::{Lookup, ReadCall, WORK_MAX, WriteCall, check_work, record_work, write_all};
+use super::{Lookup, ReadCall, WriteCall, check_work, record_work, work_max, write_all};
 use crate::args::Args;
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
@@ -271,7 +271,7 @@ impl<'a> Sets<'a> {
         let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
         let is_in_others = self.operation == Operation::Intersection;
         record_work(base.len() * others.len().max(1));
-        set_algebra::sift(base, others.iter().copied(), is_in_others, WORK_MAX, visitor)
+        set_algebra::sift(base, others.iter().copied(), is_in_others, work_max(), visitor)
             .map_err(|_| Failure::TooMuchWork)
     }
 
@@ -279,7 +279,7 @@ impl<'a> Sets<'a> {
     fn members(&self) -> Result<Vec<Member<'a>>, Failure> {
         if self.operation == Operation::Union {
             record_work(self.sets.iter().map(|set| set.len()).sum());
-            return set_algebra::union(&self.sets, WORK_MAX).map_err(|_| Failure::TooMuchWork);
+            return set_algebra::union(&self.sets, work_max()).map_err(|_| Failure::TooMuchWork);
         }
         let mut members = Vec::new();
         self.sift(|member| {
@@ -296,7 +296,7 @@ impl<'a> Sets<'a> {
         let is_derivable = is_union || self.operation == Operation::Difference || others.is_empty();
         if is_derivable {
             record_work(others.iter().map(|set| set.len()).sum());
-            set_algebra::changed(first, others.iter().copied(), is_union, WORK_MAX)
+            set_algebra::changed(first, others.iter().copied(), is_union, work_max())
         } else {
             None
         }

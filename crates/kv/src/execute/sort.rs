@@ -10,9 +10,9 @@ use super::double::parse_weight;
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, check_work};
+use super::{Lookup, ReadCall, WriteCall, check_work, reply_max, work_max};
 use crate::args::Args;
-use crate::command::until_nul;
+use crate::command::{entry_of, until_nul};
 use crate::keyspace::{Entry, Keyspace};
 use crate::scope::{Scope, SlotSet};
 use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, Value, list};
@@ -32,15 +32,21 @@ pub(crate) fn sort(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let source = Source::of(call, call.scope, call.args);
     let sorted = source.sorted(call.entry(call.arg(1)), &order)?;
     let Some(destination) = order.store else { return source.reply(&sorted, &order, out) };
-    let mut stored = Vec::with_capacity(sorted.len());
+    let (mut stored, mut bytes) = (Vec::with_capacity(sorted.len()), 0);
     source.each(&sorted, &order, |text| {
-        stored.push(text.unwrap_or_default().to_vec());
-        Ok(())
+        let text = text.unwrap_or_default();
+        stored.push(text.to_vec());
+        count_copy(&mut bytes, if order.get.is_empty() { &[] } else { text })
     })?;
     call.remove(destination);
     call.edit(destination, |list: &mut ListEdit| stored.iter().for_each(|text| list.push(text)))?;
     encode::integer(out, stored.len() as i64);
     Ok(())
+}
+
+/// Whether a `SORT` replies with its result instead of storing it.
+pub(crate) fn has_no_destination(args: Args<'_>) -> bool {
+    entry_of(args).is_some_and(|spec| spec.keys(args).is_ok_and(|keys| keys.count() == 1))
 }
 
 /// `SORT_RO`: `SORT` without `STORE`.
@@ -136,7 +142,11 @@ impl<'a> Source<'a> {
         }
         let by = order.by.filter(|_| !is_forced);
         let is_alpha = order.is_alpha || is_forced;
-        let items = elements.into_iter().map(|element| self.sort_item(element, by, is_alpha));
+        let mut bytes = 0;
+        let items = elements.into_iter().map(|element| {
+            let item = self.sort_item(element, by, is_alpha)?;
+            count_copy(&mut bytes, item.text.as_deref().unwrap_or_default()).map(|()| item)
+        });
         let mut items = items.collect::<Result<Vec<_>, _>>()?;
         let compare = |one: &SortItem, other: &SortItem| {
             let ordering = one.compare(other);
@@ -216,7 +226,7 @@ impl<'a> Source<'a> {
         order: &Order<'_>,
         mut visitor: impl FnMut(Option<&[u8]>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if sorted.len().saturating_mul(order.get.len()) > WORK_MAX {
+        if sorted.len().saturating_mul(order.get.len()) > work_max() {
             return Err(Failure::TooMuchWork);
         }
         for element in sorted {
@@ -243,9 +253,15 @@ impl<'a> Source<'a> {
                 Some(text) => encode::bulk(out, text),
                 None => encode::null(out),
             }
-            if out.len() - start > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
+            if out.len() - start > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
         })
     }
+}
+
+/// Adds a copied value to `bytes`, and fails above the limit: many elements may name one long value.
+fn count_copy(bytes: &mut usize, value: &[u8]) -> Result<(), Failure> {
+    *bytes += value.len();
+    if *bytes > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
 
 /// The key that a pattern names for an element, and the position of the pattern's `->`, if any.
@@ -296,6 +312,9 @@ mod tests {
         for (key, value) in [("w_1", "30"), ("w_2", "x"), ("w_3", "7")] {
             keyspace.set(slot_of(key.as_bytes()), key.as_bytes(), value.as_bytes(), None);
         }
+        if line.contains("long_") {
+            keyspace.set(slot_of(b"long_1"), b"long_1", &vec![0; 16 << 20], None);
+        }
         let pushed = keyspace.edit(slot_of(b"list").into(), b"list", 0, |list: &mut ListEdit| {
             for text in ["3", "10", "1"] {
                 list.push(text.as_bytes());
@@ -328,6 +347,9 @@ mod tests {
         assert_eq!(sorted("SORT list BY w_*"), "*3 $2 10 $1 3 $1 1 ");
         assert_eq!(sorted("SORT set BY none STORE new"), ":3 ");
         assert!(sorted("SORT set").starts_with("-ERR One or more scores can't be converted"));
+        assert_eq!(sorted("SORT list GET long_* STORE new"), ":3 ");
+        let copies = "SORT list GET long_* GET long_* GET long_* GET long_* GET long_* STORE new";
+        assert!(sorted(copies).starts_with("-ERR the reply would be longer than 64 MiB"));
         assert!(sorted("SORT w_1").starts_with("-WRONGTYPE"));
         let mut some = SlotSet::new();
         some.insert(slot_of(b"list"));

@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
 use super::pages::MemberPage;
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array};
+use super::{Lookup, ReadCall, WriteCall, null_array, reply_max};
 use crate::args::{Args, ArgsIter};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
@@ -269,7 +269,7 @@ impl Shape {
             if self != Self::Members {
                 encode::double(out, score);
             }
-            if out.len() - start > MAX_REPLY_BYTES {
+            if out.len() - start > reply_max() {
                 return Err(Failure::ReplyTooLong);
             }
         }

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::number::parse_i64;
 use super::options::{Comparison, Condition, Expiry, Options, OptionsOf, Unit, digest};
-use super::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall};
+use super::{Lookup, ReadCall, WriteCall, reply_max};
 use crate::args::Args;
 use crate::keyspace::Found;
 use flotilla_resp::encode;
@@ -31,13 +31,13 @@ pub(crate) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         let found = string(key);
         if !is_checked && out.len() - start + length(&found) > UNCHECKED_REPLY_BYTES {
             is_checked = true;
-            if keys().map(|key| length(&string(key))).sum::<usize>() > MAX_REPLY_BYTES {
+            if keys().map(|key| length(&string(key))).sum::<usize>() > reply_max() {
                 return Err(Failure::ReplyTooLong);
             }
         }
         value_or_null(found, out);
     }
-    if out.len() - start > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
+    if out.len() - start > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
 
 /// The feature level of SET with these arguments: the string comparisons came in a later level.
@@ -81,6 +81,11 @@ pub(crate) fn set(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         call.set_string(key, value, kept_ms);
     }
     Ok(())
+}
+
+/// Whether a `SET` has the option `GET`.
+pub(crate) fn returns_old_value(args: Args<'_>) -> bool {
+    args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"get"))
 }
 
 /// `SETNX key value`

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
-use super::{Glob, MAX_REPLY_BYTES, ReadCall, WriteCall};
+use super::{Glob, ReadCall, WriteCall, check_lowered_limit, reply_max};
 use crate::command::until_nul;
 use flotilla_resp::encode;
 
@@ -51,6 +51,7 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     if call.keyspace.len() > KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
+    check_lowered_limit(call.keyspace.len() as usize)?;
     let mut listed = KeyList::default();
     call.keyspace.keys_of_database(call.args.database(), call.scope.now_ms, &mut |key| {
         if !listed.is_too_long() && pattern.matches(key) {
@@ -176,7 +177,7 @@ impl KeyList {
     }
 
     fn is_too_long(&self) -> bool {
-        self.encoded.len() > MAX_REPLY_BYTES
+        self.encoded.len() > reply_max()
     }
 
     fn write_to(self, out: &mut Vec<u8>) {

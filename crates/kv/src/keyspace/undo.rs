@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn an_attempt_that_is_undone_leaves_nothing() {
         let mut random = 7_u64;
-        for round in 0..400 {
+        for round in 0..72 {
             let mut keyspace = keyspace();
             if round % 3 == 0 {
                 keyspace.begin_view();

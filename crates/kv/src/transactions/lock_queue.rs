@@ -295,6 +295,11 @@ impl LockQueue {
         })
     }
 
+    /// The encoded groups of all entries.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &[u8]> {
+        self.places.values().map(|place| place.group.as_slice())
+    }
+
     /// Whether the queue is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()

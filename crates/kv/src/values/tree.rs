@@ -15,14 +15,20 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+// Without weak references, the check before a change is a load instead of a locked instruction.
+use triomphe::Arc as Shared;
+
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
 
-/// A leaf is split when its payloads exceed this many bytes. Lists need no search, so their leaves
-/// are twice as long. Tests use small nodes to get deep trees.
-const LEAF_BYTES: usize = if cfg!(test) { 200 } else { 2 << 10 };
+/// A leaf is split when its payloads exceed this many bytes. An insertion moves half of them.
+/// Tests use small nodes to get deep trees.
+const LEAF_BYTES: usize = if cfg!(test) { 200 } else { 1 << 10 };
 
 /// A leaf with more entries is split, however short they are.
-const LEAF_ENTRIES: usize = 512;
+const LEAF_ENTRIES: usize = 128;
+
+/// The leaves of lists are this many times as long: lists need no search, and change at their ends.
+const LIST_FACTOR: usize = 4;
 
 /// An inner node with more children is split.
 const CHILDREN_MAX: usize = if cfg!(test) { 6 } else { 64 };
@@ -126,7 +132,7 @@ fn cut<T: Copy>(items: &mut Vec<T>, at: usize) -> Vec<T> {
 /// An ordered sequence of entries; see the module's documentation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tree<const WIDTH: usize> {
-    root: Arc<Node<WIDTH>>,
+    root: Shared<Node<WIDTH>>,
     len: usize,
 }
 
@@ -156,7 +162,7 @@ struct Inner<const WIDTH: usize> {
 struct Child<const WIDTH: usize> {
     /// The separator's key; needed only if the previous child has the same sort word.
     key: Option<OwnedKey>,
-    node: Arc<Node<WIDTH>>,
+    node: Shared<Node<WIDTH>>,
 }
 
 /// A key that separates two children.
@@ -259,14 +265,14 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         let changed = edit(&mut self.root, place, change);
         self.len = self.len.wrapping_add_signed(changed.grown);
         if self.len == 0 {
-            self.root = Arc::default();
+            self.root = Shared::default();
         } else if self.root.fill() > FULL {
             let upper = split(&mut self.root, changed.at);
             let child = Child { key: None, node: std::mem::take(&mut self.root) };
             let mut inner = Inner::default();
             inner.insert(0, Upper { word: 0, len: self.len - upper.len, child });
             inner.insert(1, upper);
-            self.root = Arc::new(Node::Inner(inner));
+            self.root = Shared::new(Node::Inner(inner));
         }
         self.lower_root();
         changed.result
@@ -431,9 +437,12 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
     }
 
     fn fill(&self) -> usize {
-        let most = if self.words.is_empty() { 2 * LEAF_BYTES } else { LEAF_BYTES };
+        let shift = if self.words.is_empty() { LIST_FACTOR.ilog2() } else { 0 };
         let bytes = self.row.payloads.len() + self.row.long.len() * size_of::<Arc<[u8]>>();
-        let fill = (bytes * FULL).div_ceil(most).max((self.len() * FULL).div_ceil(LEAF_ENTRIES));
+        let fill = (bytes * FULL)
+            .div_ceil(LEAF_BYTES)
+            .max((self.len() * FULL).div_ceil(LEAF_ENTRIES))
+            .div_ceil(1 << shift);
         // A single entry can't be split, however long it is.
         if self.len() == 1 { fill.min(FULL) } else { fill }
     }
@@ -502,8 +511,8 @@ impl<const WIDTH: usize> Inner<WIDTH> {
         }
         let next = self.remove(left + 1);
         self.lens[left] += next.len;
-        let node = Arc::make_mut(&mut self.children[left].node);
-        match (node, Arc::unwrap_or_clone(next.child.node)) {
+        let node = Shared::make_mut(&mut self.children[left].node);
+        match (node, Shared::unwrap_or_clone(next.child.node)) {
             (Node::Leaf(leaf), Node::Leaf(mut other)) => {
                 leaf.words.append(&mut other.words);
                 leaf.row.append(other.row);
@@ -531,11 +540,11 @@ impl<const WIDTH: usize> Node<WIDTH> {
 }
 
 fn edit<const WIDTH: usize, R>(
-    node: &mut Arc<Node<WIDTH>>,
+    node: &mut Shared<Node<WIDTH>>,
     mut place: Place<'_>,
     change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
 ) -> Changed<R> {
-    match Arc::make_mut(node) {
+    match Shared::make_mut(node) {
         Node::Leaf(leaf) => {
             let (at, exists) = leaf.find(place);
             let (grown, result) = change(leaf, at, exists);
@@ -561,36 +570,36 @@ fn edit<const WIDTH: usize, R>(
 
 /// Splits a node that was edited at index `at`: in the middle, or at the edited end, so that
 /// appending leaves full nodes behind.
-fn split<const WIDTH: usize>(node: &mut Arc<Node<WIDTH>>, at: usize) -> Upper<WIDTH> {
+fn split<const WIDTH: usize>(node: &mut Shared<Node<WIDTH>>, at: usize) -> Upper<WIDTH> {
     let border = |len: usize| match at {
         0 => 1,
         _ if at + 1 >= len => len - 1,
         _ => len / 2,
     };
-    match Arc::make_mut(node) {
+    match Shared::make_mut(node) {
         Node::Leaf(leaf) => {
             let upper = leaf.split_off(border(leaf.len()));
             let is_on_both_sides =
                 !upper.words.is_empty() && leaf.words.last() == upper.words.first();
             let key = is_on_both_sides.then(|| OwnedKey::new(upper.row.row().get(0)));
             let (word, len) = (upper.words.first().copied().unwrap_or(0), upper.len());
-            Upper { word, len, child: Child { key, node: Arc::new(Node::Leaf(upper)) } }
+            Upper { word, len, child: Child { key, node: Shared::new(Node::Leaf(upper)) } }
         }
         Node::Inner(inner) => {
             let upper = inner.split_off(border(inner.children.len()));
             let (word, len) = (upper.words[0], upper.lens.iter().sum());
             let key = upper.children[0].key.clone();
-            Upper { word, len, child: Child { key, node: Arc::new(Node::Inner(upper)) } }
+            Upper { word, len, child: Child { key, node: Shared::new(Node::Inner(upper)) } }
         }
     }
 }
 
 /// Splits off the entries from a position on; the node must have entries on both sides.
 fn split_before<const WIDTH: usize>(
-    node: &mut Arc<Node<WIDTH>>,
+    node: &mut Shared<Node<WIDTH>>,
     position: usize,
-) -> Arc<Node<WIDTH>> {
-    let upper = match Arc::make_mut(node) {
+) -> Shared<Node<WIDTH>> {
+    let upper = match Shared::make_mut(node) {
         Node::Leaf(leaf) => Node::Leaf(leaf.split_off(position)),
         Node::Inner(inner) => {
             let (mut number, mut within) = (0, position);
@@ -609,11 +618,11 @@ fn split_before<const WIDTH: usize>(
             }
         }
     };
-    Arc::new(upper)
+    Shared::new(upper)
 }
 
-fn free_leaf<const WIDTH: usize>(node: &mut Arc<Node<WIDTH>>) -> bool {
-    let Some(Node::Inner(inner)) = Arc::get_mut(node) else { return true };
+fn free_leaf<const WIDTH: usize>(node: &mut Shared<Node<WIDTH>>) -> bool {
+    let Some(Node::Inner(inner)) = Shared::get_mut(node) else { return true };
     if inner.children.last_mut().is_none_or(|child| free_leaf(&mut child.node)) {
         inner.children.pop();
     }

@@ -4,7 +4,7 @@
 //! reset with each term, so that a new leader does not consider a node dead that has merely not
 //! reported yet. Clusters of `run` and `up` send no reports before their first join or request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
@@ -72,6 +72,12 @@ impl Planning {
         }
         let is_recent = |at: Time| now.since(at) < SILENT_TIMEOUTS * timeout;
         let recent = || self.reports.values().filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
+        let current = self
+            .reports
+            .iter()
+            .filter(|(_, (at, report))| is_recent(*at) && report.map_version == cx.map_version());
+        let current = current.map(|(node, (_, report))| (*node, report)).collect();
+        let leaders_are_current = are_all_shards_current(cx, &current);
         let facts = |node: NodeId| {
             let heard_at = self.heard_at.get(&node).copied().unwrap_or(began);
             let report = self.reports.get(&node).filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
@@ -87,6 +93,10 @@ impl Planning {
                 room_bytes: report.map_or(0, |report| report.room_bytes),
                 is_unfit: has_stalled || report.is_some_and(|report| report.is_stopping),
                 is_drained: report.is_some_and(|report| report.is_drained),
+                may_become_voter: cx.members.state_of(node) != MemberState::Leaving
+                    || !leaders_are_current
+                    || cx.data_shards.iter().any(|shard| cx.members.wants(*shard, node))
+                    || recent().any(|report| report.learners.contains(&node)),
                 site: report.map(|report| report.site.clone()),
             }
         };
@@ -120,7 +130,9 @@ impl Cluster {
         let is_busy = cx.members.is_changing() || !self.planning.requests.is_empty();
         self.planning.due = now.time + if is_busy { timeout / 4 } else { 2 * timeout };
         shards.fence_left_nodes(cx);
-        let report = report(cx, shards, cx.is_draining && is_idle, now.time);
+        let map_version = if self.founding.is_durable() { cx.map_version() } else { 0 };
+        let is_drained = cx.is_draining && is_idle;
+        let report = Report { map_version, is_drained, ..report(cx, shards, now.time) };
         let meta = shards.replicas.get(META).filter(|replica| replica.is_open());
         let Some(term) = meta.map(|replica| replica.raft.term()) else {
             self.planning = Planning { due: self.planning.due, ..Planning::default() };
@@ -208,7 +220,10 @@ impl Cluster {
             if members.state_of(node) == MemberState::Leaving {
                 let stuck = grant(members, &survey, &Request::Leave(vec![node])).err();
                 let is_off = (!members.settings.moves).then(|| "moves are off".to_owned());
-                notes.extend(stuck.or(is_off));
+                let is_unconfirmed = (votes == 0 && facts.may_become_voter).then(|| {
+                    format!("node {node} has left once every shard's leader has confirmed that")
+                });
+                notes.extend(stuck.or(is_off).or(is_unconfirmed));
             } else if facts.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
                 notes.push(format!(
                     "node {node} is down, and no other node can take its {votes} replicas: add one"
@@ -229,7 +244,18 @@ impl Cluster {
     }
 }
 
-fn report(cx: &Context, shards: &Shards, is_drained: bool, now: Time) -> Report {
+/// Whether no data shard can act on an older map any more: its leader and a majority of its voters
+/// have the present map on disk. Any later leader gets that map ahead of a vote from one of them.
+fn are_all_shards_current(cx: &Context, current: &BTreeMap<NodeId, &Report>) -> bool {
+    let is_current = |(shard, facts): &&(ShardId, ShardFacts)| {
+        let voters = facts.voters.iter().filter(|(_, node)| current.contains_key(node));
+        *shard != META && 2 * voters.count() > facts.voters.len()
+    };
+    let shards = current.values().flat_map(|report| &report.shards).filter(is_current);
+    shards.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() == cx.data_shards.len()
+}
+
+fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
     let silence = cx.options.election_timeout_ms * 1_000 * 2;
     let heard = cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
     let heard = heard.filter(|(_, peer)| now.since(peer.heard_at) < silence);
@@ -243,14 +269,19 @@ fn report(cx: &Context, shards: &Shards, is_drained: bool, now: Time) -> Report 
         let facts = ShardFacts { voters, index, bytes: replica.known_bytes()? };
         replica.raft.is_configuration_committed().then_some((replica.shard, facts))
     };
+    let led = shards.replicas.values().filter(|it| it.shard != META && it.is_open());
+    let learners = led.flat_map(|replica| {
+        replica.raft.configuration().learners.iter().filter_map(|id| replica.node_of(*id))
+    });
     Report {
+        learners: learners.collect(),
         hears: heard.map(|(node, _)| *node).collect(),
         room_bytes: shards.capacity_for_replicas(),
         is_stopping: cx.is_stopping,
-        is_drained,
         site: cx.options.site.clone(),
         shards: shards.replicas.values().filter_map(facts).collect(),
         stalled: shards.catch_up.stalled(now),
+        ..Report::default()
     }
 }
 

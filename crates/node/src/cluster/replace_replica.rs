@@ -145,7 +145,7 @@ impl Cluster {
             }
         };
         let has_room = !shards.is_disk_full && shards.growth.own.disk != Capacity::Full;
-        let is_ready = has_room && replica.is_some_and(Replica::could_vote);
+        let is_ready = !cx.is_stopping && has_room && replica.is_some_and(Replica::could_vote);
         let deleted = self.assignments.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
         asks.then_some(ReplicaRequest { shard, living, deleted, is_ready })
     }

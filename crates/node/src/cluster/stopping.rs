@@ -10,12 +10,13 @@
 use std::collections::BTreeSet;
 
 use flotilla_raft::Time;
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{META, NodeId, Placement, ShardId};
 
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
+use crate::shards::replica::Replica;
 use crate::transport::codec::Control;
 use crate::transport::peers::Peer;
 
@@ -85,7 +86,7 @@ impl Cluster {
     }
 
     /// Returns the reason why this node may not exit yet.
-    pub(crate) fn stop_blocker(&self, cx: &Context) -> Option<String> {
+    pub(crate) fn stop_blocker(&self, cx: &Context, shards: &Shards) -> Option<String> {
         let stopping = self.stopping.as_ref()?;
         let linked = || cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
         if linked().all(|(_, peer)| peer.stop_ticket.is_some()) {
@@ -99,15 +100,29 @@ impl Cluster {
             let counts = |peer: &Peer| peer.stop_ticket.map_or(peer.is_fit, is_later);
             cx.peers.map.get(node).is_some_and(|peer| peer.link.is_some() && counts(peer))
         };
-        let needs_this = |shard: &ShardId| {
-            let voters = cx.members.voters_of(*shard);
+        let needs_this = |voters: &[NodeId]| {
             let linked = voters.iter().filter(|node| cx.peers.is_linked(**node)).count();
             // With fewer than three voters no stop ever leaves a majority.
             voters.len() >= 3
+                && voters.contains(&cx.me)
                 && linked >= voters.len() / 2
                 && voters.iter().filter(stays).count() <= voters.len() / 2
         };
-        let shard = cx.members.votes_of(cx.me).find(needs_this)?;
+        // The map may not show yet that a move has made this node, or another one, a voter.
+        let is_moving_here = |replica: &&Replica| {
+            replica.shard != META
+                && !cx.members.voters_of(replica.shard).contains(&cx.me)
+                && replica.raft.configuration().is_member(replica.id)
+        };
+        if let Some(replica) = shards.replicas.values().find(is_moving_here) {
+            return Some(format!("shard {} is being moved", replica.shard));
+        }
+        let is_needed = |(shard, placement): &(ShardId, &Placement)| {
+            let in_log: Vec<NodeId> =
+                shards.replicas.get(*shard).into_iter().flat_map(Replica::voters).collect();
+            [&placement.voters, placement.wanted(), &in_log].into_iter().any(needs_this)
+        };
+        let (shard, _) = cx.members.placements().find(is_needed)?;
         Some(format!("shard {shard} would have no majority without this node"))
     }
 }

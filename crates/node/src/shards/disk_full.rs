@@ -11,6 +11,7 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
+use crate::shards::offload::TableChange;
 use crate::transport::codec::SnapshotOutcome;
 
 /// The interval between leadership transfer attempts while the disk is full, microseconds.
@@ -128,10 +129,7 @@ impl Shards {
             creating.appends_open -= 1;
             self.snapshots.abort_creating(shard);
             cx.outputs.push(Output::SnapshotAbort { shard });
-            let replica = self.replicas.get_mut(shard);
-            if let Some(machine) = replica.and_then(crate::shards::replica::Replica::machine_mut) {
-                machine.cancel_snapshot();
-            }
+            self.change_table(shard, TableChange::CancelSnapshot);
         }
         // A requester that still needs the snapshot asks again.
         if self.log_size(cx).is_some() && !self.snapshots.due.contains(&shard) {

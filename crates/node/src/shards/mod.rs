@@ -6,6 +6,7 @@ pub(crate) mod growth;
 pub(crate) mod leader;
 pub(crate) mod leader_table;
 pub(crate) mod max_memory;
+pub(crate) mod offload;
 pub(crate) mod peer_messages;
 pub(crate) mod raft_driver;
 pub(crate) mod repair;
@@ -86,6 +87,8 @@ pub(crate) struct Shards {
     pub(crate) freeing: bool,
     /// A pool of effect vectors for the Raft cores, enough for nested steps.
     pub(crate) effect_pool: Vec<Vec<Effect>>,
+    /// The number of jobs that tables were lent to in this boot.
+    jobs: u64,
 
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
@@ -130,6 +133,7 @@ impl Shards {
             next_backlog: ShardId(0),
             freeing: false,
             effect_pool: Vec::new(),
+            jobs: 0,
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
             loading: Loading::default(),

@@ -1,6 +1,5 @@
 //! Drives the Raft cores: passes inputs, executes effects, and serves the turn's reads.
 
-use flotilla_kv::entry::Origin;
 use flotilla_raft::{Effect, Index, Input, Note, Refusal};
 use flotilla_shard::{META, ShardId};
 use smallvec::SmallVec;
@@ -17,6 +16,9 @@ use crate::shards::replica::{Halt, Replica, State};
 /// The bytes of entries applied per turn as they are committed. The same amount again is applied
 /// from the backlog of earlier turns.
 pub(crate) const APPLIED_PER_TURN: usize = 1 << 20;
+
+/// An entry may hold the event loop this many times as long as a read.
+const ENTRY_PER_READ: usize = 5;
 
 impl Shards {
     /// Passes one input to a Raft core and executes all resulting effects.
@@ -115,7 +117,12 @@ impl Shards {
                 replica.raft.step(now.time, Input::Loaded { from, entries }, more);
             }
             Effect::Restore(meta) => {
-                let waiting = replica.lead.as_mut().map(|lead| lead.wakeups.end(None));
+                let waiting =
+                    replica.lead.as_mut().map(|lead| lead.wakeups.end(&mut replica.state));
+                if let Some(lead) = replica.lead.as_mut().filter(|it| it.heavy_reads.is_some()) {
+                    // Their checks were made on the table that goes.
+                    lead.refuse_waiting(shard, &mut self.replies);
+                }
                 replica.restore(*meta);
                 send_wakeups(cx, shard, waiting.unwrap_or_default());
                 self.load_next(cx);
@@ -154,15 +161,13 @@ impl Shards {
         more: &mut Vec<Effect>,
         now: Now,
     ) {
-        let (own, peers) = (cx.origin, &cx.peers);
-        let is_connected = |origin: Origin| origin == own || peers.is_present(origin);
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        let applied = replica.apply_some(cx.me, budget, is_connected, &mut self.replies);
+        let applied = replica.apply_some(cx, budget, &mut self.replies);
         self.on_applied(cx, shard, applied, more, now);
     }
 
     /// Reports the applied index to Raft, or halts the shard on this node (P13).
-    fn on_applied(
+    pub(super) fn on_applied(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
@@ -214,7 +219,7 @@ impl Shards {
             }
             Note::SteppedDown { term } => {
                 if let Some(mut lead) = replica.lead.take() {
-                    lead.wakeups.end(replica.machine_mut());
+                    lead.wakeups.end(&mut replica.state);
                     lead.give_up(shard, &mut self.replies);
                 }
                 self.leaders.forget(shard, cx.me);
@@ -270,8 +275,10 @@ impl Shards {
             let clock_ms = self.shard_clock(cx, shard, now).map(|clock| clock.clock_ms);
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             let State::Serving(machine) = &replica.state else { continue };
+            let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
             if let Some(lead) = &mut replica.lead {
-                lead.serve(shard, replica.applied, machine, clock_ms, &mut self.replies);
+                let limits = (clock_ms, elements_max);
+                lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
             }
         }
     }

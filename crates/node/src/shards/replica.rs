@@ -5,24 +5,20 @@
 //! nothing is served, but Raft keeps voting and acknowledging (P11); a halted machine stops its
 //! Raft too (P13).
 
-use std::collections::VecDeque;
-use std::hint::black_box;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+mod apply;
 
-use flotilla_kv::entry::Origin;
-use flotilla_kv::machine::{Answers, Machine, Outcome};
+use std::collections::VecDeque;
+
+use flotilla_kv::machine::{Answers, Machine};
 use flotilla_kv::snapshot::Restorer;
-use flotilla_raft::{Entry, EntryKind, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
+use flotilla_raft::{Entry, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{Membership, NodeId, ShardId};
 
 use crate::shards::leader::LeaderState;
+use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
-use crate::shards::replies::{Answer, Replies};
 
-/// The fixed cost of applying an entry, in bytes of payload.
-const ENTRY_COST_BYTES: usize = 64;
-/// The number of entries prefetched together before they are applied.
-const LOOK_AHEAD: usize = 16;
+pub(crate) use apply::{Applied, Halt, apply_entry};
 
 /// One replica of the shard and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +57,8 @@ const NODE_MASK: u64 = 0xffff;
 pub(crate) enum State {
     /// The table applies entries and serves reads.
     Serving(Box<Machine>),
+    /// A job has the table, for a heavy entry or read.
+    Offloaded(Offloaded),
     /// The table is being loaded from the snapshot `meta`.
     Loading {
         /// The size of the previous table, if there was one, bytes.
@@ -78,15 +76,6 @@ pub(crate) enum State {
     },
     /// An entry could not be applied (P13).
     Halted,
-}
-
-/// The reason why a replica halted.
-#[derive(Debug)]
-pub(crate) struct Halt {
-    /// The index of the entry that could not be applied.
-    pub(crate) index: Index,
-    /// The error message.
-    pub(crate) reason: String,
 }
 
 /// One shard on this node.
@@ -125,6 +114,8 @@ pub(crate) struct Replica {
     pub(crate) cut: Option<SnapshotMeta>,
     /// Committed entries that are not applied yet.
     queue: VecDeque<Entry>,
+    /// The next entry, if it is too heavy for the event loop and waits for a job.
+    pub(crate) heavy_entry: Option<Entry>,
     answers: Answers,
     hash_seed: u64,
     /// The key lookups of reads in previous tables: all, and the hits.
@@ -167,6 +158,7 @@ impl Replica {
             snapshot_damaged: false,
             next_attempt: Backoff::default(),
             queue: VecDeque::new(),
+            heavy_entry: None,
             answers: Answers::default(),
             hash_seed,
             former_lookups: (0, 0),
@@ -176,7 +168,7 @@ impl Replica {
 
     /// The number of key lookups by reads since this boot, and the number of hits.
     pub(crate) fn lookups(&self) -> (u64, u64) {
-        let (all, found) = self.machine().map_or((0, 0), Machine::lookups);
+        let (all, found) = self.table_figures().lookups;
         (self.former_lookups.0 + all, self.former_lookups.1 + found)
     }
 
@@ -184,7 +176,7 @@ impl Replica {
     pub(crate) fn machine(&self) -> Option<&Machine> {
         match &self.state {
             State::Serving(machine) => Some(machine),
-            State::Loading { .. } | State::Halted => None,
+            State::Offloaded(_) | State::Loading { .. } | State::Halted => None,
         }
     }
 
@@ -192,8 +184,18 @@ impl Replica {
     pub(crate) fn machine_mut(&mut self) -> Option<&mut Machine> {
         match &mut self.state {
             State::Serving(machine) => Some(machine),
-            State::Loading { .. } | State::Halted => None,
+            State::Offloaded(_) | State::Loading { .. } | State::Halted => None,
         }
+    }
+
+    /// Whether the table is complete, here or with a job.
+    pub(crate) fn has_table(&self) -> bool {
+        matches!(self.state, State::Serving(_) | State::Offloaded(_))
+    }
+
+    /// Whether a job has the table.
+    pub(crate) fn is_offloaded(&self) -> bool {
+        matches!(self.state, State::Offloaded(_))
     }
 
     /// The last applied index at which a transaction over several shards may have been open.
@@ -204,10 +206,8 @@ impl Replica {
 
     /// Cancels a backup's pending snapshot, which will not be written.
     pub(crate) fn cancel_cut(&mut self) {
-        if self.cut.take().is_some()
-            && let Some(machine) = self.machine_mut()
-        {
-            machine.cancel_snapshot();
+        if self.cut.take().is_some() {
+            self.state.change_table(TableChange::CancelSnapshot);
         }
     }
 
@@ -247,7 +247,7 @@ impl Replica {
     /// Whether the replica knows that it is a member, and has loaded its table and applied all
     /// committed entries.
     pub(crate) fn could_vote(&self) -> bool {
-        self.raft.configuration().is_member(self.id) && self.is_loaded() && !self.has_backlog()
+        self.raft.configuration().is_member(self.id) && self.is_loaded() && !self.has_unapplied()
     }
 
     /// Records whether a learner is ready to vote. The Raft core promotes only ready learners.
@@ -287,6 +287,7 @@ impl Replica {
     pub(crate) fn known_bytes(&self) -> Option<u64> {
         match &self.state {
             State::Serving(machine) => Some(machine.bytes()),
+            State::Offloaded(away) => Some(away.figures.bytes),
             State::Loading { bytes_before, restorer, .. } => {
                 bytes_before.map(|before| before.max(restorer.bytes()))
             }
@@ -294,61 +295,20 @@ impl Replica {
         }
     }
 
+    /// The size of a complete table, bytes.
+    pub(crate) fn table_bytes(&self) -> Option<u64> {
+        self.known_bytes().filter(|_| self.has_table())
+    }
+
     /// Whether the replica leads and may propose: its term's first entry is applied, so the last
     /// entry's timestamp (P9) and all earlier session records are known.
     pub(crate) fn is_open(&self) -> bool {
-        self.lead.as_ref().is_some_and(|lead| lead.open) && self.machine().is_some()
+        self.lead.as_ref().is_some_and(|lead| lead.open) && self.has_table()
     }
 
     /// Queues committed entries; [`Replica::apply_some`] applies them.
     pub(crate) fn on_committed(&mut self, entries: Vec<Entry>) {
         self.queue.extend(entries);
-    }
-
-    /// Applies committed entries within the budget `budget`, bytes of payload, so that a long log
-    /// does not stall the turn; none while the table is loading. Returns the last applied index, to
-    /// be reported to Raft. `is_connected` says whether an origin can receive replies.
-    pub(crate) fn apply_some(
-        &mut self,
-        me: NodeId,
-        budget: &mut usize,
-        is_connected: impl Fn(Origin) -> bool,
-        replies: &mut Replies,
-    ) -> Result<Option<Index>, Halt> {
-        let mut ahead = 0;
-        let mut applied = None;
-        while *budget > 0 && self.machine().is_some() {
-            if ahead == 0 {
-                self.look_ahead();
-                ahead = LOOK_AHEAD;
-            }
-            let Some(entry) = self.queue.pop_front() else { break };
-            self.apply(&entry, me, &is_connected)?;
-            self.queue_replies(replies);
-            ahead -= 1;
-            let padded = match &mut self.state {
-                State::Serving(machine) => machine.take_padded(),
-                State::Loading { .. } | State::Halted => 0,
-            };
-            *budget = budget.saturating_sub(entry.payload.len() + ENTRY_COST_BYTES + padded);
-            applied = Some(entry.index);
-        }
-        Ok(applied)
-    }
-
-    /// Prefetches the data of the next entries. A single entry does its own prefetching.
-    fn look_ahead(&self) {
-        let State::Serving(machine) = &self.state else { return };
-        if self.queue.len() > 1 {
-            let entries = self.queue.iter().take(LOOK_AHEAD);
-            let normal = entries.filter(|entry| entry.kind == EntryKind::Normal);
-            let payloads = || normal.clone().map(|entry| entry.payload.bytes());
-            // Touch the payloads first, so that their cache misses overlap.
-            let ends = |bytes: &[u8]| bytes.first().copied().zip(bytes.last().copied());
-            black_box(payloads().filter_map(ends).fold(0, |sum, (a, b)| sum ^ a ^ b));
-            // A broken entry is reported when it is applied.
-            let _ = catch_unwind(AssertUnwindSafe(|| machine.look_ahead(payloads())));
-        }
     }
 
     /// Whether the table includes all entries up to `index`, so that a snapshot there is useless.
@@ -358,78 +318,18 @@ impl Replica {
 
     /// Whether committed entries wait that could be applied now.
     pub(crate) fn has_backlog(&self) -> bool {
-        !self.queue.is_empty() && self.machine().is_some()
+        !self.queue.is_empty() && self.machine().is_some() && !self.needs_job()
     }
 
-    /// Applies one entry, behind an unwind boundary (P13). The leader and the origin's own replica
-    /// produce the replies for an origin. Past incarnations, as in a replayed log, get no replies.
-    fn apply(
-        &mut self,
-        entry: &Entry,
-        me: NodeId,
-        is_connected: &impl Fn(Origin) -> bool,
-    ) -> Result<(), Halt> {
-        assert_eq!(entry.index, self.applied.next(), "entries are applied in order, without gaps");
-        self.applied = entry.index;
-        // Raft's own entries have no payload for the machine, which still counts them.
-        let payload = match entry.kind {
-            EntryKind::Normal => entry.payload.bytes(),
-            EntryKind::Empty | EntryKind::Configuration => &[],
-        };
-        if entry.kind == EntryKind::Empty
-            && let Some(lead) = &mut self.lead
-        {
-            lead.open |= lead.term == entry.term;
-        }
-        let leads = self.lead.is_some();
-        let gets_replies = |origin: Origin| (leads || origin.node == me.0) && is_connected(origin);
-        let answers = &mut self.answers;
-        answers.clear();
-        let State::Serving(machine) = &mut self.state else { return Ok(()) };
-        if machine.has_open_transactions() {
-            self.transaction_at = Index(entry.index.0 - 1);
-        }
-        let expired_before = machine.expired();
-        let apply = || machine.apply_for(entry.index.0, payload, gets_replies, answers);
-        let applied = catch_unwind(AssertUnwindSafe(apply));
-        let failure = match applied {
-            Ok(Ok(())) => None,
-            Ok(Err(diverged)) => Some(diverged.to_string()),
-            Err(panic) => Some(panic_text(panic.as_ref())),
-        };
-        if let Some(reason) = failure {
-            self.state = State::Halted;
-            return Err(Halt { index: entry.index, reason });
-        }
-        if leads {
-            self.expired += machine.expired() - expired_before;
-        }
-        Ok(())
-    }
-
-    /// Queues the replies of the last applied entry for their origins.
-    fn queue_replies(&self, replies: &mut Replies) {
-        let start = replies.store(self.answers.bytes()).start;
-        for answer in &self.answers {
-            let (epoch, seq) = (answer.epoch, answer.seq);
-            let what = match &answer.outcome {
-                Outcome::Reply(range) => {
-                    let reply = start + range.start..start + range.end;
-                    Answer::Written { epoch, seq, reply }
-                }
-                Outcome::NotOwner => Answer::NotOwner { epoch, seq },
-                Outcome::Refused { min_incarnation } => {
-                    Answer::Fenced { epoch, seq, min_incarnation: *min_incarnation }
-                }
-                Outcome::Void => continue,
-            };
-            replies.push(self.shard, answer.origin, what);
-        }
+    /// Whether committed entries wait that need no other node to be applied.
+    fn has_unapplied(&self) -> bool {
+        !self.queue.is_empty() || self.heavy_entry.is_some() || self.is_offloaded()
     }
 
     /// Begins to replace the table with the snapshot `meta`, which is durable here.
     pub(crate) fn restore(&mut self, meta: SnapshotMeta) {
         self.queue.clear();
+        self.heavy_entry = None;
         // A leader may receive the state that it lost, including the first entry of its term.
         if let Some(lead) = &mut self.lead {
             lead.open |= meta.term >= lead.term;
@@ -499,14 +399,16 @@ impl Replica {
     pub(crate) fn is_loading(&self) -> bool {
         match &self.state {
             State::Loading { .. } => !self.raft.lacks_state(),
-            State::Serving(_) => self.applied < self.found_until() && self.has_backlog(),
+            State::Serving(_) | State::Offloaded(_) => {
+                self.applied < self.found_until() && self.has_unapplied()
+            }
             State::Halted => false,
         }
     }
 
     /// Whether the table is loaded, including all entries found at startup.
     pub(crate) fn is_loaded(&self) -> bool {
-        self.machine().is_some() && !self.is_loading()
+        self.has_table() && !self.is_loading()
     }
 
     /// The last index found at startup, or the log's last index if the log was truncated below it.
@@ -519,7 +421,7 @@ impl Replica {
         let (done, of) = match &self.state {
             State::Loading { .. } if self.raft.lacks_state() => return None,
             State::Loading { next, chunks, .. } => (u64::from(*next), u64::from(*chunks)),
-            State::Serving(_) => {
+            State::Serving(_) | State::Offloaded(_) => {
                 let until = self.found_until().0;
                 let from = self.snapshot.index.0.min(until);
                 (self.applied.0.saturating_sub(from), until - from)
@@ -568,45 +470,4 @@ impl Replica {
 fn loading(hash_seed: u64, bytes_before: Option<u64>, meta: SnapshotMeta) -> State {
     let restorer = Box::new(Restorer::new(hash_seed));
     State::Loading { bytes_before, restorer, meta, next: 0, chunks: 0, requested: 0 }
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    panic
-        .downcast_ref::<String>()
-        .cloned()
-        .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-        .unwrap_or_else(|| "a panic without a message".to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use flotilla_kv::command::TABLE_VERSION;
-    use flotilla_kv::entry::EntryWriter;
-    use flotilla_raft::Payload;
-
-    use super::*;
-    use crate::single_node::Host;
-
-    /// Regression: prefetching an entry that no leader would create ended the process.
-    #[test]
-    fn a_broken_entry_halts_its_shard_when_it_is_applied() {
-        let mut host = Host::start(None, BTreeMap::new());
-        let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("shard 1 exists");
-        let State::Serving(machine) = &replica.state else { panic!("nothing is to be loaded") };
-        let (stamp_ms, first) = (machine.clock_ms(), replica.applied.next());
-        let clock_entry = EntryWriter::new(TABLE_VERSION, stamp_ms, None);
-        let mut broken = clock_entry.clone();
-        broken.push_chunk(b"no chunk");
-        let entry = |index, payload: EntryWriter| {
-            let payload = Payload::new(payload.finish());
-            Entry { index, term: Term(1), kind: EntryKind::Normal, payload }
-        };
-        replica.on_committed(vec![entry(first, clock_entry), entry(first.next(), broken)]);
-        let (mut budget, mut replies) = (usize::MAX, Replies::default());
-        let halted = replica.apply_some(NodeId(1), &mut budget, |_| true, &mut replies);
-        assert_eq!(halted.expect_err("the entry is broken").index, first.next());
-        assert!(replica.is_halted());
-    }
 }

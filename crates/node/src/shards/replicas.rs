@@ -46,6 +46,8 @@ pub(crate) struct Summary {
     pub(crate) log_bytes: u64,
     /// Committed entries wait to be applied.
     pub(crate) has_backlog: bool,
+    /// Whether a heavy entry or read waits for a job.
+    pub(crate) needs_job: bool,
     /// The replica is restoring its state from disk.
     pub(crate) is_loading: bool,
     /// The table is missing or incomplete.
@@ -54,6 +56,8 @@ pub(crate) struct Summary {
     pub(crate) has_work: bool,
     /// The number of commands that wait to be proposed; the sum of several.
     pub(crate) staged: usize,
+    /// The number of shards with such commands.
+    pub(crate) staged_shards: u32,
     /// The number of commands proposed and not yet applied; the sum of several.
     pub(crate) in_flight: usize,
     /// The leader has reads that wait for unproposed commands.
@@ -82,10 +86,12 @@ impl Summary {
         due: Time::NEVER,
         log_bytes: 0,
         has_backlog: false,
+        needs_job: false,
         is_loading: false,
         is_partial: false,
         has_work: false,
         staged: 0,
+        staged_shards: 0,
         in_flight: 0,
         has_blocked_reads: false,
         expires: false,
@@ -105,8 +111,9 @@ impl Summary {
             due: if replica.is_halted() { Time::NEVER } else { replica.raft.deadline() },
             log_bytes: replica.raft.log_bytes(),
             has_backlog: replica.has_backlog(),
+            needs_job: replica.needs_job(),
             is_loading,
-            is_partial: machine.is_none() || is_loading,
+            is_partial: !replica.has_table() || is_loading,
             has_garbage: replica.has_garbage(),
             lacks_snapshot: replica.snapshot_damaged,
             records_events: machine.is_some_and(Machine::has_listeners),
@@ -117,6 +124,7 @@ impl Summary {
         Self {
             has_work: lead.has_work(replica.applied),
             staged: lead.staged_commands(),
+            staged_shards: u32::from(lead.has_staged()),
             in_flight: lead.in_flight.commands(),
             has_blocked_reads: lead.has_blocked_reads(),
             expires: machine.next_expiry_ms().is_some(),
@@ -134,10 +142,12 @@ impl Summary {
             due: self.due.min(other.due),
             log_bytes: self.log_bytes + other.log_bytes,
             has_backlog: self.has_backlog | other.has_backlog,
+            needs_job: self.needs_job | other.needs_job,
             is_loading: self.is_loading | other.is_loading,
             is_partial: self.is_partial | other.is_partial,
             has_work: self.has_work | other.has_work,
             staged: self.staged + other.staged,
+            staged_shards: self.staged_shards + other.staged_shards,
             in_flight: self.in_flight + other.in_flight,
             has_blocked_reads: self.has_blocked_reads | other.has_blocked_reads,
             expires: self.expires | other.expires,

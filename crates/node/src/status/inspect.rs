@@ -1,7 +1,7 @@
 //! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
-use flotilla_raft::{Index, Raft, Term, Write};
-use flotilla_shard::{Membership, NodeId, ShardId};
+use flotilla_raft::{Index, Raft, ReplicaId, Term, Write};
+use flotilla_shard::{META, Membership, NodeId, ShardId};
 
 use crate::node::Node;
 use crate::shards::replica::{Replica, State};
@@ -28,6 +28,10 @@ pub struct Inspection {
     pub clock_ms: u64,
     /// The lead of that clock over the median of the voters' wall clocks, milliseconds.
     pub ahead_ms: u64,
+    /// Whether a job has the table, which can't be read meanwhile.
+    pub is_offloaded: bool,
+    /// Whether the table is about to leave for a job.
+    pub awaits_job: bool,
     /// Whether an entry could not be applied (P13).
     pub halted: bool,
     /// Whether the replica accepts no entries for now, since the log is full.
@@ -49,6 +53,8 @@ impl Node {
             readable: replica.machine().is_some(),
             clock_ms: replica.machine().map_or(0, flotilla_kv::Machine::clock_ms),
             ahead_ms: replica.machine().map_or(0, flotilla_kv::Machine::ahead_ms),
+            is_offloaded: replica.is_offloaded(),
+            awaits_job: replica.needs_job(),
             halted: matches!(replica.state, State::Halted),
             has_full_log: self.shards.has_full_log(replica.shard),
             could_vote: replica.could_vote(),
@@ -70,6 +76,30 @@ impl Node {
         let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
         let open = machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions);
         open.filter(|it| matches!(it.role, flotilla_kv::TransactionRole::Prepared(_))).count()
+    }
+
+    /// Returns the lowest incarnation of a node whose writes the local replica of a shard accepts;
+    /// `None` if the replica has no session of that node.
+    pub fn min_incarnation(&self, shard: ShardId, node: NodeId) -> Option<u64> {
+        self.shards.replicas.get(shard)?.machine()?.min_incarnation(node.0)
+    }
+
+    /// Returns the version of the newest cluster map known here, and of the map that the local
+    /// replica of meta has applied; 0 for none.
+    pub fn map_versions(&self) -> (u64, u64) {
+        let meta = self.shards.replicas.get(META).and_then(Replica::machine);
+        let applied = meta.and_then(flotilla_kv::Machine::cluster_map).map_or(0, |map| map.version);
+        (self.cx.map_version(), applied)
+    }
+
+    /// Returns this node's number.
+    pub fn id(&self) -> NodeId {
+        self.cx.me
+    }
+
+    /// Returns the node of a replica of a shard, if this node has a replica of that shard.
+    pub fn node_of(&self, shard: ShardId, replica: ReplicaId) -> Option<NodeId> {
+        self.shards.replicas.get(shard)?.node_of(replica)
     }
 
     /// Returns the nodes and placements of the newest map; empty before the founding.
@@ -101,9 +131,7 @@ impl Node {
     /// its role, readable and undamaged.
     pub fn is_whole(&self) -> bool {
         let whole = |replica: &Replica| {
-            replica.machine().is_some()
-                && !replica.raft.lacks_state()
-                && replica.raft.damaged() == 0
+            replica.has_table() && !replica.raft.lacks_state() && replica.raft.damaged() == 0
         };
         self.cluster.has_started()
             && self.cluster.has_no_pending_replicas(&self.cx, &self.shards)

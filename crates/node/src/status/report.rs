@@ -20,6 +20,7 @@ use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::options::Options;
 use crate::shards::Shards;
+use crate::shards::offload::TableFigures;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
 use crate::transport::codec::Capacity;
@@ -248,10 +249,12 @@ impl<'a> Overview<'a> {
             let percent = replica.loaded_percent().filter(|_| is_led || replica.is_loading());
             is_loading |= percent.is_some();
             match &replica.state {
-                State::Serving(_) if self.shards.snapshots.is_receiving(replica.shard) => {
+                State::Serving(_) | State::Offloaded(_)
+                    if self.shards.snapshots.is_receiving(replica.shard) =>
+                {
                     reasons.push(format!("shard {}: receiving a snapshot", replica.shard));
                 }
-                State::Serving(_) => {
+                State::Serving(_) | State::Offloaded(_) => {
                     if let Some(percent) = percent {
                         let shard = replica.shard;
                         reasons
@@ -412,6 +415,7 @@ impl Overview<'_> {
             let behind = raft.last_index.0.saturating_sub(follower.matched.0);
             Some((replica.node_of(follower.id)?.0, behind))
         });
+        let TableFigures { keys, expiring_keys, databases, bytes, .. } = replica.table_figures();
         ReplicaStatus {
             shard: replica.shard.0,
             id: replica.id.0,
@@ -424,12 +428,10 @@ impl Overview<'_> {
             durable: raft.durable_index.0,
             last_transaction: replica.last_transaction().0,
             snapshot: replica.snapshot.index.0,
-            keys: replica.machine().map_or(0, flotilla_kv::Machine::key_count),
-            expiring_keys: replica.machine().map_or(0, flotilla_kv::Machine::expiring_count),
-            databases: replica
-                .machine()
-                .map_or_else(Vec::new, flotilla_kv::Machine::other_databases),
-            bytes: replica.machine().map_or(0, flotilla_kv::Machine::bytes),
+            keys,
+            expiring_keys,
+            databases,
+            bytes,
             lookups: replica.lookups().0,
             found: replica.lookups().1,
             expired: replica.expired,

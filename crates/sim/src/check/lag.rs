@@ -14,7 +14,11 @@ pub(crate) fn check(
     before: Option<u64>,
     now: Now,
 ) -> Result<Option<u64>, String> {
-    if !replica.readable || replica.halted || replica.applied >= replica.commit {
+    if !replica.readable
+        || replica.awaits_job
+        || replica.halted
+        || replica.applied >= replica.commit
+    {
         return Ok(None);
     }
     let core = node.core(replica.shard);

@@ -20,6 +20,7 @@
 //! | one connection's commands keep their order | `order.rs` |
 //! | every write takes effect once | `once.rs` |
 //! | every slot has one owner | `slots.rs` |
+//! | replicas are placed by committed, sound goals | `placements.rs` |
 //! | what expires is gone, in time | `expiry.rs` |
 //! | and not before the shard's clock says so | `shard_clock.rs` |
 //! | all replicas come to one state | `convergence.rs` |
@@ -55,6 +56,7 @@ mod log_matching;
 mod monotonic;
 pub mod once;
 pub mod order;
+pub(crate) mod placements;
 mod recovery;
 pub(crate) mod serializability;
 pub(crate) mod shadow;

@@ -11,7 +11,8 @@ use flotilla_storage::MemoryDisk;
 
 use super::faults::DARK_MIN;
 use super::{Happening, PLAIN_PORT, World};
-use crate::elastic::LOST_SEED;
+use crate::check::placements::Placements;
+use crate::elastic::{LOST_SEED, Play};
 use crate::fault::Fault;
 use crate::queue::Micros;
 use crate::random::Random;
@@ -50,6 +51,7 @@ pub(crate) struct Places {
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
     /// Whether a leader has given up a copy, because it stalled or used up the budget.
     pub(crate) gave_up_a_copy: bool,
+    placements: Placements,
 }
 
 impl Places {
@@ -66,6 +68,7 @@ impl Places {
             cluster: None,
             links_lost: BTreeSet::new(),
             gave_up_a_copy: false,
+            placements: Placements::default(),
         }
     }
 
@@ -95,7 +98,9 @@ impl World {
         let is_lost = self.config.family == LOST_SEED;
         let founding_delay_ms = if is_lost { LONG_FOUNDING_DELAY_MS } else { FOUNDING_DELAY_MS };
         let serve = Serve { seeds, may_found, founding_delay_ms, replicas: Some(3) };
-        let site = Site { process: format!("machine {at}"), ..Site::default() };
+        let process =
+            if self.config.play == Some(Play::SharedProcesses) { at % founders } else { at };
+        let site = Site { process: format!("machine {process}"), ..Site::default() };
         let options = Options { serve: Some(serve), accepts_remote_joins: true, site, ..options };
         let alone =
             || Layout::local(std::slice::from_ref(own), 1, 1).expect("one node is a layout");
@@ -126,7 +131,7 @@ impl World {
     }
 
     /// Asks all nodes, of which meta's leader answers. Returns whether the request is granted.
-    fn request(&mut self, request: &Request) -> bool {
+    pub(super) fn request(&mut self, request: &Request) -> bool {
         let granted = (0..self.machines.len()).find(|&at| {
             let now = self.machines[at].clocks.read(self.now);
             let process = self.machines[at].process.as_mut();
@@ -239,6 +244,8 @@ impl World {
     /// able to vote.
     pub(super) fn see_voters(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
+        let misplaced =
+            self.places.placements.observe((at, self.machines[at].boots), &process.node);
         let mut early = None;
         for replica in process.node.inspect() {
             let Some(core) = process.node.core(replica.shard) else { continue };
@@ -259,6 +266,9 @@ impl World {
         }
         if let Some((shard, id)) = early {
             self.fail(format!("shard {shard}: replica {id} votes, and its table was never loaded"));
+        }
+        if let Err(reason) = misplaced {
+            self.fail(reason);
         }
     }
 
@@ -334,7 +344,7 @@ impl World {
         (spread > 1).then(|| format!("the nodes have {counts:?} replicas"))
     }
 
-    fn members_of(&self, at: usize) -> Option<&Membership> {
+    pub(super) fn members_of(&self, at: usize) -> Option<&Membership> {
         let members = self.machines[at].process.as_ref()?.node.members();
         (!members.nodes.is_empty()).then_some(members)
     }

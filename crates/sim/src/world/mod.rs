@@ -19,6 +19,7 @@ mod locks;
 pub(crate) mod mounts;
 mod nodes;
 mod partitions;
+mod planning;
 mod plays;
 mod readers;
 mod repair;
@@ -42,7 +43,7 @@ use crate::clock::Clocks;
 use crate::config::{Config, Driver, Mutant};
 use crate::counters::Counters;
 use crate::history::History;
-use crate::machine::Machine;
+use crate::machine::{Incoming, Machine};
 use crate::network::{Network, Party};
 use crate::queue::{Micros, Queue};
 use crate::random::Random;
@@ -119,6 +120,8 @@ pub(crate) enum Happening {
     MakeFiles { at: usize, boot: u64 },
     /// A job of the helper is done.
     HelperDone { at: usize, boot: u64 },
+    /// A job of the node has run.
+    JobDone { at: usize, boot: u64, job: flotilla_node::Job },
     /// Something may have arrived from that side.
     Arrive { id: u64, side: usize },
     /// A dial reaches its destination.
@@ -301,6 +304,7 @@ impl World {
             Happening::Seal { at, boot } => self.seal(at, boot),
             Happening::MakeFiles { at, boot } => self.make_files(at, boot),
             Happening::HelperDone { at, boot } => self.helper_done(at, boot),
+            Happening::JobDone { at, boot, job } => self.tell_node(at, boot, Incoming::Job(job)),
             Happening::Arrive { id, side } => self.arrive(id, side),
             Happening::Dialed { dial } => self.dialed(dial),
             Happening::Connected { party, dials, id } => self.connected(party, dials, id),

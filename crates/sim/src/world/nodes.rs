@@ -289,7 +289,7 @@ impl World {
         let mut inbox = std::mem::take(&mut process.inbox);
         for incoming in inbox.drain(..) {
             // As from a server, the node gets memory that others have used.
-            let bytes = incoming.deliver(|event| process.node.handle(read, event));
+            let bytes = incoming.deliver(&mut process.node, read);
             process.node.reuse(bytes);
         }
         process.inbox = inbox;
@@ -328,8 +328,20 @@ impl World {
         self.direct_figure_8();
         self.direct_torn_transfer();
         self.do_chores(at, boot);
+        self.run_jobs(at, boot);
         self.schedule_wake(at, boot);
         self.take_time(at);
+    }
+
+    /// Runs the node's jobs, and returns each some time later.
+    fn run_jobs(&mut self, at: usize, boot: u64) {
+        while let Some(mut job) =
+            self.machines[at].process_of(boot).and_then(|it| it.node.take_job())
+        {
+            job.run();
+            let delay = self.delay(self.config.latency);
+            self.after(delay, Happening::JobDone { at, boot, job });
+        }
     }
 
     /// A slow machine is busy with its turn for a while.
@@ -495,7 +507,7 @@ impl World {
             }
             let words = replica.term.0 * 2 + u64::from(replica.leads);
             posture = mixed(posture ^ words);
-            if replica.readable {
+            if replica.readable || replica.is_offloaded {
                 process.loading.remove(&replica.shard);
             } else if process.loading.insert(replica.shard) && process.turns > 1 {
                 self.counters.snapshots_installed += 1;

@@ -35,7 +35,7 @@ impl World {
             COPIES if self.config.node.catch_up_bytes < 1 << 20 => self.copy_to_slow_disk(),
             COPIES => self.copy_to_stalled_disk(),
             LOCKS => self.play_with_locks(),
-            _ => Ok(()),
+            _ => self.config.play.map_or(Ok(()), |play| self.play_with_planner(play)),
         }
     }
 

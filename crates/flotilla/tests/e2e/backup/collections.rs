@@ -68,6 +68,7 @@ fn read(connection: &mut Connection) -> Vec<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn collections_are_restored_as_they_were() {
     let source = Nodes::start(1);
     let mut connection = client(source.port(1));

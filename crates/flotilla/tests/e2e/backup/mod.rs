@@ -22,6 +22,7 @@ const WAIT_FACTOR: u32 = 10;
 const WAIT_ANYWAY: Duration = Duration::from_millis(250);
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_backup_under_load_is_restored_into_clusters_of_other_shapes() {
     let source = Nodes::start_sharing(3, 3);
     let mut book = Book::new(3_000);
@@ -221,6 +222,7 @@ fn many_backups_leave_nothing_behind_on_the_node() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_restore_is_refused_over_keys_and_repeated_after_an_interruption() {
     let source = Nodes::start(1);
     let mut book = Book::of_noise(300, 256 << 10);

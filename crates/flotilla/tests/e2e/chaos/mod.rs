@@ -44,6 +44,7 @@ const KILLS_PER_MINUTE: f64 = 12.0;
 const OPERATIONS_PER_MINUTE: f64 = 6_000.0;
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn leaders_are_killed_and_clients_of_living_nodes_never_notice() {
     let seconds = std::env::var(SECONDS_VARIABLE).map_or(ROUND.as_secs(), |text| {
         text.parse().unwrap_or_else(|_| panic!("{SECONDS_VARIABLE}={text} is no number of seconds"))

@@ -21,6 +21,7 @@ fn long_request(name: &[u8], word: impl Fn(usize) -> String) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_million_words_that_are_really_sent_are_a_request_like_others() {
     let scene = Scene::set();
     // A hundred keys, each named many times; and as many keys as there are words, none of which

@@ -36,6 +36,7 @@ const WRONG: [(&[u8], &str); 16] = [
 ];
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn what_is_no_request_is_answered_by_an_error_and_the_end() {
     let scene = Scene::set();
     scene.bounded("malformed requests", 16 << 10, P99_MAX, || {
@@ -58,6 +59,7 @@ fn what_is_no_request_is_answered_by_an_error_and_the_end() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn lines_of_other_protocols_and_noise_do_no_harm() {
     let scene = Scene::set();
     scene.bounded("noise", 32 << 10, P99_MAX, || {
@@ -97,6 +99,7 @@ fn hold_halves(scene: &Scene, half: &[u8], count: usize) -> Vec<Wire> {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn half_requests_cost_what_was_sent_of_them() {
     let scene = Scene::set();
     let halves: [(&str, &[u8]); 6] = [
@@ -116,6 +119,7 @@ fn half_requests_cost_what_was_sent_of_them() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_long_value_that_is_never_finished_costs_its_length() {
     let scene = Scene::set();
     let mut half = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67000000\r\n".to_vec();

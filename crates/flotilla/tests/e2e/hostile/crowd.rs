@@ -71,11 +71,13 @@ fn idle_crowd(name: &str, first: Option<&[u8]>) {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn ten_thousand_silent_connections_cost_two_kibibytes_each() {
     idle_crowd("silent", None);
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn ten_thousand_connections_that_were_used_cost_two_kibibytes_each() {
     idle_crowd("used", Some(&request(&[b"GET", b"idle"])));
 }
@@ -97,6 +99,7 @@ fn busy_once(scene: &Scene, large: &[u8]) -> Vec<Wire> {
 /// the system what the node gives back, or keep it; either way a later crowd needs no more than was
 /// ever needed, since it finds room where the first one was, which is still connected.
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn who_was_busy_once_gives_back_what_that_took() {
     let scene = Scene::set();
     let large = vec![b'x'; LARGE];
@@ -116,6 +119,7 @@ fn who_was_busy_once_gives_back_what_that_took() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn one_client_too_many_is_told_so() {
     let mut nodes = Nodes::blank(1);
     nodes.limit_descriptors(200);

@@ -106,6 +106,7 @@ fn noise_in_place_of_frames_ends_a_link() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn halves_of_frames_cost_what_was_sent_of_them() {
     let scene = Scene::set();
     let halves: [(&str, Vec<u8>); 4] = [
@@ -134,6 +135,7 @@ fn halves_of_frames_cost_what_was_sent_of_them() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_stranger_is_not_listened_to_at_length() {
     let scene = Scene::set();
     // A packet may have 128 MiB, and each of its frames is right: but a stranger has no business

@@ -19,6 +19,7 @@ fn store_big(scene: &Scene) {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn readers_of_single_bytes_get_what_they_asked_for() {
     let scene = Scene::set();
     store_big(&scene);
@@ -41,6 +42,7 @@ fn readers_of_single_bytes_get_what_they_asked_for() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_client_that_never_reads_is_made_to_wait() {
     let scene = Scene::set();
     store_big(&scene);
@@ -67,6 +69,7 @@ fn a_client_that_never_reads_is_made_to_wait() {
 
 /// What takes a few bytes to ask must not cost the length of a value, thousands of times.
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn short_requests_for_long_values_cost_little() {
     let scene = Scene::set();
     let (long, requests) = (vec![b'x'; 16 << 20], 4_000);
@@ -94,6 +97,7 @@ fn short_requests_for_long_values_cost_little() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn a_reply_without_measure_is_refused() {
     let scene = Scene::set();
     store_big(&scene);

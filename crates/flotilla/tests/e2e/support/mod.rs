@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 pub(crate) use counter::Counter;
 pub(crate) use ports::PortRange;
-pub(crate) use process::{Process, flotilla, flotilla_limited, is_running, output_of};
+pub(crate) use process::{Process, flotilla, flotilla_limited, is_running, output_of, program};
 pub(crate) use seeded::Seeded;
 pub(crate) use wire::{Wire, request};
 

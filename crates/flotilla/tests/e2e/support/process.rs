@@ -4,21 +4,28 @@
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::wait_for;
 
+/// The path of the binary under test. `FLOTILLA` may name another one, such as a release build.
+pub(crate) fn program() -> &'static str {
+    static NAMED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("FLOTILLA").ok());
+    NAMED.as_deref().unwrap_or(env!("CARGO_BIN_EXE_flotilla"))
+}
+
 /// The binary under test.
 pub(crate) fn flotilla() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_flotilla"))
+    Command::new(program())
 }
 
 /// The binary under test, in a process that can't have more than so many descriptors.
 pub(crate) fn flotilla_limited(descriptors: u64) -> Command {
     let mut command = Command::new("sh");
     let script = format!("ulimit -n {descriptors} && exec \"$0\" \"$@\"");
-    command.args(["-c", &script, env!("CARGO_BIN_EXE_flotilla")]);
+    command.args(["-c", &script, program()]);
     command
 }
 

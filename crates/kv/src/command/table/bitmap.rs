@@ -42,6 +42,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  SET encoding offset value | INCRBY encoding offset increment ...]",
         since: "3.2.0",
         complexity: "O(1) for each number",
+        has_long_reply: Some(|_| true),
         run: Run::Write(bitmap::bitfield),
         ..WRITE_BITS
     },

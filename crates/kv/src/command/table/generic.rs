@@ -1,6 +1,8 @@
 //! The commands for keys of any type.
 
-use super::{Combine, FurtherKeys, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY};
+use super::{
+    Combine, Cost, FurtherKeys, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY,
+};
 use crate::execute::{dump, expiry, generic, object, rename_copy, sort, whole};
 
 const READ_KEY: Spec = Spec {
@@ -56,6 +58,8 @@ const SORT: Spec = Spec {
     difference: "Keys that BY and GET name have to be in the shard of the first one. Texts are \
                  compared by their bytes, whatever the language, and so are elements that weigh \
                  the same.",
+    cost: Cost::Values,
+    has_long_reply: Some(sort::has_no_destination),
     run: Run::Write(sort::sort),
     ..WRITE
 };
@@ -130,6 +134,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "source destination [DB destination-db] [REPLACE]",
         since: "6.2.0",
         complexity: "O(1) for a large collection, O(N) for a string",
+        cost: Cost::Values,
         run: Run::Write(rename_copy::copy),
         ..WRITE_PAIR
     },
@@ -154,6 +159,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the size of the value",
         difference: "The bytes are those that every Redis since 5.0 reads (since 7.4, if fields \
                      of a hash expire; since 7.0 or 7.2, if a stream has what older ones lack).",
+        cost: Cost::Values,
         run: Run::Read(dump::dump),
         ..READ_KEY
     },
@@ -200,6 +206,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         group: "generic",
         complexity: "O(N) in the number of keys",
         difference: "Each shard is read at a moment of its own.",
+        cost: Cost::Shard,
         run: Run::Read(whole::keys),
         ..NODE
     },
@@ -283,6 +290,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_flags: &["RW", "access", "delete"],
         summary: "Gives a key another name, whatever that held.",
         since: "1.0.0",
+        cost: Cost::Values,
+        has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::rename),
         ..WRITE_PAIR
     },
@@ -294,6 +303,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         acl_categories: &["@keyspace", "@write", "@fast"],
         summary: "Gives a key another name, if no key has that.",
         since: "1.0.0",
+        cost: Cost::Values,
+        has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::renamenx),
         ..WRITE_PAIR
     },
@@ -309,6 +320,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the size of the value",
         difference: "Values of modules are refused. IDLETIME and FREQ are checked and not kept.",
+        cost: Cost::Payload,
         run: Run::Write(dump::restore),
         ..WRITE_EXPIRY
     },
@@ -327,6 +339,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         difference: "A cursor is a place among the slots (slot and hash), valid on every node and \
                      after every failover. A page ends where the slots of a shard do, and may \
                      have few keys or none; COUNT is at most 10,000.",
+        cost: Cost::Page,
         run: Run::Read(whole::scan),
         ..NODE
     },
@@ -342,6 +355,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
                  [ASC | DESC] [ALPHA]",
         since: "7.0.0",
+        cost: Cost::Values,
         run: Run::Read(sort::sort_ro),
         ..SORT
     },

@@ -1,6 +1,6 @@
 //! The geospatial commands.
 
-use super::{FurtherKeys, READ, Run, Spec, WRITE};
+use super::{Cost, FurtherKeys, READ, Run, Spec, WRITE};
 use crate::execute::geo::{self, search};
 
 const READ_GEO: Spec = Spec {
@@ -79,6 +79,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "3.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
         run: Run::Write(search::georadius),
         ..STORE_RADIUS
     },
@@ -90,6 +91,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
         complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
         run: Run::Read(search::georadius_ro),
         ..READ_GEO
     },
@@ -103,6 +105,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "3.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
         run: Run::Write(search::georadiusbymember),
         ..STORE_RADIUS
     },
@@ -114,6 +117,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
         complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
         run: Run::Read(search::georadiusbymember_ro),
         ..READ_GEO
     },
@@ -126,6 +130,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "6.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
         run: Run::Read(search::geosearch),
         ..READ_GEO
     },
@@ -142,6 +147,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
         run: Run::Write(search::geosearchstore),
         ..GROW
     },

@@ -1,6 +1,6 @@
 //! The commands of hashes.
 
-use super::{READ, Run, Spec, WRITE};
+use super::{Cost, READ, Run, Spec, WRITE};
 use crate::execute::{counter, hash};
 
 const READ_HASH: Spec =
@@ -96,6 +96,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Gives all fields and values of a hash.",
         since: "2.0.0",
+        cost: Cost::Values,
         run: Run::Read(hash::hgetall),
         ..READ_WHOLE
     },
@@ -124,6 +125,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Gives all fields of a hash.",
         since: "2.0.0",
+        cost: Cost::Values,
         run: Run::Read(hash::hkeys),
         ..READ_WHOLE
     },
@@ -197,6 +199,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N) in the number of fields given",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(hash::hrandfield),
         ..READ_WHOLE
     },
@@ -253,6 +256,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Gives all values of a hash.",
         since: "2.0.0",
+        cost: Cost::Values,
         run: Run::Read(hash::hvals),
         ..READ_WHOLE
     },

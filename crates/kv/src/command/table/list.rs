@@ -1,6 +1,6 @@
 //! The commands of lists.
 
-use super::{FurtherKeys, READ, Run, Spec, Timeout, WRITE};
+use super::{Cost, FurtherKeys, READ, Run, Spec, Timeout, WRITE};
 use crate::execute::{list, timeout};
 
 const READ_LIST: Spec = Spec {
@@ -96,6 +96,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(N+M) in the number of keys and of elements given",
         timeout: Timeout::First,
         argument_error: Some(list::blocking::blmpop_error),
+        cost: Cost::Count,
         run: Run::Write(list::blocking::blmpop),
         ..BLOCKING_POP
     },
@@ -140,6 +141,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key BEFORE|AFTER pivot element",
         since: "2.2.0",
         complexity: "O(N) in the elements before the pivot",
+        cost: Cost::Values,
         run: Run::Write(list::linsert),
         ..GROW_LIST
     },
@@ -176,12 +178,14 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
         argument_error: Some(list::lmpop_error),
+        cost: Cost::Count,
         run: Run::Write(list::lmpop),
         ..POP
     },
     Spec {
         name: "lpop",
         summary: "Removes and gives the first elements of a list.",
+        cost: Cost::Count,
         run: Run::Write(list::lpop),
         ..POP
     },
@@ -192,6 +196,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key element [RANK rank] [COUNT count] [MAXLEN len]",
         since: "6.0.6",
         complexity: "O(N) in the elements compared",
+        cost: Cost::Values,
         run: Run::Read(list::lpos),
         ..READ_LIST
     },
@@ -216,6 +221,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key start stop",
         since: "1.0.0",
         complexity: "O(log N + M) in the number of elements given",
+        cost: Cost::Values,
         run: Run::Read(list::lrange),
         ..READ_LIST
     },
@@ -228,6 +234,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key count element",
         since: "1.0.0",
         complexity: "O(N) in the elements compared",
+        cost: Cost::Values,
         run: Run::Write(list::lrem),
         ..GROW_LIST
     },
@@ -258,6 +265,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "rpop",
         summary: "Removes and gives the last elements of a list.",
+        cost: Cost::Count,
         run: Run::Write(list::rpop),
         ..POP
     },

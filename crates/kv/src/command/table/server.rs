@@ -1,6 +1,6 @@
 //! The commands of the server as a whole.
 
-use super::{Combine, NODE, READ, Reach, Run, Spec};
+use super::{Combine, Cost, NODE, READ, Reach, Run, Spec};
 use crate::documents;
 use crate::execute::{generic, stream, transaction, watch, whole};
 use crate::functions;
@@ -357,6 +357,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the length of the value",
         difference: "Not in Redis.",
+        cost: Cost::Values,
         run: Run::Read(generic::digest),
         ..READ
     },
@@ -377,6 +378,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         syntax: "W|R sha1 text function numkeys [key ...] [arg ...]",
         complexity: "That of the script",
         difference: "Not in Redis. Nodes ask it of shards for `EVAL` and `FCALL`.",
+        cost: Cost::Script,
         run: Run::Write(eval),
         ..TRANSACTION
     },

@@ -1,6 +1,6 @@
 //! The commands of sets.
 
-use super::{FurtherKeys, READ, Run, Spec, WRITE};
+use super::{Cost, FurtherKeys, READ, Run, Spec, WRITE};
 use crate::execute::set;
 
 const READ_SET: Spec =
@@ -72,6 +72,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sdiff",
         summary: "Gives the members of the first set that are in none of the others.",
         complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Read(set::sdiff),
         ..READ_SETS
     },
@@ -79,6 +80,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sdiffstore",
         summary: "Stores the members of the first set that are in none of the others.",
         complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Write(set::sdiffstore),
         ..STORE
     },
@@ -86,6 +88,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sinter",
         summary: "Gives the members that are in all sets.",
         complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Read(set::sinter),
         ..READ_SETS
     },
@@ -102,6 +105,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: FILTER_COMPLEXITY,
         argument_error: Some(set::sintercard_error),
+        cost: Cost::Values,
         run: Run::Read(set::sintercard),
         ..READ_WHOLE
     },
@@ -109,6 +113,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sinterstore",
         summary: "Stores the members that are in all sets.",
         complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Write(set::sinterstore),
         ..STORE
     },
@@ -127,6 +132,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Gives all members of a set.",
         since: "1.0.0",
+        cost: Cost::Values,
         run: Run::Read(set::smembers),
         ..READ_WHOLE
     },
@@ -161,6 +167,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key [count]",
         since: "1.0.0",
         complexity: "O(N) in the number of members given",
+        cost: Cost::Count,
         run: Run::Write(set::spop),
         ..WRITE_SET
     },
@@ -172,6 +179,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key [count]",
         since: "1.0.0",
         complexity: "O(N) in the number of members given",
+        cost: Cost::Values,
         run: Run::Read(set::srandmember),
         ..READ_WHOLE
     },
@@ -201,6 +209,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sunion",
         summary: "Gives the members of all sets together.",
         complexity: UNION_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Read(set::sunion),
         ..READ_SETS
     },
@@ -208,6 +217,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "sunionstore",
         summary: "Stores the members of all sets together.",
         complexity: UNION_COMPLEXITY,
+        cost: Cost::Values,
         run: Run::Write(set::sunionstore),
         ..STORE
     },

@@ -1,6 +1,6 @@
 //! The commands of sorted sets.
 
-use super::{FurtherKeys, READ, Run, Spec, Timeout, WRITE};
+use super::{Cost, FurtherKeys, READ, Run, Spec, Timeout, WRITE};
 use crate::execute::sorted_set::{self, blocking, combine, range};
 use crate::execute::timeout;
 
@@ -101,6 +101,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         replies_by_protocol: true,
         timeout: Timeout::First,
         argument_error: Some(blocking::bzmpop_error),
+        cost: Cost::Count,
         run: Run::Write(blocking::bzmpop),
         ..POP_MANY
     },
@@ -155,6 +156,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(combine::zdiff),
         ..READ_MANY_SETS
     },
@@ -165,6 +167,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "destination numkeys key [key ...]",
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
+        cost: Cost::Values,
         run: Run::Write(combine::zdiffstore),
         ..STORE_MANY
     },
@@ -188,6 +191,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(combine::zinter),
         ..READ_MANY_SETS
     },
@@ -198,6 +202,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "numkeys key [key ...] [LIMIT limit]",
         since: "7.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
+        cost: Cost::Values,
         run: Run::Read(combine::zintercard),
         ..READ_MANY_SETS
     },
@@ -209,6 +214,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  | MIN | MAX>]",
         since: "2.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
+        cost: Cost::Values,
         run: Run::Write(combine::zinterstore),
         ..STORE_MANY
     },
@@ -230,6 +236,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
+        cost: Cost::Count,
         run: Run::Write(sorted_set::zmpop),
         ..POP_MANY
     },
@@ -251,6 +258,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
+        cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmax),
         ..POP
     },
@@ -262,6 +270,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
+        cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmin),
         ..POP
     },
@@ -274,6 +283,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(M * log N) for M members given",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(sorted_set::zrandmember),
         ..READ_RANGE
     },
@@ -286,6 +296,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(range::zrange),
         ..READ_RANGE
     },
@@ -297,6 +308,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        cost: Cost::Values,
         run: Run::Read(range::zrangebylex),
         ..READ_RANGE
     },
@@ -309,6 +321,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(range::zrangebyscore),
         ..READ_RANGE
     },
@@ -320,6 +333,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(log N + M) for M members stored",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        cost: Cost::Values,
         run: Run::Write(range::zrangestore),
         ..STORE_RANGE
     },
@@ -353,6 +367,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key min max",
         since: "2.8.9",
         complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
         run: Run::Write(range::zremrangebylex),
         ..REMOVE
     },
@@ -363,6 +378,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key start stop",
         since: "2.0.0",
         complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
         run: Run::Write(range::zremrangebyrank),
         ..REMOVE
     },
@@ -373,6 +389,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key min max",
         since: "1.2.0",
         complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
         run: Run::Write(range::zremrangebyscore),
         ..REMOVE
     },
@@ -384,6 +401,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "1.2.0",
         complexity: "O(log N + M) for M members given",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(range::zrevrange),
         ..READ_RANGE
     },
@@ -395,6 +413,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        cost: Cost::Values,
         run: Run::Read(range::zrevrangebylex),
         ..READ_RANGE
     },
@@ -407,6 +426,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(range::zrevrangebyscore),
         ..READ_RANGE
     },
@@ -451,6 +471,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * log N) in the number of members",
         replies_by_protocol: true,
+        cost: Cost::Values,
         run: Run::Read(combine::zunion),
         ..READ_MANY_SETS
     },
@@ -462,6 +483,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  | MIN | MAX>]",
         since: "2.0.0",
         complexity: "O(N * log N) in the number of members",
+        cost: Cost::Values,
         run: Run::Write(combine::zunionstore),
         ..STORE_MANY
     },

@@ -1,6 +1,6 @@
 //! The commands of streams.
 
-use super::{FurtherKeys, NODE, READ, Reach, Run, Spec, Timeout, WRITE};
+use super::{Cost, FurtherKeys, NODE, READ, Reach, Run, Spec, Timeout, WRITE};
 use crate::execute::stream::{self, claiming, group, info, reading};
 
 const READ_STREAM: Spec = Spec {
@@ -112,6 +112,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         summary: "Removes a consumer of a group with its pending entries, and counts these.",
         syntax: "key group consumer",
         complexity: "O(N) in the number of its pending entries",
+        cost: Cost::Values,
         run: Run::Write(group::delconsumer),
         ..GROUP
     },
@@ -198,6 +199,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         since: "6.2.0",
         difference: "Looks at 100,000 pending entries at once at most, and gives about 32 MiB.",
+        has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xautoclaim),
         ..CLAIM
     },
@@ -207,6 +209,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME \
                  unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
         difference: "Gives about 32 MiB at once, and claims no more.",
+        has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xclaim),
         ..CLAIM
     },
@@ -256,6 +259,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "xrange",
         summary: "Gives the entries between two ids.",
         syntax: "key start end [COUNT count]",
+        cost: Cost::Values,
         run: Run::Read(reading::xrange),
         ..READ_RANGE
     },
@@ -280,6 +284,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         difference: "Gives 62,500 entries of a stream at once at most, and about 32 MiB. Over \
                      several shards, gives about 32 MiB of each stream. There, a script or a \
                      transaction with other keys brings the whole streams to one node.",
+        has_long_reply: Some(|_| true),
         run: Run::Write(reading::xreadgroup),
         ..READ_MANY
     },
@@ -287,6 +292,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "xrevrange",
         summary: "Gives the entries between two ids, the last one first.",
         syntax: "key end start [COUNT count]",
+        cost: Cost::Values,
         run: Run::Read(reading::xrevrange),
         ..READ_RANGE
     },
@@ -310,6 +316,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
         difference: "With `~`, blocks of 100 entries are trimmed, however long these are.",
+        cost: Cost::Values,
         run: Run::Write(stream::xtrim),
         ..CHANGE
     },

@@ -103,6 +103,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | \
                  PXAT unix-milliseconds | PERSIST]",
         since: "6.2.0",
+        has_long_reply: Some(|_| true),
         run: Run::Write(string::getex),
         ..GROW_STRING
     },
@@ -125,6 +126,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Sets a key and gives the string it had.",
         syntax: "key value",
         since: "1.0.0",
+        has_long_reply: Some(|_| true),
         run: Run::Write(string::getset),
         ..GROW_STRING
     },
@@ -250,6 +252,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                  EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]",
         since: "1.0.0",
         options_level: Some(string::level_of_set),
+        has_long_reply: Some(string::returns_old_value),
         run: Run::Write(string::set),
         ..GROW_SLOWLY
     },

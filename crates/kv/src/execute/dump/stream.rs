@@ -9,7 +9,7 @@ use super::compact::ListpackWriter;
 use super::payload::{Payload, write_length, write_text};
 use crate::execute::failure::Failure;
 use crate::execute::number::parse_i64;
-use crate::execute::{MAX_REPLY_BYTES, WORK_MAX};
+use crate::execute::{reply_max, work_max};
 use crate::values::stream::{
     Consumer, Delivery, Fields, Group, Head, ReadCounter, StreamId, StreamTree,
 };
@@ -113,7 +113,7 @@ pub(super) fn write(
     }
     write_length(stream.groups().len() as u64, out);
     for (name, group) in stream.groups() {
-        if group.pending_len() + group.consumers_len() > WORK_MAX {
+        if group.pending_len() + group.consumers_len() > work_max() {
             return Err(Failure::TooMuchWork);
         }
         write_text(name, out);
@@ -138,7 +138,7 @@ pub(super) fn write(
             write_length(group.owned_len(consumer.number) as u64, out);
             group.owned(consumer.number, StreamId::ZERO).for_each(|(id, _)| write_id(id, out));
         }
-        if out.len() - start > MAX_REPLY_BYTES {
+        if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
     }
@@ -169,7 +169,7 @@ fn write_id(id: StreamId, out: &mut Vec<u8>) {
 /// The entries in listpacks, with the first id of each.
 fn nodes(stream: &StreamTree) -> Result<Vec<(StreamId, Vec<u8>)>, Failure> {
     let entries = stream.entries();
-    if entries.len() > WORK_MAX {
+    if entries.len() > work_max() {
         return Err(Failure::TooMuchWork);
     }
     let (mut nodes, mut bytes) = (Vec::new(), 0);
@@ -178,7 +178,7 @@ fn nodes(stream: &StreamTree) -> Result<Vec<(StreamId, Vec<u8>)>, Failure> {
         let (first, listpack) = node.finish();
         bytes += listpack.len();
         nodes.push((first, listpack));
-        if bytes > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
+        if bytes > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
     };
     for (id, fields) in entries.from(0) {
         if let Some(full) = node.take_if(|node| node.is_full()) {

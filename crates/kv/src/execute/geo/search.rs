@@ -6,7 +6,7 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::double::parse_double;
 use crate::execute::failure::Failure;
 use crate::execute::number::integer;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work};
+use crate::execute::{Lookup, ReadCall, WriteCall, check_work, reply_max};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
@@ -271,7 +271,7 @@ impl<'a> SearchArgs<'a> {
             if self.extras.point {
                 write_point(hit.point, out);
             }
-            if out.len() - start > MAX_REPLY_BYTES {
+            if out.len() - start > reply_max() {
                 return Err(Failure::ReplyTooLong);
             }
         }

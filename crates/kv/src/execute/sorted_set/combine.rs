@@ -8,7 +8,7 @@ use super::super::double::parse_double;
 use super::super::failure::Failure;
 use super::super::number::integer;
 use super::super::options::Keyword;
-use super::super::{Lookup, ReadCall, WORK_MAX, WriteCall, check_work};
+use super::super::{Lookup, ReadCall, WriteCall, check_work, work_max};
 use super::Shape;
 use crate::args::{Args, ArgsIter};
 use crate::keyspace::{Entry, KeyHasher};
@@ -323,7 +323,7 @@ fn intersection<'a>(
         }
         examined += 1;
         found.extend(score.map(|score| Scored { score, ..it }));
-        found.len() < limit && examined <= WORK_MAX
+        found.len() < limit && examined <= work_max()
     });
     check_work(examined)?;
     Ok(found)
@@ -344,7 +344,7 @@ fn difference<'a>(
         if !is_elsewhere {
             found.push(it);
         }
-        examined <= WORK_MAX
+        examined <= work_max()
     });
     check_work(examined)?;
     Ok(found)

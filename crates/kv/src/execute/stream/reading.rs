@@ -5,7 +5,9 @@ use super::{count_of, no_group};
 use crate::args::Args;
 use crate::execute::failure::Failure;
 use crate::execute::options::Keyword;
-use crate::execute::{Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, null_array, timeout};
+use crate::execute::{
+    Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, null_array, reply_max, timeout,
+};
 use crate::readiness::Readiness;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
@@ -65,7 +67,7 @@ pub(super) fn write_entries<'a>(
     let start = out.len();
     entries.try_for_each(|(id, fields)| {
         write_entry(id, fields, out);
-        if out.len() - start > MAX_REPLY_BYTES { Err(Failure::ReplyTooLong) } else { Ok(()) }
+        if out.len() - start > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
     })
 }
 

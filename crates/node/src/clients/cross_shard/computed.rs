@@ -34,6 +34,9 @@ const BORROWED_BYTES_MAX: usize = 64 << 20;
 const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
     from several shards\r\n";
 
+/// A serialized element takes at least about this many bytes.
+const ELEMENT_BYTES: usize = 5;
+
 /// The most restarts of a script for undeclared keys or whole-keyspace queries.
 const RUNS_MAX: u32 = 16;
 const ALL_KEYS: &[u8] = b"-ERR the script was not executed: it lists, counts \
@@ -74,6 +77,33 @@ pub(super) struct Computation {
     /// The ACL denials of scripts.
     denied: Vec<(Reason, Vec<u8>)>,
     retry_state: RetryState,
+}
+
+/// The writes (shard, slot, arguments) of executed commands, and any input that scripts still lack.
+type Computed = (Vec<(ShardId, u16, ArgsBuf)>, MissingInput);
+
+/// The seeds, the time and the feature level with which commands are executed.
+#[derive(Clone, Copy, Debug)]
+struct Setting {
+    hash_seed: u64,
+    seed: u64,
+    now_ms: u64,
+    level: u8,
+}
+
+/// A computation on values that are too large for the event loop (P15).
+#[derive(Debug)]
+pub(crate) struct ComputationJob {
+    computation: Computation,
+    setting: Setting,
+    result: Computed,
+}
+
+impl ComputationJob {
+    /// Executes the commands.
+    pub(crate) fn run(&mut self) {
+        self.result = self.computation.execute(self.setting);
+    }
 }
 
 /// The parameters of a computation that carry over to a retry.
@@ -319,16 +349,40 @@ impl Clients {
     fn compute(&mut self, cx: &mut Context, number: u64, now_ms: u64) {
         let Some(mut computation) = self.transactions.computing.remove(&number) else { return };
         let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
-        let seeds = (hash_seed, cx.jitter(u64::MAX));
+        let setting = Setting { hash_seed, seed: cx.jitter(u64::MAX), now_ms, level: cx.level };
         let is_split = computation.group_read.is_some();
         let writes = computation
             .plan_move()
             .or_else(|| computation.plan_pop())
             .or_else(|| computation.plan_group_read());
-        let (writes, missing) = match writes {
+        let result = match writes {
             Some(writes) => (writes, MissingInput::default()),
-            None => computation.execute(seeds, (now_ms, cx.level)),
+            None if computation.bytes / ELEMENT_BYTES > cx.options.max_inline_elements => {
+                let job = ComputationJob { computation, setting, result: Default::default() };
+                self.transactions.offloaded.insert(number);
+                return self.transactions.jobs.push_back(job);
+            }
+            None => computation.execute(setting),
         };
+        self.write_back(cx, computation, result, is_split);
+    }
+
+    /// Continues a computation whose commands a job has executed.
+    pub(crate) fn finish_computation_job(&mut self, cx: &mut Context, job: ComputationJob) {
+        self.transactions.offloaded.remove(&job.computation.id.number);
+        self.write_back(cx, job.computation, job.result, false);
+    }
+
+    /// Commits a computation's writes, or restarts the computation with the input that it lacks.
+    /// `is_split` says whether each write is a part of the client's request.
+    fn write_back(
+        &mut self,
+        cx: &mut Context,
+        mut computation: Computation,
+        (writes, missing): Computed,
+        is_split: bool,
+    ) {
+        let number = computation.id.number;
         if missing.all_keys {
             self.transactions.computing.insert(number, computation);
             return self.end_computation(cx, number, ALL_KEYS);
@@ -477,13 +531,8 @@ impl Computation {
         Some(writes)
     }
 
-    /// Executes the commands on the borrowed values in a temporary keyspace. Returns the writes
-    /// (shard, slot, arguments) and any input that scripts still lack.
-    fn execute(
-        &mut self,
-        (hash_seed, seed): (u64, u64),
-        (now_ms, level): (u64, u8),
-    ) -> (Vec<(ShardId, u16, ArgsBuf)>, MissingInput) {
+    /// Executes the commands on the borrowed values in a temporary keyspace.
+    fn execute(&mut self, Setting { hash_seed, seed, now_ms, level }: Setting) -> Computed {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.set_random_seed(seed);

@@ -20,7 +20,7 @@ mod second_phase;
 pub(crate) mod start;
 mod stream_reads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter;
 use std::sync::Arc;
 
@@ -43,6 +43,7 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
+pub(crate) use computed::ComputationJob;
 use computed::{Computation, RetryState};
 use optimistic_read::OptimisticRead;
 use query::KeyspaceQuery;
@@ -64,6 +65,10 @@ pub(crate) struct Transactions {
     open: BTreeMap<u64, Attempt>,
     /// Commands that this node executes on values borrowed from the shards.
     computing: BTreeMap<u64, Computation>,
+    /// The numbers of the computations that are in jobs.
+    offloaded: BTreeSet<u64>,
+    /// The jobs that the driver has not taken yet.
+    jobs: VecDeque<ComputationJob>,
     /// Cross-shard reads.
     optimistic_read: BTreeMap<u64, OptimisticRead>,
     /// `SCAN` pages in progress.
@@ -132,7 +137,12 @@ impl Transactions {
     pub(crate) fn lowest(&self) -> Option<u64> {
         let attempts = self.open.first_key_value().map(|(number, _)| *number);
         let computations = self.computing.first_key_value().map(|(number, _)| *number);
-        attempts.into_iter().chain(computations).min()
+        attempts.into_iter().chain(computations).chain(self.offloaded.first().copied()).min()
+    }
+
+    /// Returns the next computation that needs a job.
+    pub(crate) fn take_job(&mut self) -> Option<Box<ComputationJob>> {
+        self.jobs.pop_front().map(Box::new)
     }
 
     /// Whether no attempt, computation or second phase is in progress.
@@ -145,6 +155,7 @@ impl Transactions {
     fn knows(&self, number: u64) -> bool {
         self.open.contains_key(&number)
             || self.computing.contains_key(&number)
+            || self.offloaded.contains(&number)
             || self.second_phase.contains_key(&number)
     }
 }

@@ -6,6 +6,7 @@ use flotilla_shard::{NodeId, ShardId};
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
 use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::queue::RequestQueue;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -34,6 +35,8 @@ impl Clients {
         place: &mut usize,
         now: Now,
     ) -> Option<ConnId> {
+        // Sending completes no request, so one value serves all queues.
+        let mut low_water_mark = None;
         while let Some(shard) = self.queues.active_at(*place) {
             *place += 1;
             let target = shards.target_of(cx, shard);
@@ -57,10 +60,11 @@ impl Clients {
                 }
             }
             let Some((_, node)) = target.filter(|_| queue.has_unsent()) else { continue };
+            let low_water_mark = *low_water_mark.get_or_insert_with(|| self.low_water_mark());
             if node == cx.me {
-                self.flush_local(cx, shards, shard, now);
+                self.flush_local(cx, shards, shard, low_water_mark, now);
             } else {
-                self.flush_remote(cx, shards, shard, node, now);
+                self.flush_remote(cx, shards, (shard, node), low_water_mark, now);
             }
         }
         None
@@ -68,16 +72,19 @@ impl Clients {
 
     /// Returns the low-water mark: this origin's lowest pending seq in any shard or transaction.
     fn low_water_mark(&self) -> u64 {
-        let lowest = self
-            .queues
-            .active()
-            .filter_map(crate::clients::requests::queue::RequestQueue::lowest_pending);
+        let lowest = self.queues.active().filter_map(RequestQueue::lowest_pending);
         lowest.chain(self.transactions.lowest()).min().unwrap_or(self.last_seq + 1)
     }
 
-    fn flush_local(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Now) {
-        let (origin, low_water_mark, names_senders) =
-            (cx.origin, self.low_water_mark(), cx.level > 0);
+    fn flush_local(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        shard: ShardId,
+        low_water_mark: u64,
+        now: Now,
+    ) {
+        let (origin, names_senders) = (cx.origin, cx.level > 0);
         let Some(queue) = self.queues.get_mut(shard) else { return };
         let Some(lead) = shards.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut())
         else {
@@ -110,12 +117,11 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
-        shard: ShardId,
-        node: NodeId,
+        (shard, node): (ShardId, NodeId),
+        low_water_mark: u64,
         now: Now,
     ) {
-        let (origin, low_water_mark, names_senders) =
-            (cx.origin, self.low_water_mark(), cx.level > 0);
+        let (origin, names_senders) = (cx.origin, cx.level > 0);
         let (confirming_term, mut first) = (shards.confirming_term_of(shard), true);
         let Some(queue) = self.queues.get_mut(shard) else { return };
         let Some(outbox) = cx.peers.outbox(node) else { return };

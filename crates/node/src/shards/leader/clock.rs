@@ -22,6 +22,7 @@ use smallvec::SmallVec;
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
+use crate::shards::replica::{Replica, State};
 use crate::small_map::SmallMap;
 
 /// A larger move of the median against the monotonic clock is a jump, milliseconds. Smaller moves
@@ -272,7 +273,11 @@ impl Shards {
     /// The most that the clock of any local data shard is ahead of the median.
     pub(crate) fn data_clocks_ahead_ms(&self) -> u64 {
         let data = self.replicas.values().filter(|replica| replica.shard != META);
-        data.filter_map(|replica| Some(replica.machine()?.ahead_ms())).max().unwrap_or(0)
+        let ahead_ms = |replica: &Replica| match &replica.state {
+            State::Offloaded(away) => Some(away.figures.ahead_ms),
+            _ => replica.machine().map(Machine::ahead_ms),
+        };
+        data.filter_map(ahead_ms).max().unwrap_or(0)
     }
 }
 

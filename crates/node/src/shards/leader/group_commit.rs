@@ -22,10 +22,15 @@ use crate::shards::replicas::Summary;
 
 /// The number of staged commands that are proposed without waiting for more.
 const FULL_ENTRY: usize = 64;
+/// The same for each shard, if the staged commands are spread over many shards.
+const FULL_ENTRY_OF_MANY: usize = 16;
 /// The minimum number of staged and in-flight commands for group commit to delay a proposal.
 const GROUP_COMMIT_MIN: usize = 8;
 /// The group-commit window: the longest wait after the last proposal, microseconds.
 const GROUP_COMMIT_MICROS: u64 = 1_000;
+/// With staged commands in many shards, the window lasts this long for each, up to a maximum.
+const ENTRY_MICROS: u64 = 100;
+const GROUP_COMMIT_MICROS_MAX: u64 = 5_000;
 
 /// The minimum interval between clock entries for expiries, microseconds.
 const CLOCK_ENTRY_MICROS: u64 = 5_000;
@@ -99,20 +104,27 @@ impl Shards {
 
     /// Whether staged commands keep waiting for more, until the in-flight entries are applied.
     fn delays_proposal(&self, now: Time) -> bool {
-        let Summary { staged, in_flight, has_blocked_reads, .. } = self.replicas.summary();
+        let Summary { staged, staged_shards, in_flight, has_blocked_reads, .. } =
+            self.replicas.summary();
         in_flight > 0
-            && staged < FULL_ENTRY
+            && staged < FULL_ENTRY.max(staged_shards as usize * FULL_ENTRY_OF_MANY)
             && staged + in_flight >= GROUP_COMMIT_MIN
             && !has_blocked_reads
-            && now.since(self.proposed_at) < GROUP_COMMIT_MICROS
+            && now < self.group_commit_ends_at()
+    }
+
+    /// The end of the group-commit window. The window grows with the number of entries to be made,
+    /// as their cost does.
+    fn group_commit_ends_at(&self) -> Time {
+        let entries = u64::from(self.replicas.summary().staged_shards);
+        self.proposed_at
+            + (entries * ENTRY_MICROS).clamp(GROUP_COMMIT_MICROS, GROUP_COMMIT_MICROS_MAX)
     }
 
     /// Ends the group-commit window. If the window timed out, because a majority is slow or gone,
     /// later batches no longer wait for the entries still in flight.
     fn end_group_commit(&mut self, now: Time) {
-        if now.since(self.proposed_at) >= GROUP_COMMIT_MICROS
-            && self.replicas.summary().in_flight > 0
-        {
+        if now >= self.group_commit_ends_at() && self.replicas.summary().in_flight > 0 {
             for shard in self.replicas.shards_of(|it| it.in_flight > 0) {
                 let replica = self.replicas.get_mut(shard);
                 if let Some(lead) = replica.and_then(|replica| replica.lead.as_mut()) {
@@ -128,7 +140,7 @@ impl Shards {
         let now = cx.last_now.time;
         match self.replicas.summary().staged {
             0 => Time::NEVER,
-            _ if self.delays_proposal(now) => self.proposed_at + GROUP_COMMIT_MICROS,
+            _ if self.delays_proposal(now) => self.group_commit_ends_at(),
             _ => now,
         }
     }

@@ -22,6 +22,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
 use crate::shards::Shards;
+use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
 use crate::transport::codec::{
     BlockedId, LinkError, PacketKind, WakeupItem, WakeupItems, WakeupMessage, put_wakeup,
@@ -67,7 +68,7 @@ impl WakeupRegistry {
         client: BlockedClient,
         (args, is_first): (ArgsBuf, bool),
     ) -> bool {
-        self.remove(machine, client);
+        self.remove(client, |key| machine.set_awaited(key, false));
         let Ok(spec) = resolve(args.as_args()) else { return false };
         let database = args.as_args().database();
         let named = awaited_keys(spec, args.as_args());
@@ -90,7 +91,8 @@ impl WakeupRegistry {
     }
 
     /// Unregisters a client. The next check wakes others for any elements that it has left.
-    fn remove(&mut self, machine: &mut Machine, client: BlockedClient) {
+    /// `unawait` gets each key for which no client waits any more.
+    fn remove(&mut self, client: BlockedClient, mut unawait: impl FnMut(AwaitedKey)) {
         let Some(registration) = self.all.remove(&client) else { return };
         for (key, _) in registration.keys {
             if let Some(consumers) = self.consumers.get_mut(&key) {
@@ -103,7 +105,7 @@ impl WakeupRegistry {
             clients.remove(&client);
             if clients.is_empty() {
                 self.by_key.remove(&key);
-                machine.set_awaited(key, false);
+                unawait(key);
             } else {
                 self.unchecked.insert(key);
             }
@@ -111,10 +113,10 @@ impl WakeupRegistry {
     }
 
     /// Drops the registrations of an unreachable node. Clients that still wait will register again.
-    pub(crate) fn forget_node(&mut self, machine: &mut Machine, node: NodeId) {
+    pub(crate) fn forget_node(&mut self, table: &mut State, node: NodeId) {
         let of_node = self.all.keys().filter(|(_, of)| *of == node);
         for client in of_node.copied().collect::<Vec<_>>() {
-            self.remove(machine, client);
+            self.remove(client, |key| table.change_table(TableChange::Unawait(key)));
         }
     }
 
@@ -193,10 +195,8 @@ impl WakeupRegistry {
 
     /// Drops all registrations because the leader or the state machine has changed, and returns
     /// their clients.
-    pub(crate) fn end(&mut self, machine: Option<&mut Machine>) -> Vec<BlockedClient> {
-        if let Some(machine) = machine {
-            self.by_key.keys().for_each(|key| machine.set_awaited(*key, false));
-        }
+    pub(crate) fn end(&mut self, table: &mut State) -> Vec<BlockedClient> {
+        self.by_key.keys().for_each(|key| table.change_table(TableChange::Unawait(*key)));
         std::mem::take(self).all.into_keys().collect()
     }
 
@@ -261,10 +261,10 @@ impl Shards {
                 let Ok(args) = Args::parse(command) else { return };
                 lead.wakeups.register(machine, client, (args.into(), is_first))
             }
-            // Wake the client: its command waits until the data is loaded, then registers again.
+            // Wake the client: its command waits until the table is there, then registers again.
             (WakeupMessage::Register { .. }, _) => true,
-            (WakeupMessage::Cancel, State::Serving(machine)) => {
-                lead.wakeups.remove(machine, client);
+            (WakeupMessage::Cancel, table) => {
+                lead.wakeups.remove(client, |key| table.change_table(TableChange::Unawait(key)));
                 false
             }
             _ => false,
@@ -306,8 +306,8 @@ impl Shards {
     /// Drops the registrations of an unreachable node in all shards.
     pub(crate) fn forget_wakeups_of(&mut self, node: NodeId) {
         for replica in self.replicas.values_mut() {
-            if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
-                lead.wakeups.forget_node(machine, node);
+            if let Replica { lead: Some(lead), state, .. } = replica {
+                lead.wakeups.forget_node(state, node);
             }
         }
     }

@@ -7,6 +7,7 @@ use flotilla_shard::{ShardId, Slot};
 use crate::context::Context;
 use crate::event::{Now, Output, SnapshotChunk, Unchanged};
 use crate::shards::Shards;
+use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::{
     Creating, FULL_FACTOR, SENDING_FACTOR, SLICE_BYTES, STALLED_MICROS, UNTHROTTLE_FACTOR, paced,
@@ -76,6 +77,9 @@ impl Shards {
             return;
         }
         let shard = creating.shard;
+        if self.replicas.get(shard).is_some_and(Replica::is_offloaded) {
+            return;
+        }
         let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut) else {
             if self.snapshots.abort_creating(shard) {
                 cx.outputs.push(Output::SnapshotAbort { shard });
@@ -111,6 +115,7 @@ impl Shards {
     /// The time of the next slice, or of the start of the next snapshot.
     pub(crate) fn next_snapshot_slice_at(&self) -> Time {
         match &self.snapshots.creating {
+            _ if self.snapshot_waits_for_job() => Time::NEVER,
             Some(creating) if creating.can_serialize() && creating.is_unthrottled => Time(0),
             Some(creating) if creating.can_serialize() => creating.next_slice_at,
             None if !self.snapshots.due.is_empty() => self.snapshots.not_before,
@@ -120,6 +125,13 @@ impl Shards {
             }
             _ => Time::NEVER,
         }
+    }
+
+    /// Whether a job has the table that is being written, or is the next to be.
+    fn snapshot_waits_for_job(&self) -> bool {
+        let creating = self.snapshots.creating.as_ref().map(|creating| creating.shard);
+        let shard = creating.or(self.snapshots.due.front().copied());
+        shard.and_then(|shard| self.replicas.get(shard)).is_some_and(Replica::is_offloaded)
     }
 
     /// When the log of all shards together has grown enough, every shard is due.
@@ -137,7 +149,7 @@ impl Shards {
             let shard = replica.shard;
             let is_deferred = self.waits_for_transfer(cx, shard, size, now.time);
             let grown = replica.raft.log_bytes() > 0 && replica.applied > replica.snapshot.index;
-            if grown && !is_deferred && replica.machine().is_some() {
+            if grown && !is_deferred && replica.has_table() {
                 self.snapshots.due.push_back(shard);
                 self.snapshots.round_began = Some(now.time);
             }
@@ -176,7 +188,7 @@ impl Shards {
         may_be_early: bool,
     ) -> Option<LogSize> {
         let limit = |data: u64| least.max(data / 2);
-        let tables: u64 = self.replicas.values().filter_map(|r| Some(r.machine()?.bytes())).sum();
+        let tables: u64 = self.replicas.values().filter_map(Replica::table_bytes).sum();
         let known = self.replicas.values().map(Replica::known_bytes).sum::<Option<u64>>();
         let (usual, full) = (limit(tables), known.map(|data| limit(data) * FULL_FACTOR));
         let is_early = log < usual;
@@ -190,7 +202,7 @@ impl Shards {
     fn unwritten_bytes(&self) -> u64 {
         let creating = self.snapshots.creating.as_ref();
         let due = self.snapshots.due.iter().chain(creating.map(|creating| &creating.shard));
-        let tables = due.filter_map(|shard| Some(self.replicas.get(*shard)?.machine()?.bytes()));
+        let tables = due.filter_map(|shard| self.replicas.get(*shard)?.table_bytes());
         tables.sum::<u64>().saturating_sub(creating.map_or(0, |creating| creating.written))
     }
 
@@ -211,7 +223,9 @@ impl Shards {
     fn begin_snapshot(&mut self, cx: &mut Context, now: Now) {
         let size = self.log_size(cx);
         let is_early = size.is_some_and(|size| size.is_early);
-        while let Some(shard) = self.snapshots.due.pop_front() {
+        while !self.snapshot_waits_for_job()
+            && let Some(shard) = self.snapshots.due.pop_front()
+        {
             let is_deferred =
                 size.is_some_and(|size| self.waits_for_transfer(cx, shard, size, now.time));
             let is_free = !is_deferred && self.abort_abandoned(cx, shard, now);
@@ -259,11 +273,7 @@ impl Shards {
             return;
         }
         creating.waits = false;
-        if let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut)
-            && machine.is_writing_snapshot()
-        {
-            machine.leave_out(&SlotSet::from_ranges(slots));
-        }
+        self.change_table(shard, TableChange::ReuseSlots(SlotSet::from_ranges(slots)));
     }
 }
 

@@ -9,7 +9,6 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::event::Output;
 use crate::shards::Shards;
-use crate::shards::replica::State;
 
 /// The status of a requested snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +41,7 @@ impl Shards {
         if newest > Index(0) && newest >= from {
             return SnapshotAnswer::Durable(newest);
         }
-        if !matches!(replica.state, State::Serving(_)) {
+        if !replica.has_table() {
             return not_now(shard, "the local replica is loading or halted");
         }
         if replica.applied < from.max(Index(1)) {

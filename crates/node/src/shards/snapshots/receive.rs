@@ -11,7 +11,7 @@ use flotilla_shard::{NodeId, ShardId};
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, ReadChunk, SnapshotChunk};
 use crate::shards::Shards;
-use crate::shards::replica::Replica;
+use crate::shards::offload::TableChange;
 use crate::shards::snapshots::{Creating, KEPT_MICROS, Receiving, STALLED_MICROS, WINDOW_CHUNKS};
 use crate::transport::codec::{LinkError, PacketKind, Snapshot, SnapshotOutcome, SnapshotReply};
 
@@ -250,9 +250,7 @@ impl Shards {
         }
         if creating {
             cx.outputs.push(Output::SnapshotAbort { shard });
-            if let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut) {
-                machine.cancel_snapshot();
-            }
+            self.change_table(shard, TableChange::CancelSnapshot);
         }
         let meta = Box::new(packet.meta.clone());
         cx.outputs.push(Output::SnapshotBegin { shard, meta, upon: None });

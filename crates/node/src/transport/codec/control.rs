@@ -2,7 +2,7 @@
 //!
 //! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,10 @@ pub(crate) struct Report {
     pub(crate) site: Site,
     /// The shards that the sender leads.
     pub(crate) shards: Vec<(ShardId, ShardFacts)>,
+    /// The nodes that have a learner in one of these shards, other than meta.
+    pub(crate) learners: BTreeSet<NodeId>,
+    /// The version of the map on the sender's disk; 0 while a write is outstanding.
+    pub(crate) map_version: u64,
     /// The nodes to which a copy has stalled lately.
     pub(crate) stalled: Vec<NodeId>,
 }

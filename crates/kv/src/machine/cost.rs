@@ -1,0 +1,66 @@
+//! Estimates the work of an entry before it is applied, so that a host can apply a heavy entry off
+//! its event loop (P15). The estimate changes no state and has no effect on any result.
+
+use flotilla_shard::slot_of;
+
+use super::Machine;
+use crate::args::Args;
+use crate::command::{Cost, entry_of};
+use crate::entry::{Chunk, ChunkCommand, EntryView};
+use crate::execute::parse_i64;
+use crate::scripts::ScriptCall;
+use crate::values::Value;
+
+/// An argument or a serialized element takes at least about this many bytes of an entry.
+const ELEMENT_BYTES: usize = 5;
+
+impl Machine {
+    /// Whether applying this entry may process more than `elements` elements of collections.
+    /// Panics if [`Machine::apply`] would panic on the entry.
+    #[inline]
+    pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
+        (self.keyspace.has_had_tree || entry.len() / ELEMENT_BYTES > elements)
+            && self.estimate(entry) > elements
+    }
+
+    /// The entry's commands count, and all commands in the lock queue: the entry may release them.
+    fn estimate(&self, entry: &[u8]) -> usize {
+        let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
+        let queued = self.keyspace.lock_queue().into_iter().flat_map(|queue| queue.groups());
+        let batches = entry.chunks().chain(queued.map(Chunk::validated));
+        let cost = |command: ChunkCommand<'_>| self.cost_of(command.args);
+        batches.map(|batch| batch.commands().map(cost).sum::<usize>()).sum()
+    }
+
+    fn cost_of(&self, args: Args<'_>) -> usize {
+        let Some(spec) = entry_of(args) else { return 0 };
+        let values =
+            || self.elements_in(args, spec.keys(args).into_iter().flatten().map(|it| it.1));
+        args.len()
+            + match spec.cost {
+                Cost::Arguments | Cost::Page => 0,
+                Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
+                Cost::Values => values(),
+                Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
+                    Some(count @ 2..) => values().min(count as usize),
+                    _ => 0,
+                },
+                Cost::Payload => args.bytes().len() / ELEMENT_BYTES,
+                Cost::Script => ScriptCall::of(args)
+                    .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
+                Cost::Shard => self.keyspace.len() as usize,
+            }
+    }
+
+    /// The number of elements in the large collections at these keys.
+    fn elements_in<'a>(&self, args: Args<'_>, keys: impl Iterator<Item = &'a [u8]>) -> usize {
+        let elements = |key| {
+            let at = self.keyspace.table(slot_of(key), args.database());
+            match self.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
+                Some(Value::Large(large)) => large.len(),
+                _ => 0,
+            }
+        };
+        keys.map(elements).sum()
+    }
+}

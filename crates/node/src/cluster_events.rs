@@ -1,0 +1,118 @@
+//! Events that concern all parts of a node: the founding, and changes of the membership.
+
+use flotilla_shard::{FoundingRecord, Layout, META, Membership, NodeId};
+
+use crate::cluster::founding::Output as FoundingOutput;
+use crate::event::{Notice, Now};
+use crate::node::Node;
+use crate::transport::peers::{Peer, Peers};
+
+impl Node {
+    /// Dispatches the notifications that parts have left for higher parts.
+    #[inline]
+    pub(crate) fn dispatch_notifications(&mut self, now: Now) {
+        if self.cx.notifications.concerns_cluster() || self.cluster.founding.has_outputs() {
+            self.notify_cluster(now);
+        }
+    }
+
+    #[cold]
+    fn notify_cluster(&mut self, now: Now) {
+        if let Some((shard, incarnation)) = self.cx.notifications.fenced.take() {
+            self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
+        }
+        if let Some(before) = self.cx.notifications.members_before.take() {
+            self.on_members_changed(&before, now);
+        }
+        for (conn, reason) in std::mem::take(&mut self.cx.notifications.refused_links) {
+            self.drop_link(conn, reason, now);
+        }
+        self.after_founding(now);
+    }
+
+    /// Executes the outputs of the founding protocol.
+    pub(crate) fn after_founding(&mut self, now: Now) {
+        loop {
+            let outputs = self.cluster.founding.take_outputs();
+            if outputs.is_empty() {
+                return;
+            }
+            for output in outputs {
+                match output {
+                    FoundingOutput::Log(state) => self.cx.log_writes.log_state(state.encode()),
+                    FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
+                    FoundingOutput::Founded(record) => self.join(record, now),
+                    FoundingOutput::Fatal(text) => self.cx.notice(Notice::Fatal(text)),
+                    FoundingOutput::Renewed(reason) => self.cx.notice(Notice::Restart(reason)),
+                    FoundingOutput::Warning(text) => self.cx.notice(Notice::Warning(text)),
+                }
+            }
+        }
+    }
+
+    /// Starts this node's replicas once the cluster is founded, also after a restart (P10: the
+    /// founding record creates them).
+    pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
+        self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
+        self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
+        self.clients.open_queues(&self.cx);
+        self.adopt_layout(&record.layout, now);
+        let Self { cx, cluster, .. } = self;
+        cx.map = Some(record.map.clone());
+        cx.record = Some(record);
+        cluster.begin_with_map(cx);
+        self.follow_members(now);
+        let Self { cx, shards, cluster, .. } = self;
+        cluster.begin_rollback_check(cx, now);
+        cluster.check_earlier_hellos(cx, shards, now);
+        cluster.start_if_confirmed(cx, shards, now);
+    }
+
+    /// Adopts the founding record's layout. Peers linked under another layout say hello again.
+    fn adopt_layout(&mut self, layout: &Layout, now: Now) {
+        let same = *layout == self.cx.layout;
+        for conn in self.cx.links.ids(same) {
+            self.close_link(conn, now);
+        }
+        if !same {
+            self.cx.layout = layout.clone();
+            self.cx.peers = Peers::of(layout, self.cx.me);
+        }
+    }
+
+    /// Updates the peers to match the membership: dials nodes that have joined, and closes the
+    /// links to nodes that have left. If this node has left, it keeps no peer.
+    pub(crate) fn follow_members(&mut self, now: Now) {
+        let has_left = !self.cx.members.node_ids().any(|node| node == self.cx.me);
+        let others = self.cx.members.node_ids().filter(|node| *node != self.cx.me && !has_left);
+        let others: Vec<NodeId> = others.collect();
+        let gone = self.cx.peers.map.keys().filter(|node| !others.contains(node));
+        for node in gone.copied().collect::<Vec<_>>() {
+            for conn in self.cx.links.links_with(node) {
+                self.close_link(conn, now);
+            }
+            self.cx.peers.map.remove(&node);
+        }
+        for node in others {
+            let address = self.cluster.founding.address_of(&self.cx.members, node);
+            let peer = self.cx.peers.map.get_or_insert(node, || Peer::new(String::new(), false));
+            peer.is_dialed = self.cx.me < node;
+            if peer.link.is_none() && peer.address != address {
+                peer.move_to(address.to_owned(), now.time);
+            }
+        }
+        if has_left {
+            let replicas = self.shards.replicas.values().map(|it| (it.shard, it.id));
+            for replica in replicas.collect::<Vec<_>>() {
+                self.cluster.delete_replica(&mut self.cx, &mut self.shards, replica);
+            }
+        }
+    }
+
+    /// Handles a membership change in the cluster map.
+    fn on_members_changed(&mut self, before: &Membership, now: Now) {
+        self.follow_members(now);
+        self.shards.follow_preferred_leaders(&self.cx, before, now.time);
+        self.shards.update_growth_limits(&mut self.cx, now);
+    }
+}

@@ -1,0 +1,50 @@
+//! Jobs: heavy work that the driver runs off the event loop (P15).
+//!
+//! A command on a million elements takes longer than an election timeout. So the node hands such
+//! work to its driver, and meanwhile sends heartbeats and serves all other shards. A job owns all
+//! that it needs, and runs the same code as the event loop would.
+
+use crate::clients::cross_shard::ComputationJob;
+use crate::event::Now;
+use crate::node::Node;
+use crate::shards::offload::TableJob;
+
+/// Work that may take long. The driver calls [`Job::run`] on any thread, and then returns the job
+/// through [`Node::finish_job`].
+#[derive(Debug)]
+pub struct Job(Work);
+
+#[derive(Debug)]
+enum Work {
+    Table(Box<TableJob>),
+    Computation(Box<ComputationJob>),
+}
+
+impl Job {
+    /// Does the work.
+    pub fn run(&mut self) {
+        match &mut self.0 {
+            Work::Table(job) => job.run(),
+            Work::Computation(job) => job.run(),
+        }
+    }
+}
+
+impl Node {
+    /// Returns the next job. The driver takes all jobs after each [`Node::end_turn`].
+    #[inline]
+    pub fn take_job(&mut self) -> Option<Job> {
+        let table = self.shards.take_job().map(Work::Table);
+        table.or_else(|| self.clients.transactions.take_job().map(Work::Computation)).map(Job)
+    }
+
+    /// Handles a job that has run, like an event of the present turn.
+    pub fn finish_job(&mut self, now: Now, job: Job) {
+        let Self { cx, shards, clients, .. } = self;
+        match job.0 {
+            _ if cx.stopped => {}
+            Work::Table(job) => shards.finish_job(cx, *job, now),
+            Work::Computation(job) => clients.finish_computation_job(cx, *job),
+        }
+    }
+}

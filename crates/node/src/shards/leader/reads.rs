@@ -1,0 +1,331 @@
+//! A leader's reads: confirms them with a quorum, and serves them from the table.
+//!
+//! A read waits for a quorum round (Raft's `ReadReady`), unless it carries a confirming term that
+//! completes a quorum (P6). A read also waits for the entries with earlier writes of its
+//! connection.
+//!
+//! The leader serves each node's reads in arrival order. Of two reads of one connection only the
+//! first may have to wait for an entry, and the second must not see an older state.
+
+use std::mem;
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Cost, resolve};
+use flotilla_kv::entry::{Origin, WHOLE_SHARD};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
+use flotilla_raft::{Index, RequestId};
+use flotilla_resp::encode;
+use flotilla_shard::ShardId;
+
+use super::hot_keys::HotKeys;
+use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
+use crate::options::SERVED_BYTES_PER_TURN;
+use crate::shards::replies::{Answer, Replies};
+use crate::transport::codec::ConfirmingTerm;
+
+/// The leader stops serving reads once the pending replies have this many bytes.
+pub(super) const SERVED_BYTES: usize = 4 << 20;
+/// The cost of a `KEYS` and of a `SCAN`, in reply bytes.
+const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
+const SCAN_BYTES: usize = 256 << 10;
+
+/// A pending read at the leader.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaderRead {
+    /// The origin of the read's request queue.
+    pub(crate) origin: Origin,
+    /// The request queue's epoch.
+    pub(crate) epoch: u64,
+    /// The read's number in the request queue.
+    pub(crate) id: u64,
+    /// The command's slot, or `WHOLE_SHARD`.
+    pub(crate) slot: u16,
+    /// The slot's ownership generation when the read was routed.
+    pub(crate) generation: u32,
+    /// Whether the read must see earlier writes of its connection.
+    pub(crate) after_writes: bool,
+    /// Whether this read and the next are served from the same state.
+    pub(crate) joined: bool,
+    /// A hash of the client's connection on the origin, if known.
+    pub(crate) sender: u8,
+    /// The command.
+    pub(crate) args: ArgsBuf,
+    /// Batches with lower numbers precede the read. Set by [`LeaderState::queue_read`].
+    pub(crate) before: u64,
+    /// The read's position in the lock queue, once it has had to wait for locked keys.
+    pub(crate) behind: Option<u64>,
+    /// The confirming term that the origin's replica sent with the read.
+    pub(crate) confirming_term: Option<ConfirmingTerm>,
+}
+
+/// A batch of reads that wait for the same index.
+#[derive(Debug)]
+pub(super) struct ReadGroup {
+    pub(super) reads: Vec<LeaderRead>,
+    pub(super) index: Index,
+    /// Whether the group has waited for a clock entry; it then reads that entry's result.
+    pub(super) has_clock_entry: bool,
+}
+
+impl ReadGroup {
+    /// Creates a group that waits until `index` is applied. If a read must see a write of its
+    /// connection, the group waits for `last`, the end of the log.
+    fn new(reads: Vec<LeaderRead>, index: Index, last: Index) -> Self {
+        let after_writes = reads.iter().any(|read| read.after_writes);
+        Self { reads, index: if after_writes { last } else { index }, has_clock_entry: false }
+    }
+}
+
+/// A read that is too heavy for the event loop, with the reads that are joined to it.
+#[derive(Clone, Debug)]
+pub(crate) struct HeavyReads {
+    pub(super) reads: Vec<LeaderRead>,
+    /// The time from which remaining TTLs are computed, milliseconds.
+    now_ms: u64,
+    /// The outcome and the reply of each read that was executed.
+    results: Vec<(ReadOutcome, Vec<u8>)>,
+}
+
+impl HeavyReads {
+    /// Executes the reads, until their joined reply is too long in any case.
+    pub(crate) fn execute(&mut self, machine: &Machine) {
+        let mut bytes = 0;
+        for LeaderRead { args, slot, generation, .. } in &self.reads {
+            let mut reply = Vec::new();
+            let outcome = if bytes > MAX_REPLY_BYTES {
+                reply.extend_from_slice(REPLY_TOO_LONG);
+                ReadOutcome::Done
+            } else {
+                machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply)
+            };
+            bytes += reply.len();
+            self.results.push((outcome, reply));
+        }
+    }
+}
+
+impl LeaderState {
+    /// Queues a read, or replies with a rejection.
+    pub(crate) fn queue_read(
+        &mut self,
+        shard: ShardId,
+        mut read: LeaderRead,
+        replies: &mut Replies,
+    ) {
+        if self.gate.admits_read(read.origin, read.epoch, read.after_writes) {
+            let (origin, epoch) = (read.origin, read.epoch);
+            // Skip the scan after a read of the same epoch: older epochs are already removed.
+            if self
+                .pending_reads
+                .last()
+                .is_none_or(|last| (last.origin, last.epoch) != (origin, epoch))
+            {
+                self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
+            }
+            read.before = if read.after_writes { self.next_batch } else { 0 };
+            self.pending_reads.push(read);
+        } else {
+            refuse(shard, read.origin, read.epoch, u64::MAX, replies);
+        }
+    }
+
+    /// Whether reads wait for writes that are not proposed yet.
+    pub(crate) fn has_blocked_reads(&self) -> bool {
+        !self.staged.is_empty() && self.independent_prefix_len() < self.pending_reads.len()
+    }
+
+    /// Whether a quorum round can begin for pending reads.
+    pub(crate) fn has_reads_to_confirm(&self) -> bool {
+        self.pending_reads.first().is_some_and(|read| !self.has_staged_before(read))
+    }
+
+    /// Whether a write that may have to precede `read` is not proposed yet.
+    fn has_staged_before(&self, read: &LeaderRead) -> bool {
+        self.staged.first().is_some_and(|first| first.number < read.before)
+    }
+
+    /// The number of pending reads before the first one that depends on an unproposed write.
+    fn independent_prefix_len(&self) -> usize {
+        let waits = self.pending_reads.iter().position(|read| self.has_staged_before(read));
+        waits.unwrap_or(self.pending_reads.len())
+    }
+
+    /// Confirms reads without a quorum round if the sender's term confirms this leader; `index_by`
+    /// returns the read index in that case. The confirmation also covers that node's earlier reads,
+    /// in order. `last` is the log's last index.
+    pub(crate) fn confirm_by_terms(
+        &mut self,
+        last: Index,
+        index_by: impl Fn(ConfirmingTerm) -> Option<Index>,
+    ) {
+        let mut end = self.independent_prefix_len();
+        while let Some(at) =
+            self.pending_reads[..end].iter().rposition(|read| read.confirming_term.is_some())
+        {
+            let LeaderRead { origin, confirming_term, .. } = self.pending_reads[at];
+            let Some(index) = confirming_term.and_then(&index_by) else {
+                // Skip the reads that arrived with the same confirming term.
+                let other = self.pending_reads[..at]
+                    .iter()
+                    .rposition(|read| read.confirming_term != confirming_term);
+                end = other.map_or(0, |other| other + 1);
+                continue;
+            };
+            let is_confirmed = |read: &mut LeaderRead| read.origin == origin;
+            let open = self.rounds.values_mut();
+            let mut reads: Vec<LeaderRead> =
+                open.flat_map(|group| group.reads.extract_if(.., is_confirmed)).collect();
+            let had_rounds = reads.len();
+            reads.extend(self.pending_reads.extract_if(..=at, is_confirmed));
+            end = at + 1 - (reads.len() - had_rounds);
+            self.ready.push_back(ReadGroup::new(reads, index, last));
+        }
+    }
+
+    /// Begins a quorum round for the pending reads, up to the first one that depends on an
+    /// unproposed write. `last` is the log's last index.
+    pub(crate) fn begin_round(&mut self, last: Index) -> RequestId {
+        let rest = self.pending_reads.split_off(self.independent_prefix_len());
+        let reads = mem::replace(&mut self.pending_reads, rest);
+        let id = self.next_id();
+        self.rounds.insert(id, ReadGroup::new(reads, Index(0), last));
+        id
+    }
+
+    /// Ends the quorum round `id`: its reads may be served once `index` is applied.
+    pub(crate) fn on_read_ready(&mut self, id: RequestId, index: Index) {
+        if let Some(mut group) = self.rounds.remove(&id)
+            && !group.reads.is_empty()
+        {
+            group.index = group.index.max(index);
+            self.ready.push_back(group);
+        }
+    }
+
+    /// Serves the reads whose index is applied, in order, up to a byte budget. If a read's key
+    /// expires between the applied clock and the leader's clock, the read's group first waits for
+    /// one clock entry (P9). A read of more than `elements_max` elements is left for a job.
+    pub(crate) fn serve(
+        &mut self,
+        shard: ShardId,
+        applied: Index,
+        machine: &Machine,
+        (clock_ms, elements_max): (Option<u64>, usize),
+        replies: &mut Replies,
+    ) {
+        let mut expiring = clock_ms.map(|clock| machine.expiring_by(clock));
+        let mut due = |read: &LeaderRead| {
+            expiring.as_mut().is_some_and(|expiring| expiring.is_read_by(read.args.as_args()))
+        };
+        let now_ms = machine.clock_ms().max(clock_ms.unwrap_or(0));
+        let mut work = 0;
+        if self.locked.needs_check(applied) {
+            let reads = self.locked.take_unblocked(machine, applied);
+            self.ready.push_front(ReadGroup { reads, index: Index(0), has_clock_entry: false });
+        }
+        while let Some(group) = self.ready.front_mut().filter(|_| self.heavy_reads.is_none()) {
+            if group.index > applied || replies.bytes.len() + work >= SERVED_BYTES {
+                return;
+            }
+            self.locked.take_from(&mut group.reads, machine);
+            if !group.has_clock_entry && group.reads.iter().any(&mut due) {
+                group.index = PENDING_CLOCK_ENTRY;
+                return;
+            }
+            let (mut served, mut joined) = (0, false);
+            while let Some(read) = group.reads.get(served) {
+                // Joined reads may exceed the budget, up to the limit at which their whole reply is
+                // rejected.
+                let more = if joined { MAX_REPLY_BYTES } else { 0 };
+                if replies.bytes.len() + work >= SERVED_BYTES + more {
+                    break;
+                }
+                if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {
+                    let next = group.reads[served..].iter().take(LOOKED_AT);
+                    machine.look_ahead_of(next.map(|read| (read.slot, read.args.as_args())));
+                }
+                let (start, place) = (replies.bytes.len(), (read.slot, read.generation));
+                let (args, out) = (read.args.as_args(), &mut replies.bytes);
+                let Some(outcome) = machine.try_read(args, place, now_ms, elements_max, out) else {
+                    let rest = group.reads[served..].iter().take_while(|read| read.joined).count();
+                    let end = group.reads.len().min(served + rest + 1);
+                    let reads = group.reads.drain(served..end).collect();
+                    self.heavy_reads = Some(HeavyReads { reads, now_ms, results: Vec::new() });
+                    break;
+                };
+                answer(shard, read, (outcome, start), (&mut self.hot_keys, now_ms), replies);
+                (served, joined) = (served + 1, read.joined);
+                let more = work_of(read);
+                (work, replies.work) = (work + more, replies.work + more);
+            }
+            group.reads.drain(..served);
+            if group.reads.is_empty() {
+                self.ready.pop_front();
+            }
+        }
+    }
+
+    /// Whether reads can be served now.
+    pub(crate) fn has_servable(&self, applied: Index) -> bool {
+        let is_ready = self.ready.front().is_some_and(|group| group.index <= applied);
+        (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
+    }
+
+    /// Answers the reads that a job has executed, unless they were rejected meanwhile.
+    pub(crate) fn answer_heavy_reads(
+        &mut self,
+        shard: ShardId,
+        done: HeavyReads,
+        replies: &mut Replies,
+    ) {
+        if self.heavy_reads.take().is_none() {
+            return;
+        }
+        for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
+            let start = replies.store(&reply).start;
+            answer(shard, read, (outcome, start), (&mut self.hot_keys, done.now_ms), replies);
+        }
+    }
+}
+
+/// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.
+fn work_of(read: &LeaderRead) -> usize {
+    if read.slot != WHOLE_SHARD {
+        return 0;
+    }
+    match resolve(read.args.as_args()).map(|spec| spec.cost) {
+        Ok(Cost::Shard) => KEYS_BYTES,
+        Ok(Cost::Page) => SCAN_BYTES,
+        _ => 0,
+    }
+}
+
+/// Counts and answers an executed read, whose reply begins at `start` of the reply bytes.
+#[inline]
+fn answer(
+    shard: ShardId,
+    read: &LeaderRead,
+    (outcome, start): (ReadOutcome, usize),
+    (hot_keys, now_ms): (&mut HotKeys, u64),
+    replies: &mut Replies,
+) {
+    let args = read.args.as_args();
+    hot_keys.count_read(args, now_ms);
+    // The state machine refuses `OBJECT FREQ` of an existing key: only the leader has counts.
+    if replies.bytes.get(start) == Some(&b'-')
+        && resolve(args).is_ok_and(|spec| spec.name == "object|freq")
+        && let Some(key) = args.get(2)
+    {
+        replies.bytes.truncate(start);
+        encode::integer(
+            &mut replies.bytes,
+            hot_keys.frequency(args.database(), key, now_ms).into(),
+        );
+    }
+    let reply = match outcome {
+        ReadOutcome::Done => Some(start..replies.bytes.len()),
+        ReadOutcome::NotOwner => None,
+    };
+    replies.push(shard, read.origin, Answer::Read { id: read.id, epoch: read.epoch, reply });
+}

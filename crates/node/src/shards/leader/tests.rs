@@ -1,0 +1,208 @@
+//! Tests of the leader's request state.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::entry::{ChunkHead, ChunkWriter, WHOLE_SHARD};
+use flotilla_raft::ReplicaId;
+use flotilla_shard::{Slot, slot_of};
+
+use super::reads::SERVED_BYTES;
+use super::*;
+use crate::transport::codec::ConfirmingTerm;
+
+const SHARD: ShardId = ShardId(1);
+
+const ORIGIN: Origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+
+/// A batch of one write.
+fn batch(begins: bool) -> EncodedBatch {
+    let head = ChunkHead { origin: ORIGIN, epoch: 1, acked: 0, floor: 0, unsettled: None };
+    let mut writer = ChunkWriter::begin(&head);
+    writer.push(1, slot_of(b"k").0, 0, false, ArgsBuf::from_slices(&[b"INCR", b"k"]).as_args());
+    EncodedBatch {
+        epoch: 1,
+        begins,
+        first_seq: 1,
+        commands: 1,
+        is_urgent: false,
+        bytes: writer.finish(),
+    }
+}
+
+fn read(id: u64) -> LeaderRead {
+    let (origin, args) = (ORIGIN, ["GET", "k"]);
+    let args = ArgsBuf::from_slices(&args.map(str::as_bytes));
+    let slot = slot_of(b"k").0;
+    let (after_writes, joined) = (false, false);
+    let (generation, before, behind) = (0, 0, None);
+    let (epoch, confirming_term) = (1, None);
+    LeaderRead {
+        origin,
+        epoch,
+        id,
+        slot,
+        generation,
+        after_writes,
+        joined,
+        sender: 0,
+        args,
+        before,
+        behind,
+        confirming_term,
+    }
+}
+
+/// The ids of the reads answered since the last call.
+fn served(replies: &mut Replies) -> Vec<u64> {
+    let id = |answer| match answer {
+        Answer::Read { id, .. } => id,
+        other => panic!("{other:?}"),
+    };
+    replies.items.drain(..).map(|(.., answer)| id(answer)).collect()
+}
+
+#[test]
+fn a_batch_waits_for_a_busy_core_and_is_not_sent_again() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    lead.stage_batch(SHARD, ORIGIN, batch(true), &mut replies);
+    let entry = lead.entry(None, &machine, 0);
+    lead.on_busy();
+    assert!(replies.items.is_empty(), "its origin would send everything again");
+    assert!(!lead.has_staged(), "the core is still busy");
+    lead.unblock();
+    assert!(lead.has_staged());
+    assert_eq!(lead.entry(None, &machine, 0), entry);
+}
+
+/// The first of two pipelined reads waits for an earlier write. The second was sent after that
+/// write's reply, and must not be served at an earlier index than the first.
+#[test]
+fn a_later_read_waits_with_an_earlier_one() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    for (id, index) in [(1, Index(7)), (2, Index(6))] {
+        lead.queue_read(SHARD, read(id), &mut replies);
+        let round = lead.begin_round(Index(0));
+        lead.on_read_ready(round, index);
+    }
+    assert!(!lead.has_servable(Index(6)));
+    lead.serve(SHARD, Index(6), &machine, (None, usize::MAX), &mut replies);
+    assert!(replies.items.is_empty(), "the second must not overtake the first");
+    assert!(lead.has_servable(Index(7)));
+    lead.serve(SHARD, Index(7), &machine, (None, usize::MAX), &mut replies);
+    assert_eq!(served(&mut replies), [1, 2]);
+}
+
+/// The first read waits for a quorum round and the third needs none. The third's confirming
+/// term was sent after the first read arrived, so it covers both.
+#[test]
+fn a_read_that_is_confirmed_confirms_those_before_it() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    let another = Origin { node: 2, ..ORIGIN };
+    lead.queue_read(SHARD, read(1), &mut replies);
+    lead.queue_read(SHARD, LeaderRead { origin: another, ..read(2) }, &mut replies);
+    let round = lead.begin_round(Index(0));
+    let confirming_term = Some(ConfirmingTerm { replica: ReplicaId(7), term: Term(1) });
+    lead.queue_read(SHARD, LeaderRead { confirming_term, ..read(3) }, &mut replies);
+    lead.queue_read(SHARD, LeaderRead { origin: another, ..read(4) }, &mut replies);
+    lead.confirm_by_terms(Index(9), |_| Some(Index(5)));
+    assert!(lead.has_reads_to_confirm() && !lead.has_servable(Index(4)));
+    lead.serve(SHARD, Index(5), &machine, (None, usize::MAX), &mut replies);
+    assert_eq!(served(&mut replies), [1, 3], "another node's read is not confirmed");
+    let next = lead.begin_round(Index(9));
+    lead.on_read_ready(round, Index(5));
+    lead.on_read_ready(next, Index(5));
+    lead.serve(SHARD, Index(5), &machine, (None, usize::MAX), &mut replies);
+    assert_eq!(served(&mut replies), [2, 4]);
+}
+
+/// Two of five are no quorum, and nodes without a replica send no confirming term.
+#[test]
+fn reads_that_no_term_confirms_share_a_quorum_round() {
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    let with = |node, id| {
+        let confirming_term = Some(ConfirmingTerm { replica: ReplicaId(node), term: Term(1) });
+        LeaderRead { origin: Origin { node: node as u32, ..ORIGIN }, confirming_term, ..read(id) }
+    };
+    for read in [read(1), with(2, 2), with(2, 3), with(3, 4), with(2, 5), read(6), with(4, 7)] {
+        lead.queue_read(SHARD, read, &mut replies);
+    }
+    lead.confirm_by_terms(Index(9), |confirming_term| {
+        (confirming_term.replica == ReplicaId(3)).then_some(Index(5))
+    });
+    assert_eq!(
+        lead.pending_reads.iter().map(|read| read.id).collect::<Vec<_>>(),
+        [1, 2, 3, 5, 6, 7]
+    );
+    let _ = lead.begin_round(Index(9));
+    assert!(!lead.has_reads_to_confirm());
+}
+
+/// A shard must answer reads even when writes arrive faster than its disk takes them.
+#[test]
+fn reads_wait_for_no_writes_but_their_own() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), 1);
+    let mut replies = Replies::default();
+    let write = |lead: &mut LeaderState, begins| {
+        lead.stage_batch(SHARD, ORIGIN, batch(begins), &mut Replies::default());
+    };
+    write(&mut lead, true);
+    lead.queue_read(SHARD, read(1), &mut replies);
+    lead.queue_read(SHARD, LeaderRead { after_writes: true, ..read(2) }, &mut replies);
+    assert!(lead.has_reads_to_confirm());
+    let round = lead.begin_round(Index(7));
+    lead.on_read_ready(round, Index(0));
+    lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
+    assert_eq!(served(&mut replies), [1]);
+    assert!(!lead.has_reads_to_confirm(), "its write is not in the log");
+    write(&mut lead, false);
+    let _ = lead.entry(None, &machine, 0);
+    lead.on_proposed(Index(8), Time(0));
+    assert!(lead.has_staged() && lead.has_reads_to_confirm(), "the other write came later");
+    let round = lead.begin_round(Index(8));
+    lead.on_read_ready(round, Index(0));
+    assert!(!lead.has_servable(Index(7)) && lead.has_servable(Index(8)));
+}
+
+/// One turn must not serve thousands of `KEYS` just because their replies are empty.
+#[test]
+fn a_turn_looks_at_all_keys_once() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    let words: [&[u8]; 2] = [b"KEYS", b"nosuch"];
+    let args = ArgsBuf::from_slices(&words);
+    for id in 1..=3 {
+        let whole = LeaderRead { slot: WHOLE_SHARD, args: args.clone(), ..read(id) };
+        lead.queue_read(SHARD, whole, &mut replies);
+    }
+    let round = lead.begin_round(Index(0));
+    lead.on_read_ready(round, Index(0));
+    for id in 1..=3 {
+        lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
+        assert_eq!(served(&mut replies), [id]);
+        replies.clear();
+    }
+}
+
+/// An MGET over several slots must not see a write between two of its parts.
+#[test]
+fn parts_of_a_command_are_served_at_one_moment() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    for (id, joined) in [(1, true), (2, true), (3, false), (4, false)] {
+        lead.queue_read(SHARD, LeaderRead { joined, ..read(id) }, &mut replies);
+    }
+    let round = lead.begin_round(Index(0));
+    lead.on_read_ready(round, Index(0));
+    replies.bytes = vec![b'x'; SERVED_BYTES - 1];
+    lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
+    assert_eq!(served(&mut replies), [1, 2, 3]);
+}

@@ -1,0 +1,195 @@
+//! Lends a shard's table to a job for one heavy entry or read (P15).
+//!
+//! While the table is away, the replica applies, serves and proposes nothing; its Raft core keeps
+//! voting, acknowledging and sending heartbeats. A table leaves only after the end of a turn, so
+//! between two jobs snapshots and blocked clients get a turn with the table.
+//!
+//! Invariant: nothing is applied between the checks of a read and the job that serves the read.
+
+use flotilla_kv::machine::Answers;
+use flotilla_kv::{AwaitedKey, Machine, SlotSet};
+use flotilla_raft::Entry;
+use flotilla_shard::ShardId;
+
+use crate::context::Context;
+use crate::event::Now;
+use crate::shards::Shards;
+use crate::shards::leader::reads::HeavyReads;
+use crate::shards::replica::{Applied, Replica, State, apply_entry};
+
+/// A table with the work to be done on it.
+#[derive(Debug)]
+pub(crate) struct TableJob {
+    shard: ShardId,
+    /// Tells this job from the jobs of a replica or table that has been replaced meanwhile.
+    number: u64,
+    machine: Box<Machine>,
+    task: Task,
+}
+
+#[derive(Debug)]
+enum Task {
+    Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
+    Read(HeavyReads),
+}
+
+/// The stand-in for a table that is away.
+#[derive(Debug)]
+pub(crate) struct Offloaded {
+    job: u64,
+    /// The table's figures when the table left.
+    pub(crate) figures: TableFigures,
+    /// The changes to make when the table returns.
+    deferred: Vec<TableChange>,
+}
+
+/// The sizes and counters of a table, for status reports and for planning.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TableFigures {
+    pub(crate) keys: u64,
+    pub(crate) expiring_keys: u64,
+    /// Number, keys and expiring keys of each non-empty database above 0.
+    pub(crate) databases: Vec<(u8, u64, u64)>,
+    pub(crate) bytes: u64,
+    /// The key lookups by reads, and the hits.
+    pub(crate) lookups: (u64, u64),
+    /// The lead of the shard's clock over the wall clock, milliseconds.
+    pub(crate) ahead_ms: u64,
+}
+
+/// A change to a table's local state, which can wait while the table is away.
+#[derive(Debug)]
+pub(crate) enum TableChange {
+    /// Ends the snapshot that is being written.
+    CancelSnapshot,
+    /// Leaves these slots out of that snapshot.
+    ReuseSlots(SlotSet),
+    /// Stops reporting the changes of a key.
+    Unawait(AwaitedKey),
+}
+
+impl TableJob {
+    /// Applies the entry, or executes the reads.
+    pub(crate) fn run(&mut self) {
+        match &mut self.task {
+            Task::Apply { entry, answers, applied } => {
+                *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
+            }
+            Task::Read(reads) => reads.execute(&self.machine),
+        }
+    }
+}
+
+impl Shards {
+    /// Lends out the table of a replica that has a heavy read or entry waiting.
+    #[inline]
+    pub(crate) fn take_job(&mut self) -> Option<Box<TableJob>> {
+        if !self.replicas.summary().needs_job {
+            return None;
+        }
+        let shard = *self.replicas.shards_of(|it| it.needs_job).first()?;
+        self.jobs += 1;
+        self.replicas.get_mut(shard)?.lend_table(self.jobs)
+    }
+
+    /// Makes a change to a shard's table, if the shard has a replica here.
+    pub(crate) fn change_table(&mut self, shard: ShardId, change: TableChange) {
+        if let Some(replica) = self.replicas.get_mut(shard) {
+            replica.state.change_table(change);
+        }
+    }
+
+    /// Takes a table back, and delivers the results of its job.
+    pub(crate) fn finish_job(&mut self, cx: &mut Context, job: TableJob, now: Now) {
+        let TableJob { shard, number, mut machine, task } = job;
+        let is_owner = |replica: &&mut Replica| matches!(&replica.state, State::Offloaded(away) if away.job == number);
+        let Some(replica) = self.replicas.get_mut(shard).filter(is_owner) else {
+            // The replica was deleted or has received a snapshot.
+            machine.clear();
+            return self.garbage.push(*machine);
+        };
+        if let State::Offloaded(away) =
+            std::mem::replace(&mut replica.state, State::Serving(machine))
+        {
+            away.deferred.into_iter().for_each(|change| replica.state.change_table(change));
+        }
+        match task {
+            Task::Apply { entry, answers, applied } => {
+                let applied = applied.expect("the driver runs a job before it returns the job");
+                let replies = &mut self.replies;
+                let done = replica.finish_heavy_entry(cx, &entry, (applied, &answers), replies);
+                let mut effects = self.effect_pool.pop().unwrap_or_default();
+                self.on_applied(cx, shard, done.map(|()| Some(entry.index)), &mut effects, now);
+                self.execute_effects(cx, shard, effects, now);
+            }
+            Task::Read(reads) => {
+                if let Some(lead) = &mut replica.lead {
+                    lead.answer_heavy_reads(shard, reads, &mut self.replies);
+                }
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// Whether the table is here, and a heavy read or entry waits for a job.
+    pub(crate) fn needs_job(&self) -> bool {
+        (self.heavy_entry.is_some() || self.has_heavy_reads()) && self.machine().is_some()
+    }
+
+    /// Whether the leader has checked heavy reads, which must see the present state.
+    pub(crate) fn has_heavy_reads(&self) -> bool {
+        self.lead.as_ref().is_some_and(|lead| lead.heavy_reads.is_some())
+    }
+
+    /// The figures of the table; all 0 while the table is loading or halted.
+    pub(crate) fn table_figures(&self) -> TableFigures {
+        match &self.state {
+            State::Serving(machine) => TableFigures {
+                keys: machine.key_count(),
+                expiring_keys: machine.expiring_count(),
+                databases: machine.other_databases(),
+                bytes: machine.bytes(),
+                lookups: machine.lookups(),
+                ahead_ms: machine.ahead_ms(),
+            },
+            State::Offloaded(away) => away.figures.clone(),
+            State::Loading { .. } | State::Halted => TableFigures::default(),
+        }
+    }
+
+    /// Reads go first. They can't starve the entry: later reads wait until it is applied.
+    fn lend_table(&mut self, number: u64) -> Option<Box<TableJob>> {
+        let reads = self.lead.as_ref().and_then(|lead| lead.heavy_reads.clone());
+        let task = reads.map(Task::Read).or_else(|| {
+            let entry = self.heavy_entry.take()?;
+            Some(Task::Apply { entry, answers: Answers::default(), applied: None })
+        })?;
+        let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
+        let State::Serving(machine) = std::mem::replace(&mut self.state, State::Offloaded(away))
+        else {
+            unreachable!("only a replica with its table needs a job")
+        };
+        Some(Box::new(TableJob { shard: self.shard, number, machine, task }))
+    }
+}
+
+impl State {
+    /// Makes a change to the table now, or when the table returns from its job.
+    pub(crate) fn change_table(&mut self, change: TableChange) {
+        match (self, change) {
+            (Self::Serving(machine), TableChange::CancelSnapshot) => machine.cancel_snapshot(),
+            (Self::Serving(machine), TableChange::ReuseSlots(slots)) => {
+                if machine.is_writing_snapshot() {
+                    machine.leave_out(&slots);
+                }
+            }
+            (Self::Serving(machine), TableChange::Unawait(key)) => machine.set_awaited(key, false),
+            (Self::Offloaded(away), change) => away.deferred.push(change),
+            (Self::Loading { .. } | Self::Halted, _) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! A node's timers: the next deadline of all its parts, and the work that is due at a deadline.
+
+use flotilla_raft::{Input, Time};
+
+use crate::clients::requests::queue::RequestQueue;
+use crate::event::Now;
+use crate::node::Node;
+
+impl Node {
+    /// The time at which the node next needs an [`Event::Wake`].
+    pub fn deadline(&self) -> Time {
+        let Self { cx, shards, cluster, clients } = self;
+        if cx.stopped {
+            return Time::NEVER;
+        }
+        let replicas = shards.replicas.summary();
+        let work = if shards.freeing || self.has_work() || replicas.has_backlog {
+            cx.last_now.time
+        } else {
+            shards.next_snapshot_slice_at()
+        };
+        replicas
+            .due
+            .min(work)
+            .min(clients.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER))
+            .min(clients.next_second_phase_at())
+            .min(clients.next_recovery_at(shards))
+            .min(clients.blocked.deadline())
+            .min(clients.pause.deadline())
+            .min(clients.access.replication.deadline())
+            .min(replicas.wakeups_at)
+            .min(cx.next_dial_at())
+            .min(shards.next_entry_at(cx))
+            .min(shards.next_sending_at(cx))
+            .min(shards.transfer_at)
+            .min(shards.handbacks.deadline())
+            .min(shards.idle_check_at)
+            .min(shards.next_clock_entry_at(cx))
+            .min(cluster.next_waiting_notice_at(cx))
+            .min(cluster.upgrade.deadline(cx))
+            .min(cluster.votes_allowed_at.unwrap_or(Time::NEVER))
+            .min(cluster.next_request_at(cx))
+            .min(cluster.next_introduction_at(cx))
+            .min(cluster.next_joining_at())
+            .min(cluster.next_report_at(cx))
+            .min(cluster.next_transfer_at())
+            .min(shards.catch_up.deadline(cx.last_now.time))
+    }
+
+    /// Runs all timers that are due.
+    pub(crate) fn run_timers(&mut self, now: Now) {
+        let Self { cx, shards, .. } = self;
+        for shard in shards.replicas.shards_of(|it| it.due <= now.time) {
+            shards.step(cx, shard, Input::Wake, now);
+        }
+        self.dial_peers(now);
+        let Self { cx, shards, cluster, clients } = self;
+        cluster.start_if_confirmed(cx, shards, now);
+        shards.retry_lost_states(cx, now);
+        cluster.request_replicas(cx, shards, now);
+        clients.expire_requests(cx, shards, now);
+        clients.retry_second_phases(cx, now);
+        clients.recover_transactions(cx, shards, now);
+        clients.expire_blocked(cx, shards, now.time);
+        if clients.pause.deadline() <= now.time {
+            clients.end_pause();
+        }
+        shards.retry_transfers(cx, now);
+        shards.transfer_to_preferred(cx, now);
+        shards.check_idle_shards(cx, now);
+        cluster.report_waiting(cx, now);
+        cluster.join_or_found(cx, now);
+        cluster.transfer_leaderships(cx, shards, now);
+        let is_idle = cx.is_draining && !clients.has_pending_requests();
+        cluster.plan(cx, shards, is_idle, now);
+        self.dispatch_notifications(now);
+    }
+}
