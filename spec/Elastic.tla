@@ -9,8 +9,9 @@
 (*                                                                         *)
 (* Maps and messages are facts.  Each step of a node or of the shard's     *)
 (* leader may rest on any map that was ever committed, which covers a new  *)
-(* leader with an old map.  An id that was given, "ready", "gone for       *)
-(* good", a report and a write may arrive late, again, or never.           *)
+(* leader with an old map; EndLeave and OwnMaps state the exceptions.  An  *)
+(* id that was given, "ready", "gone for good", a report and a write may   *)
+(* arrive late, again, or never.                                           *)
 (*                                                                         *)
 (* The planner remembers nothing but the map, so a new leader of meta is   *)
 (* the same planner.  It picks any target and source that the rules allow. *)
@@ -29,7 +30,6 @@ CONSTANTS
   Events,     \* some of "leave", "stay", "resize", "balance", "cancel", "crash", "restart"
   MaxEvents,  \* so many of them happen at most
   MaxIds,     \* replica ids for each node, at most 9
-  Repaired,   \* whether a leave waits for the shard (see EndLeave); FALSE is the product
   Mut         \* mutants: rules that are broken on purpose
 
 VARIABLES
@@ -38,15 +38,16 @@ VARIABLES
   given, ready, gone,    \* ids given for each node; learners that said "ready"; ids gone for good
   has, loaded, deleted,  \* a node's replica, or 0; nodes with the data; a node's last deleted id
   life, ticket, heard,   \* a node's process; its ticket, or 0; heard[m][n]: m and the ticket of n
+  maps, confs, drawn,    \* all placements and configurations in order; a ticket's index in maps
   session, applied,      \* the shard's session of Writer; how often the write was applied
   events,                \* events so far
   excused,               \* the majority may be lost through no fault of the rules
   strayed                \* the voters changed without a committed goal that was made for them
 
-mapVars == <<map, old>>
-shardVars == <<conf, given, ready, gone>>
+mapVars == <<map, old, maps>>
+shardVars == <<conf, confs, given, ready, gone>>
 diskVars == <<has, loaded, deleted>>
-stopVars == <<life, ticket, heard>>
+stopVars == <<life, ticket, drawn, heard>>
 writeVars == <<session, applied>>
 vars == <<mapVars, reports, shardVars, diskVars, stopVars, writeVars, events, excused, strayed>>
 
@@ -60,17 +61,22 @@ Majority(S, of) == 2 * Cardinality(S \cap of) > Cardinality(of)
 Running == {n \in Nodes : life[n] \in {"up", "allowed"}}
 Active(m) == {n \in Nodes : m.state[n] = "active"}
 Voters == conf.voters \cup conf.outgoing
-Members == Voters \cup conf.learners
+MembersOf(c) == c.voters \cup c.outgoing \cup c.learners
+Members == MembersOf(conf)
 HasQuorum(N) ==
   LET ids == {has[n] : n \in N} IN
   Majority(ids, conf.voters) /\ (conf.outgoing = {} \/ Majority(ids, conf.outgoing))
 
 \* A placement names voters by their ids, and a goal by its nodes; {} is no goal.
-Placement(m) == [voters |-> m.voters, goal |-> m.goal, committed |-> TRUE]
+Placement(m) == [voters |-> m.voters, goal |-> m.goal, committed |-> TRUE, void |-> FALSE]
 Known == old \cup {Placement(map)}
 Wanted(p) == IF p.goal = {} THEN NodesOf(p.voters) ELSE p.goal
 Targets(p) == Wanted(p) \ NodesOf(p.voters)
 Sources(p) == NodesOf(p.voters) \ Wanted(p)
+
+\* Only a stopping node depends on the order, so models without one keep no history.
+Record(history, x) ==
+  IF Stoppers = {} \/ history[Len(history)] = x THEN history ELSE Append(history, x)
 
 Init ==
   LET first == {Id(n, 1) : n \in Founders} IN
@@ -83,6 +89,7 @@ Init ==
   /\ loaded = Founders /\ deleted = [n \in Nodes |-> 0]
   /\ life = [n \in Nodes |-> "up"] /\ ticket = [n \in Nodes |-> 0]
   /\ heard = [m \in Nodes |-> [n \in Nodes |-> "no"]]
+  /\ maps = <<Placement(map)>> /\ confs = <<conf>> /\ drawn = [n \in Nodes |-> 0]
   /\ session = "none" /\ applied = 0
   /\ events = 0 /\ excused = FALSE /\ strayed = FALSE
 
@@ -110,7 +117,7 @@ IsVoid(m) ==
 CommitWith(m, known) ==
   /\ map' = IF IsVoid(m) THEN WithoutGoal(m) ELSE m
   /\ map' # map
-  /\ old' = known \ {Placement(map')}
+  /\ old' = known \ {Placement(map')} /\ maps' = Record(maps, Placement(map'))
   /\ UNCHANGED <<shardVars, diskVars, stopVars, writeVars, excused, strayed>>
 Commit(m) == CommitWith(m, Known)
 
@@ -137,8 +144,8 @@ Follow(i) ==
 SetGoal(goal, reason) ==
   /\ map.goal = {} /\ HasLiveMajority(goal) /\ UNCHANGED reports
   /\ IF "uncommitted" \in Mut
-     THEN /\ old' = old \cup {[voters |-> map.voters, goal |-> goal, committed |-> FALSE]}
-          /\ UNCHANGED <<map, shardVars, diskVars, stopVars, writeVars, excused, strayed>>
+     THEN /\ old' = old \cup {[Placement(map) EXCEPT !.goal = goal, !.committed = FALSE]}
+          /\ UNCHANGED <<map, maps, shardVars, diskVars, stopVars, writeVars, excused, strayed>>
      ELSE Commit([map EXCEPT !.goal = goal, !.reason = reason])
 
 Move(from, to) ==
@@ -163,24 +170,30 @@ Resize(goal) ==
         /\ goal \subseteq Running \/ now \cap Running \subseteq goal \/ "any_surplus" \in Mut
   /\ SetGoal(goal, "size") /\ UNCHANGED events
 
-\* The product asks only the map, which does not show a cancelled goal that a leader still follows.
-\* The repair first has the shard commit that the node is no member, and that older maps are void.
+\* The map does not show a cancelled goal that a leader still follows, so the shard must confirm
+\* (crates/node/src/cluster/planning.rs): its leader and a majority have the present map on disk,
+\* and the node is no member. Any later leader gets that map ahead of a vote from that majority,
+\* so older maps are void for leaders. Other nodes may still act on them.
 EndLeave(n) ==
+  LET m == [map EXCEPT !.state[n] = "left"] IN
   /\ map.state[n] = "leaving"
-  /\ n \notin NodesOf(map.voters) \/ ("early_left" \in Mut /\ n \in Sources(map))
-  /\ Repaired => HasQuorum(Running) /\ n \notin NodesOf(Members)
-  /\ CommitWith([map EXCEPT !.state[n] = "left"], IF Repaired THEN {Placement(map)} ELSE Known)
+  /\ \/ /\ n \notin NodesOf(map.voters) \cup map.goal
+        /\ HasQuorum(Running) /\ conf.outgoing = {} /\ n \notin NodesOf(Members)
+        /\ CommitWith(m, {[p EXCEPT !.void = TRUE] : p \in old} \cup {Placement(map)})
+     \/ "map_only_leave" \in Mut /\ n \notin NodesOf(map.voters) /\ Commit(m)
+     \/ "early_left" \in Mut /\ n \in Sources(map) /\ Commit(m)
   /\ UNCHANGED <<reports, events>>
 
 -----------------------------------------------------------------------------
 (* The shard's leader (crates/node/src/cluster/move_replica.rs) *)
 
-Follows(p) == conf.outgoing = {} /\ (p.voters = conf.voters \/ "any_map" \in Mut)
+Follows(p) == ~p.void /\ conf.outgoing = {} /\ (p.voters = conf.voters \/ "any_map" \in Mut)
 
 Configure(c) ==
   LET kept == c.voters \cup c.learners \cup (IF "early_gone" \in Mut THEN {} ELSE c.outgoing) IN
   /\ HasQuorum(Running)
-  /\ conf' = c /\ ready' = ready \cap c.learners /\ gone' = gone \cup (Members \ kept)
+  /\ conf' = c /\ confs' = Record(confs, c)
+  /\ ready' = ready \cap c.learners /\ gone' = gone \cup (Members \ kept)
   /\ UNCHANGED <<mapVars, diskVars, stopVars, writeVars, events, excused>>
 
 \* A node without a replica has asked. The new learner takes the place of an earlier one there.
@@ -215,7 +228,8 @@ LeaveJoint ==
 -----------------------------------------------------------------------------
 (* A node and its replica (crates/node/src/cluster/replace_replica.rs) *)
 
-diskRest == <<mapVars, reports, conf, given, gone, stopVars, writeVars, events, excused, strayed>>
+diskRest ==
+  <<mapVars, reports, conf, confs, given, gone, stopVars, writeVars, events, excused, strayed>>
 
 Create(n, k) ==
   /\ n \in Running /\ has[n] = 0 /\ k <= given[n]
@@ -224,9 +238,11 @@ Create(n, k) ==
   /\ has' = [has EXCEPT ![n] = Id(n, k)]
   /\ UNCHANGED <<loaded, deleted, ready, diskRest>>
 
+\* A stopping node does not say "ready". What it said before may still arrive.
 Load(n) ==
-  /\ n \in Running \ loaded /\ has[n] \in conf.learners /\ HasQuorum(Running)
-  /\ loaded' = loaded \cup {n} /\ ready' = ready \cup {has[n]}
+  /\ n \in Running /\ has[n] \in conf.learners \ ready /\ HasQuorum(Running)
+  /\ loaded' = loaded \cup {n}
+  /\ ready' = IF ticket[n] = 0 \/ "stopping_ready" \in Mut THEN ready \cup {has[n]} ELSE ready
   /\ UNCHANGED <<has, deleted, diskRest>>
 
 \* A leader has confirmed the end of this id, the replica is new and unwanted, or the node has left.
@@ -269,19 +285,33 @@ Crash(n) ==
   /\ life[n] = "up" /\ map.state[n] \in {"active", "leaving"} /\ Event("crash")
   /\ life' = [life EXCEPT ![n] = "crashed"]
   /\ excused' = \/ excused \/ ~HasQuorum(Linked(n))
-                \/ \E p \in Known : p.goal # {}
+                \/ \E p \in Known : p.goal # {} /\ ~p.void
                 \/ \E m \in Nodes : life[m] \in {"allowed", "stopped"}
-  /\ UNCHANGED <<ticket, heard, lifeRest>>
+  /\ UNCHANGED <<ticket, drawn, heard, lifeRest>>
 
 \* A node that never restarts is dead. New links know no tickets.
 Restart(n) ==
   /\ n \notin Running /\ Event("restart")
   /\ life' = [life EXCEPT ![n] = "up"] /\ ticket' = [ticket EXCEPT ![n] = 0]
+  /\ drawn' = [drawn EXCEPT ![n] = 0]
   /\ heard' = [a \in Nodes |-> [b \in Nodes |-> IF n \in {a, b} THEN "no" ELSE heard[a][b]]]
   /\ UNCHANGED <<excused, lifeRest>>
 
+\* The indexes of the maps that node n may have. A node's map never goes back, a link carries the
+\* sender's map ahead of its ticket, and a replica begins with a map that wants it.
+OwnMaps(n) ==
+  {i \in 1..Len(maps) : /\ \A m \in Nodes : m = n \/ Knows(n, m) => drawn[m] <= i
+                        /\ has[n] # 0 => \E j \in 1..i : n \in Wanted(maps[j])}
+
+\* The configurations that the log of node n may end with. A loaded replica has seen itself added.
+OwnConfs(n) ==
+  LET IsPossible(i) == n \in loaded => \E j \in 1..i : has[n] \in MembersOf(confs[j]) IN
+  IF has[n] = 0 THEN {[voters |-> {}, outgoing |-> {}, learners |-> {}]}
+  ELSE {confs[i] : i \in {i \in 1..Len(confs) : IsPossible(i)}}
+
 Draw(n) ==
   /\ n \in Stoppers /\ life[n] = "up" /\ ticket[n] = 0
+  /\ \E i \in OwnMaps(n) : drawn' = [drawn EXCEPT ![n] = i]
   /\ ticket' = [ticket EXCEPT ![n] =
        IF "same_ticket" \in Mut THEN 1
        ELSE 1 + Max({0} \cup {ticket[m] : m \in {m \in Nodes : Knows(n, m)}})]
@@ -292,28 +322,37 @@ Draw(n) ==
 Hear(m, n) ==
   /\ n \in Running /\ m \in Linked(n) \cap Stoppers /\ ticket[n] # 0 /\ ~Knows(m, n)
   /\ heard' = [heard EXCEPT ![m][n] = IF ticket[m] = 0 \/ Knows(n, m) THEN "yes" ELSE "crossed"]
-  /\ UNCHANGED <<life, ticket, events, excused, lifeRest>>
+  /\ UNCHANGED <<life, ticket, drawn, events, excused, lifeRest>>
 
 HasAnswered(m, n) == Knows(m, n) /\ (heard[m][n] = "crossed" => Knows(n, m))
 IsLater(m, n) == ticket[m] > ticket[n] \/ (ticket[m] = ticket[n] /\ m > n)
-IsNeeded(n, p) ==
-  LET voters == NodesOf(p.voters)
-      stay == {m \in Linked(n) : ~Knows(n, m) \/ IsLater(m, n) \/ "no_order" \in Mut} IN
+IsNeeded(n, voters) ==
+  LET stay == {m \in Linked(n) : ~Knows(n, m) \/ IsLater(m, n) \/ "no_order" \in Mut} IN
   /\ n \in voters /\ Cardinality(voters) >= 3
   /\ Majority(Running, voters) /\ ~Majority(stay, voters)
+
+\* Node n judges by its placement p and its configuration c. Either may lag behind a move.
+\* A member waits unless it votes in p, and in the map that went ahead of its ticket: otherwise a
+\* peer that stops later may not know that it votes.
+MayExit(n, p, c) ==
+  IF "map_only_stop" \in Mut THEN ~IsNeeded(n, NodesOf(p.voters))
+  ELSE /\ has[n] \in MembersOf(c) =>
+            /\ n \in NodesOf(p.voters)
+            /\ n \in NodesOf(maps[drawn[n]].voters) \/ "old_ticket" \in Mut
+       /\ \A voters \in {NodesOf(p.voters), Wanted(p), NodesOf(c.voters)} : ~IsNeeded(n, voters)
 
 Allow(n) ==
   /\ life[n] = "up" /\ ticket[n] # 0
   /\ \/ \A m \in Linked(n) : Knows(n, m)
      \/ /\ "no_answers" \in Mut \/ \A m \in Linked(n) \cap Stoppers : HasAnswered(m, n)
-        /\ \E p \in Known : ~IsNeeded(n, p)
+        /\ \E i \in OwnMaps(n), c \in OwnConfs(n) : MayExit(n, maps[i], c)
   /\ life' = [life EXCEPT ![n] = "allowed"]
   /\ excused' = (excused \/ \A m \in Running : ticket[m] # 0)
-  /\ UNCHANGED <<ticket, heard, events, lifeRest>>
+  /\ UNCHANGED <<ticket, drawn, heard, events, lifeRest>>
 
 Exit(n) ==
   /\ life[n] = "allowed" /\ life' = [life EXCEPT ![n] = "stopped"]
-  /\ UNCHANGED <<ticket, heard, events, excused, lifeRest>>
+  /\ UNCHANGED <<ticket, drawn, heard, events, excused, lifeRest>>
 
 -----------------------------------------------------------------------------
 \* The steps that the cluster takes by itself.

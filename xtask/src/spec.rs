@@ -29,10 +29,8 @@ const MORE_TRANSACTIONS: [&str; 3] = ["contention", "peeks", "retries"];
 /// The models of nodes that join, leave and stop: all states of each.
 const ELASTIC: [&str; 3] = ["moves", "resizes", "stops"];
 /// The same in a long run, besides.
-const MORE_ELASTIC: [&str; 2] = ["leaves", "all_stop"];
-/// Models of `Elastic.tla` that show a known fault of the product, and the claim that it breaks.
-const KNOWN_FAULTS: [(&str, &str); 2] =
-    [("left_target", "DataKept"), ("stopped_target", "StopsKeepMajority")];
+const MORE_ELASTIC: [&str; 5] =
+    ["leaves", "left_target", "left_target_of_three", "stopped_target", "all_stop"];
 /// So many distinct states of each model in CI.
 const STATES: u64 = 126_000;
 /// All models together have at least so many distinct states in CI.
@@ -96,7 +94,6 @@ fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
         let models: Vec<&str> = MODELS.into_iter().chain(NARROW_MODELS).collect();
         check_models(tlc, "Transactions", &MORE_TRANSACTIONS, None)?;
         check_models(tlc, "Elastic", &MORE_ELASTIC, None)?;
-        see_known_faults(tlc)?;
         check_models(tlc, "Raft", &models, Some(LONG_STATES))?
     } else {
         check_models(tlc, "Raft", &MODELS, Some(STATES))?
@@ -148,18 +145,6 @@ fn see_where_searches_begin(tlc: &Tlc) -> anyhow::Result<()> {
         if report.verdict != Verdict::Broken(invariant.to_owned()) {
             bail!("models begin with a state that is never reached\n{}", report.text);
         }
-    }
-    Ok(())
-}
-
-/// Fails if a known fault is gone from the specification, so that its model joins the others.
-fn see_known_faults(tlc: &Tlc) -> anyhow::Result<()> {
-    for (model, invariant) in KNOWN_FAULTS {
-        let report = tlc.run(&directory(), "Elastic", model, None)?;
-        if report.verdict != Verdict::Broken(invariant.to_owned()) {
-            bail!("{model} is listed as a known fault, but keeps {invariant}\n{}", report.text);
-        }
-        println!("known fault: {model} breaks {invariant}");
     }
     Ok(())
 }

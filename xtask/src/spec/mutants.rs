@@ -182,7 +182,7 @@ const TRANSACTION_RULES: [Rule; 12] = [
 ];
 
 /// The same for `Elastic.tla`.
-const ELASTIC_RULES: [Rule; 18] = [
+const ELASTIC_RULES: [Rule; 22] = [
     ("uncommitted", "moves"),
     ("any_map", "resizes"),
     ("not_loaded", "moves"),
@@ -196,11 +196,15 @@ const ELASTIC_RULES: [Rule; 18] = [
     ("same_id", "resizes"),
     ("leaving_target", "leaves"),
     ("early_left", "moves"),
+    ("map_only_leave", "left_target"),
     ("dead_target", "leaves"),
     ("fence_forgets", "moves"),
     ("no_order", "stops"),
     ("no_answers", "stops"),
     ("same_ticket", "stops"),
+    ("map_only_stop", "stopped_target"),
+    ("stopping_ready", "stopped_target"),
+    ("old_ticket", "stopped_target"),
 ];
 
 /// The same for `Levels.tla`.
