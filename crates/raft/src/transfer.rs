@@ -188,6 +188,13 @@ impl Raft {
         }
     }
 
+    /// Restarts the wait for [`Input::Applied`](crate::Input::Applied). A host calls this while its
+    /// state machine works on a long entry: every replica has that work, so a transfer of the
+    /// leadership would gain nothing.
+    pub fn report_applying(&mut self, now: Time) {
+        self.applied_at = self.applied_at.max(now);
+    }
+
     /// What this replica has waited for in vain for longer than the limit: no write ended, or
     /// nothing was applied, while some should have been. Without a state nothing can be.
     pub(crate) fn stall(&self) -> Option<Stall> {

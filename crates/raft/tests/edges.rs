@@ -145,6 +145,20 @@ fn an_apply_stall_is_counted_from_the_first_that_waits() {
     assert_eq!(beat(&mut leader, term, 4, began + 1_050_000)[0], stalled);
 }
 
+#[test]
+fn a_host_that_works_on_a_long_entry_does_not_stall() {
+    let (mut leader, term) = settled_leader();
+    leader.step(propose(1));
+    leader.written();
+    leader.hear(2, term, matched(3));
+    let reported = leader.now + 900_000;
+    assert_eq!(beat(&mut leader, term, 3, reported), []);
+    leader.raft.report_applying(reported);
+    assert_eq!(beat(&mut leader, term, 3, reported + 1_000_000), []);
+    let stalled = Note::Stalled { what: Stall::Apply };
+    assert_eq!(beat(&mut leader, term, 3, reported + 1_050_000)[0], stalled);
+}
+
 /// A disk stalls if no write ends for longer than the limit; one that ends, though late, is news.
 #[test]
 fn a_log_stall_is_counted_from_the_last_write_that_ended() {

@@ -24,6 +24,8 @@ use crate::transport::peers::Peer;
 #[derive(Debug)]
 pub(crate) struct Stopping {
     ticket: u64,
+    /// The shards in which the map gave this node a voter when the node drew the ticket.
+    voter_in: BTreeSet<ShardId>,
     /// The peers that have seen the ticket.
     seen_by: BTreeSet<NodeId>,
     /// The time of the next attempt to transfer leaderships.
@@ -39,9 +41,14 @@ impl Cluster {
             return;
         }
         let ticket = cx.peers.map.values().filter_map(|peer| peer.stop_ticket).max().unwrap_or(0);
-        let (ticket, seen_by) = (ticket.saturating_add(1), BTreeSet::new());
-        self.stopping =
-            Some(Stopping { ticket, seen_by, transfer_at: now.time, is_transferring: false });
+        let voter_in = cx.members.placements().filter(|(_, it)| it.voters.contains(&cx.me));
+        self.stopping = Some(Stopping {
+            ticket: ticket.saturating_add(1),
+            voter_in: voter_in.map(|(shard, _)| shard).collect(),
+            seen_by: BTreeSet::new(),
+            transfer_at: now.time,
+            is_transferring: false,
+        });
         cx.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(cx, node));
         self.transfer_leaderships(cx, shards, now);
     }
@@ -108,10 +115,13 @@ impl Cluster {
                 && linked >= voters.len() / 2
                 && voters.iter().filter(stays).count() <= voters.len() / 2
         };
-        // The map may not show yet that a move has made this node, or another one, a voter.
+        // The map may not show yet that a move has made this node a voter. The peers are only known
+        // to have the map with which this node drew its ticket.
         let is_moving_here = |replica: &&Replica| {
+            let is_known_voter = stopping.voter_in.contains(&replica.shard)
+                && cx.members.voters_of(replica.shard).contains(&cx.me);
             replica.shard != META
-                && !cx.members.voters_of(replica.shard).contains(&cx.me)
+                && !is_known_voter
                 && replica.raft.configuration().is_member(replica.id)
         };
         if let Some(replica) = shards.replicas.values().find(is_moving_here) {

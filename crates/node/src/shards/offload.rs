@@ -102,12 +102,16 @@ impl Shards {
     /// Takes a table back, and delivers the results of its job.
     pub(crate) fn finish_job(&mut self, cx: &mut Context, job: TableJob, now: Now) {
         let TableJob { shard, number, mut machine, task } = job;
-        let is_owner = |replica: &&mut Replica| matches!(&replica.state, State::Offloaded(away) if away.job == number);
+        let is_owner = |replica: &&mut Replica| match &replica.state {
+            State::Offloaded(away) => away.job == number,
+            _ => false,
+        };
         let Some(replica) = self.replicas.get_mut(shard).filter(is_owner) else {
             // The replica was deleted or has received a snapshot.
             machine.clear();
             return self.garbage.push(*machine);
         };
+        replica.raft.report_applying(now.time);
         if let State::Offloaded(away) =
             std::mem::replace(&mut replica.state, State::Serving(machine))
         {

@@ -31,6 +31,9 @@ impl Shards {
         if let (Input::Written(_) | Input::Wake, Some(lead)) = (&input, &mut replica.lead) {
             lead.unblock();
         }
+        if replica.is_offloaded() {
+            replica.raft.report_applying(now.time);
+        }
         replica.raft.step(now.time, input, &mut effects);
         self.execute_effects(cx, shard, effects, now);
     }

@@ -148,7 +148,7 @@ impl Transactions {
     /// Whether no attempt, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.computing.is_empty() && self.second_phase.is_empty()
+        self.lowest().is_none() && self.second_phase.is_empty()
     }
 
     /// Whether this node still tracks its transaction `number`.

@@ -48,8 +48,9 @@ impl Clients {
             let Some(queue) = self.queues.get_mut(shard) else { continue };
             if queue.is_resend_due(now.time) {
                 let node = target.map(|(_, node)| node);
-                // The leader's replies may be in transit.
-                if node.is_some_and(|node| cx.is_receiving_from(node, now)) {
+                // The leader's replies may be in transit, or wait for a job that runs here too.
+                let has_job = shards.replicas.get(shard).is_some_and(Replica::is_offloaded);
+                if has_job || node.is_some_and(|node| cx.is_receiving_from(node, now)) {
                     queue.postpone_resend(now.time);
                     continue;
                 }
