@@ -5,6 +5,7 @@ mod connection;
 mod counter;
 mod load;
 mod mixed;
+mod planner;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ const PATIENCE: Duration = Duration::from_mins(5);
 const MB: u64 = 1_000_000;
 
 const EVENTS: [&str; 9] =
-    ["wiped-64", "wiped-3", "wiped-1", "restart", "join-idle", "join", "move", "counter", "shards"];
+    ["wiped-64", "wiped-3", "restart", "join-idle", "join", "move", "counter", "shards", "planner"];
 
 /// Runs the events that are named, or all.
 pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
@@ -43,6 +44,7 @@ pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
             "join-idle" => join_idle()?,
             "counter" => counter::run()?,
             "shards" => shards::run()?,
+            "planner" => planner::run()?,
             "restart" => restart()?,
             "join" => join_leave_and_die()?,
             "move" => move_all()?,

@@ -33,10 +33,10 @@ fn writes(arguments: &[String]) -> anyhow::Result<bool> {
     }
 }
 
-/// Builds a bench of the node as the server is built; gives its program.
-fn build(bench: &str) -> anyhow::Result<PathBuf> {
+/// Builds a bench of the node with a profile of cargo; gives its program.
+fn build(bench: &str, profile: &str) -> anyhow::Result<PathBuf> {
     let words = "bench --workspace --no-run --message-format json-render-diagnostics";
-    let mut build = cargo(&format!("{words} --bench {bench}"));
+    let mut build = cargo(&format!("{words} --bench {bench} --profile {profile}"));
     let output =
         build.stderr(std::process::Stdio::inherit()).output().context("can't run cargo")?;
     if !output.status.success() {

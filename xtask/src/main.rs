@@ -51,7 +51,7 @@ usage: cargo xtask <verb>
   coverage                    lines of the consensus core that its own tests run
   elastic [EVENT]...          nodes are wiped, restarted, join, leave, die and move under load: how
                               long that takes, and what clients see. Events: wiped-SHARDS, restart,
-                              join-idle, join, move, counter, shards [default: all]
+                              join-idle, join, move, counter, shards, planner [default: all]
            [--program FILE]     this binary, instead of one that is built
   explore                     every order of events of three replicas, up to bounds
            [--long]             far more of them

@@ -391,7 +391,12 @@ pub(crate) fn run_one(arguments: &[String]) -> anyhow::Result<()> {
 
 /// Builds this program and gives its path. It is built as a part of the workspace, with the
 /// features that others want of what it is made of, so that their builds are of use to it.
+///
+/// `SIMULATOR` may name an optimized build to use instead of the release build.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
+    if let Some(program) = std::env::var_os("SIMULATOR").filter(|_| profile == RELEASE) {
+        return Ok(program.into());
+    }
     let words = "build --workspace --bin xtask --message-format json --profile";
     let mut build = cargo(&format!("{words} {profile}"));
     let name = shown(&build);

@@ -4,8 +4,9 @@
 //! work to its driver, and meanwhile sends heartbeats and serves all other shards. A job owns all
 //! that it needs, and runs the same code as the event loop would.
 
+use crate::clients::connection::Conversion;
 use crate::clients::cross_shard::ComputationJob;
-use crate::event::Now;
+use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::shards::offload::TableJob;
 
@@ -18,6 +19,7 @@ pub struct Job(Work);
 enum Work {
     Table(Box<TableJob>),
     Computation(Box<ComputationJob>),
+    Conversion(ConnId, Conversion),
 }
 
 impl Job {
@@ -26,6 +28,7 @@ impl Job {
         match &mut self.0 {
             Work::Table(job) => job.run(),
             Work::Computation(job) => job.run(),
+            Work::Conversion(_, job) => job.run(),
         }
     }
 }
@@ -34,8 +37,12 @@ impl Node {
     /// Returns the next job. The driver takes all jobs after each [`Node::end_turn`].
     #[inline]
     pub fn take_job(&mut self) -> Option<Job> {
-        let table = self.shards.take_job().map(Work::Table);
-        table.or_else(|| self.clients.transactions.take_job().map(Work::Computation)).map(Job)
+        let Self { shards, clients, .. } = self;
+        if let Some((conn, conversion)) = clients.conversions.pop_front() {
+            return Some(Job(Work::Conversion(conn, conversion)));
+        }
+        let table = shards.take_job().map(Work::Table);
+        table.or_else(|| clients.transactions.take_job().map(Work::Computation)).map(Job)
     }
 
     /// Handles a job that has run, like an event of the present turn.
@@ -45,6 +52,7 @@ impl Node {
             _ if cx.stopped => {}
             Work::Table(job) => shards.finish_job(cx, *job, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
+            Work::Conversion(conn, job) => clients.finish_conversion(conn, job),
         }
     }
 }

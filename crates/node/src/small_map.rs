@@ -6,6 +6,26 @@
 
 use std::ops::Range;
 
+use flotilla_shard::{NodeId, ShardId};
+
+/// A key of a [`SmallMap`]: a number.
+pub(crate) trait Key: Copy + Ord {
+    /// The number, in the order of the keys.
+    fn number(self) -> u32;
+}
+
+impl Key for NodeId {
+    fn number(self) -> u32 {
+        self.0
+    }
+}
+
+impl Key for ShardId {
+    fn number(self) -> u32 {
+        self.0
+    }
+}
+
 /// A map that is sorted by key.
 #[derive(Clone, Debug)]
 pub(crate) struct SmallMap<K, V>(Vec<(K, V)>);
@@ -16,7 +36,7 @@ impl<K, V> Default for SmallMap<K, V> {
     }
 }
 
-impl<K: Copy + Ord, V> SmallMap<K, V> {
+impl<K: Key, V> SmallMap<K, V> {
     /// The value of `key`.
     #[inline]
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
@@ -111,11 +131,17 @@ impl<K: Copy + Ord, V> SmallMap<K, V> {
     /// The position of `key`, or as an error the position at which to insert it.
     #[inline]
     pub(crate) fn place(&self, key: &K) -> Result<usize, usize> {
+        // Keys mostly have no gaps. A search among large values misses the cache at each step.
+        let first = self.0.first().map_or(0, |(first, _)| first.number());
+        let guess = key.number().wrapping_sub(first) as usize;
+        if self.0.get(guess).is_some_and(|(other, _)| other == key) {
+            return Ok(guess);
+        }
         self.0.binary_search_by_key(key, |(key, _)| *key)
     }
 }
 
-impl<K: Copy + Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
+impl<K: Key, V> FromIterator<(K, V)> for SmallMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
         let mut map = Self::default();
         for (key, value) in all {
@@ -128,6 +154,12 @@ impl<K: Copy + Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Key for u32 {
+        fn number(self) -> u32 {
+            self
+        }
+    }
 
     #[test]
     fn keys_are_found_and_in_order() {

@@ -184,6 +184,9 @@ impl Log {
     /// Drops the oldest entries up to `limit`, which the disk has, as long as those up to there
     /// are more than `max_bytes`.
     pub(crate) fn evict(&mut self, limit: Index, max_bytes: usize) {
+        if max_bytes == usize::MAX {
+            return;
+        }
         let limit_end = self.bytes_through(limit);
         if limit_end.saturating_sub(self.base_end) <= max_bytes as u64 {
             return;

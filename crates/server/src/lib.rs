@@ -15,6 +15,7 @@
 //! | file maker | new segments, for which the log may wait |
 //! | file remover | removing obsolete files |
 //! | helper | snapshot files, and other slow work that no client waits for |
+//! | job | commands on many elements, for which only their own shard waits |
 //! | admin | `/healthz`, `/readyz`, `/status.json`, `/metrics`; copies of shards for backups |
 //! | resolver | one lookup of a host name per thread |
 //! | certificates | reloading TLS certificates when their files change |

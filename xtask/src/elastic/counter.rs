@@ -116,7 +116,11 @@ impl Counter {
         let count = BATCH.min(*left);
         connection.send(&b"INCR counter\r\n".repeat(count as usize))?;
         for _ in 0..count {
-            connection.reply()?;
+            match connection.reply() {
+                // A leaving node refuses further increments, and says that it has not applied them.
+                Err(error) if error.to_string().contains("this node leaves") => continue,
+                other => other?,
+            };
             *left -= 1;
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }

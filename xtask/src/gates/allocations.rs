@@ -29,7 +29,8 @@ struct Asked {
 /// Runs the verb: `[--write]`.
 pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
     let write = writes(arguments)?;
-    let program = build("allocations")?;
+    // Optimization takes minutes, and does not change the counts.
+    let program = build("allocations", "dev")?;
     let output = Command::new(&program).output().context("can't run the bench")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let asked = parse(&String::from_utf8_lossy(&output.stdout))?;

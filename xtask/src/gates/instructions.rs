@@ -59,7 +59,7 @@ impl Counted {
 pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
     let write = writes(arguments)?;
     check_installed()?;
-    let program = build("instructions")?;
+    let program = build("instructions", "release")?;
     let directory = target().join("instructions");
     fs::create_dir_all(&directory)
         .with_context(|| format!("can't make {}", directory.display()))?;

@@ -74,7 +74,7 @@ pub(crate) struct ShardCopy {
     pub(crate) file: String,
     /// The size of the file, bytes.
     pub(crate) file_bytes: u64,
-    /// CRC-64/NVMe of the file's header and chunks, as its trailer has it.
+    /// CRC-64/NVMe of the file's header and its list of chunks, as its trailer has it.
     pub(crate) file_digest: String,
 }
 

@@ -36,6 +36,9 @@ const CHILDREN_MAX: usize = if cfg!(test) { 6 } else { 64 };
 /// The fill level above which a node is split.
 const FULL: usize = 256;
 
+/// Bytes of a CPU cache line.
+const CACHE_LINE: usize = 64;
+
 /// The elements of a leaf.
 #[derive(Clone, Debug, Default)]
 struct OwnedRow {
@@ -47,6 +50,12 @@ struct OwnedRow {
 impl OwnedRow {
     fn row(&self) -> Row<'_> {
         Row { codes: &self.codes, payloads: &self.payloads, long: &self.long }
+    }
+
+    /// Loads the row into the cache, while the search in the sort words waits for its own loads.
+    fn prefetch(&self) {
+        let lines = self.codes.chunks(CACHE_LINE).chain(self.payloads.chunks(CACHE_LINE));
+        std::hint::black_box(lines.fold(0, |all, line| all ^ line[0]));
     }
 
     /// Replaces `count` elements from `index` on with `new`.
@@ -127,6 +136,15 @@ fn cut<T: Copy>(items: &mut Vec<T>, at: usize) -> Vec<T> {
     let upper = items[at..].to_vec();
     *items = items[..at].to_vec();
     upper
+}
+
+/// The number of sorted `words` below `word`. The loads of the first pass are independent, so the
+/// processor overlaps their cache misses; a binary search would wait for each in turn.
+fn count_below(words: &[u64], word: u64) -> usize {
+    const PER_LINE: usize = CACHE_LINE / size_of::<u64>();
+    let lines = words.as_chunks::<PER_LINE>().0;
+    let passed = PER_LINE * lines.iter().filter(|line| line[PER_LINE - 1] < word).count();
+    passed + words[passed..].iter().take(PER_LINE).filter(|other| **other < word).count()
 }
 
 /// An ordered sequence of entries; see the module's documentation.
@@ -228,7 +246,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
     pub(crate) fn get(&self, word: u64, key: Element<'_>) -> Option<[Element<'_>; WIDTH]> {
         let place = Place::Key(word, key);
         let (leaf, _) = self.descend(place, |_| {});
-        let first = leaf.words.partition_point(|&other| other < word);
+        let first = count_below(&leaf.words, word);
         if leaf.words.get(first) != Some(&word) {
             return None;
         }
@@ -422,7 +440,7 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
             Place::At(index) => return (index, index < self.len()),
             Place::Key(word, key) => (word, key),
         };
-        let mut low = self.words.partition_point(|&other| other < word);
+        let mut low = count_below(&self.words, word);
         // Scores are often equal, hashes seldom.
         let mut high = low + self.words[low..].iter().take_while(|&&other| other == word).count();
         while low < high {
@@ -464,7 +482,7 @@ impl<const WIDTH: usize> Inner<WIDTH> {
             }
             Place::Key(word, key) => {
                 let separators = &self.words[1..];
-                let low = separators.partition_point(|other| *other < *word);
+                let low = count_below(separators, *word);
                 let equal = separators[low..].iter().take_while(|other| **other == *word).count();
                 let is_reached = |child: &Child<WIDTH>| {
                     child.key.as_ref().is_none_or(|separator| separator.element() <= *key)
@@ -546,6 +564,9 @@ fn edit<const WIDTH: usize, R>(
 ) -> Changed<R> {
     match Shared::make_mut(node) {
         Node::Leaf(leaf) => {
+            if matches!(place, Place::Key(..)) {
+                leaf.row.prefetch();
+            }
             let (at, exists) = leaf.find(place);
             let (grown, result) = change(leaf, at, exists);
             Changed { grown, at: at + grown.max(1) as usize - 1, result }

@@ -3,6 +3,7 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
+use crate::clients::connection::Conversion;
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{FailedRequest, ReplyTo, RequestKind};
 use crate::context::Context;
@@ -92,6 +93,16 @@ impl Clients {
             && let Some(args) = caller.client.take_command(place)
         {
             self.timing.set_shortened_example(conn, args);
+        }
+    }
+
+    /// Delivers a reply that a job has converted.
+    pub(crate) fn finish_conversion(&mut self, conn: ConnId, conversion: Conversion) {
+        let Some(caller) = self.callers.get_mut(conn) else { return };
+        caller.client.finish_conversion(conversion);
+        self.answered.insert(conn);
+        if caller.may_resume() {
+            self.ready.insert(conn);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Blocking commands, such as `BLPOP`, on the client's node.
 //!
 //! The client blocks here, and the node registers a wakeup with the leader of each
-//! shard that owns one of the keys (`shards/leader/bells`). On a wakeup the node executes the
+//! shard that owns one of the keys (`shards/leader/wakeups`). On a wakeup the node executes the
 //! command like any other: an *attempt*. If another client was faster and the attempt finds
 //! nothing, the node registers again and the client keeps its place in the queue. So only a command
 //! with a waiting client removes an element.

@@ -26,7 +26,7 @@ pub(crate) mod stream_ends;
 pub(crate) mod timing;
 pub(crate) mod transaction;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
@@ -37,7 +37,7 @@ use crate::clients::activity::Activity;
 use crate::clients::blocking::BlockedClients;
 use crate::clients::callers::{Caller, Callers};
 use crate::clients::command_counts::CommandCounts;
-use crate::clients::connection::{Client, Connected, Settings};
+use crate::clients::connection::{Client, Connected, Conversion, Settings};
 use crate::clients::cross_shard::Transactions;
 use crate::clients::gather::Gather;
 use crate::clients::long_requests::LongRequests;
@@ -65,6 +65,8 @@ pub(crate) struct Clients {
     /// The clients with output to send.
     pub(crate) answered: ReadyQueue,
     pub(crate) long_requests: LongRequests,
+    /// The long replies that wait for a job, which converts them to RESP2.
+    pub(crate) conversions: VecDeque<(ConnId, Conversion)>,
     /// The throttled clients, which wait for capacity in a request queue.
     pub(crate) throttled: BTreeSet<ConnId>,
     /// The client that was throttled first, and so resumes first.
@@ -109,6 +111,7 @@ impl Clients {
             ready: ReadyQueue::default(),
             answered: ReadyQueue::default(),
             long_requests: LongRequests::default(),
+            conversions: VecDeque::new(),
             throttled: BTreeSet::new(),
             first_throttled: ConnId(0),
             last_trimmed: ConnId(0),
@@ -224,6 +227,9 @@ impl Clients {
         self.flush_monitors();
         while let Some(conn) = self.answered.next(ConnId(0)) {
             let Some(caller) = self.callers.get_mut(conn) else { continue };
+            while let Some(conversion) = caller.client.take_conversion() {
+                self.conversions.push_back((conn, conversion));
+            }
             let must_send = caller.client.has_output();
             let mut bytes = if must_send { cx.pool.short() } else { Vec::new() };
             let close = caller.client.take_output(&mut bytes) || caller.should_close();

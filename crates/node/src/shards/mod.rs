@@ -76,6 +76,8 @@ pub(crate) struct Shards {
     pub(crate) commit_times: Durations,
     /// The number of times that a local replica became leader.
     pub(crate) elections_won: u64,
+    /// The time before which no further stall is logged: all shards of a node stall together.
+    pub(crate) next_stall_notice_at: Time,
     /// The replies of local replicas, until they are delivered to clients or peers.
     pub(crate) replies: Replies,
 
@@ -128,6 +130,7 @@ impl Shards {
             proposed_at: Time(0),
             commit_times: Durations::default(),
             elections_won: 0,
+            next_stall_notice_at: Time(0),
             replies: Replies::default(),
             apply_budget: APPLIED_PER_TURN,
             next_backlog: ShardId(0),

@@ -1,6 +1,6 @@
 //! Drives the Raft cores: passes inputs, executes effects, and serves the turn's reads.
 
-use flotilla_raft::{Effect, Index, Input, Note, Refusal};
+use flotilla_raft::{Effect, Index, Input, Note, Refusal, Stall};
 use flotilla_shard::{META, ShardId};
 use smallvec::SmallVec;
 
@@ -16,6 +16,9 @@ use crate::shards::replica::{Halt, Replica, State};
 /// The bytes of entries applied per turn as they are committed. The same amount again is applied
 /// from the backlog of earlier turns.
 pub(crate) const APPLIED_PER_TURN: usize = 1 << 20;
+
+/// The minimum interval between notices of stalls, microseconds.
+const STALL_NOTICE_MICROS: u64 = 5_000_000;
 
 /// An entry may hold the event loop this many times as long as a read.
 const ENTRY_PER_READ: usize = 5;
@@ -228,7 +231,14 @@ impl Shards {
                 self.leaders.forget(shard, cx.me);
                 cx.notice(Notice::Leading { shard, term: term.0, leads: false });
             }
-            // A leadership transfer follows, which ends with its own note.
+            Note::Stalled { what } if now.time >= self.next_stall_notice_at => {
+                self.next_stall_notice_at = now.time + STALL_NOTICE_MICROS;
+                let cause = match what {
+                    Stall::Log => "a write to the disk takes over a second",
+                    Stall::Apply => "a table is late with applying its log",
+                };
+                cx.notice(Notice::Warning(format!("{cause}; transferring leaderships")));
+            }
             Note::Stalled { .. } => {}
             Note::LeaderChanged { term, leader } => {
                 let leader = leader.and_then(|id| replica.node_of(id));

@@ -80,6 +80,15 @@ impl Replies {
         start..self.bytes.len()
     }
 
+    /// Appends `reply`, without a copy if there are no other bytes. Returns where the reply begins.
+    pub(crate) fn store_owned(&mut self, reply: Vec<u8>) -> usize {
+        if self.bytes.is_empty() {
+            self.bytes = reply;
+            return 0;
+        }
+        self.store(&reply).start
+    }
+
     /// Removes all replies and keeps the allocation, up to a limit.
     pub(crate) fn clear(&mut self) {
         // Enough for a pass with long replies, so that the next pass need not allocate.

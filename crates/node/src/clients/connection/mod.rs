@@ -86,6 +86,7 @@ pub(crate) use errors::ErrorCounter;
 pub(crate) use errors::Errors;
 use identity::Identity;
 pub(crate) use identity::reason_of;
+pub(crate) use replies::Conversion;
 use replies::{Encoding, Replies};
 use session_commands::Kind;
 pub(crate) use transaction::Queued;
@@ -607,6 +608,17 @@ impl Client {
             timed_command.spec.inspect(|spec| self.errors.add_failed(spec));
         }
         timed_command
+    }
+
+    /// Returns the next long reply that a job must convert to RESP2.
+    #[inline]
+    pub(crate) fn take_conversion(&mut self) -> Option<Conversion> {
+        self.replies.take_conversion()
+    }
+
+    /// Sets the reply that a job has converted.
+    pub(crate) fn finish_conversion(&mut self, conversion: Conversion) {
+        self.replies.finish_conversion(conversion);
     }
 
     /// Makes the next command wait for the reply of the command deferred last. Returns the previous

@@ -40,6 +40,25 @@ impl From<Protocol> for Encoding {
 /// The held buffer is compacted only when more than this many bytes are unused.
 const SLACK_BYTES_MAX: usize = 64 << 10;
 
+/// An aggregate reply above this length is converted to RESP2 by a job.
+const CONVERTED_INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// A long reply that a job converts to RESP2, item by item.
+#[derive(Debug)]
+pub(crate) struct Conversion {
+    place: u64,
+    bytes: Vec<u8>,
+}
+
+impl Conversion {
+    /// Converts the reply.
+    pub(crate) fn run(&mut self) {
+        let mut resp2 = Vec::with_capacity(self.bytes.len());
+        write_as(Encoding::Resp2, &self.bytes, &mut resp2);
+        self.bytes = resp2;
+    }
+}
+
 /// The queue of a connection's replies.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
@@ -54,6 +73,8 @@ pub(super) struct Replies {
     first: u64,
     /// The stored commands of some places, ascending. May include places already sent.
     commands: VecDeque<(u64, ArgsBuf)>,
+    /// The conversions that no job has taken yet.
+    conversions: Vec<Conversion>,
 }
 
 #[derive(Debug)]
@@ -62,6 +83,8 @@ enum Place {
     Waiting(Encoding, TimedCommand),
     /// The reply, as a range of the held bytes.
     Held(Range<usize>),
+    /// The reply is with a [`Conversion`].
+    Converting,
 }
 
 impl Replies {
@@ -118,6 +141,9 @@ impl Replies {
         let Some(&Place::Waiting(encoding, timed_command)) = self.places.get(index as usize) else {
             return TimedCommand::default();
         };
+        if resp3.len() > CONVERTED_INLINE_BYTES_MAX && self.begin_conversion(place, resp3) {
+            return timed_command;
+        }
         let resp3 = if resp3 == b"_\r\n" { null_reply(encoding, timed_command) } else { resp3 };
         if index > 0 {
             let range = self.hold(encoding, resp3);
@@ -128,6 +154,41 @@ impl Replies {
         self.advance_front();
         self.compact();
         timed_command
+    }
+
+    /// Leaves a long reply to a job, if the reply has items to convert.
+    #[cold]
+    fn begin_conversion(&mut self, place: u64, resp3: &[u8]) -> bool {
+        let waiting = &mut self.places[(place - self.first) as usize];
+        let has_items = matches!(resp3[0], b'*' | b'~' | b'%');
+        let converts = has_items && matches!(waiting, Place::Waiting(Encoding::Resp2, _));
+        if converts {
+            *waiting = Place::Converting;
+            self.conversions.push(Conversion { place, bytes: resp3.to_vec() });
+        }
+        converts
+    }
+
+    /// Returns the next conversion that needs a job.
+    #[inline]
+    pub(super) fn take_conversion(&mut self) -> Option<Conversion> {
+        self.conversions.pop()
+    }
+
+    /// Sets the reply that a job has converted.
+    pub(super) fn finish_conversion(&mut self, Conversion { place, bytes }: Conversion) {
+        let index = (place - self.first) as usize;
+        if index > 0 {
+            self.places[index] = Place::Held(self.hold(Encoding::Resp3, &bytes));
+            return;
+        }
+        if self.ready.is_empty() {
+            self.ready = bytes;
+        } else {
+            self.ready.extend_from_slice(&bytes);
+        }
+        self.advance_front();
+        self.compact();
     }
 
     /// The number of places that wait or are queued behind a waiting place.
@@ -254,6 +315,27 @@ mod tests {
         replies.push(Protocol::Resp2, b"_\r\n");
         assert_eq!(replies.pending(), 0);
         assert_eq!(taken(&mut replies), "+A\r\n$-1\r\n");
+    }
+
+    #[test]
+    fn long_replies_keep_their_order_through_conversions() {
+        let count = CONVERTED_INLINE_BYTES_MAX / 3;
+        let resp3 = format!("~{count}\r\n{}", "_\r\n".repeat(count));
+        let resp2 = format!("*{count}\r\n{}", "$-1\r\n".repeat(count));
+        let mut replies = Replies::default();
+        for protocol in [Protocol::Resp2, Protocol::Resp2, Protocol::Resp3] {
+            let place = replies.defer(protocol, TimedCommand::default());
+            replies.fill(place, resp3.as_bytes());
+        }
+        replies.push(Protocol::Resp2, b"+last\r\n");
+        for _ in 0..2 {
+            assert_eq!(taken(&mut replies), "");
+            let mut conversion = replies.take_conversion().expect("two replies need one");
+            conversion.run();
+            replies.finish_conversion(conversion);
+        }
+        assert!(taken(&mut replies) == format!("{resp2}{resp2}{resp3}+last\r\n"));
+        assert!(replies.take_conversion().is_none());
     }
 
     #[test]

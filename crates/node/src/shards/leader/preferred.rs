@@ -4,9 +4,9 @@
 //! After a failure, leaders are placed by chance: too many on one node, or spread over many nodes
 //! of one machine, where each further node costs packets, wakeups and writes.
 //!
-//! Invariants: a leadership that was transferred on purpose is not transferred back soon; after
-//! each attempt, whether it failed or the leadership came back, the delay doubles. Both expire
-//! after a while.
+//! Invariants: unless the cluster spreads its leaders, a leadership that was transferred on purpose
+//! is not transferred back soon; after each attempt, whether it failed or the leadership came back,
+//! the delay doubles. Both expire after a while.
 
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{Membership, ShardId};
@@ -105,8 +105,10 @@ impl Shards {
         // A node that transfers leadership because it stops wants its shards back after a restart.
         let peer = replica.node_of(preferred_leader).and_then(|node| cx.peers.map.get(&node));
         let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
+        // Where leaders are spread, one stall must not unbalance the cluster for long.
+        let stays = was_handed && !has_stopped && !cx.members.settings.spreads_leaders;
         if first > 0 {
-            self.handbacks.begin(shard, was_handed && !has_stopped, first, now.time);
+            self.handbacks.begin(shard, stays, first, now.time);
         }
     }
 

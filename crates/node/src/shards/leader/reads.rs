@@ -283,7 +283,7 @@ impl LeaderState {
             return;
         }
         for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
-            let start = replies.store(&reply).start;
+            let start = replies.store_owned(reply);
             answer(shard, read, (outcome, start), (&mut self.hot_keys, done.now_ms), replies);
         }
     }
