@@ -35,10 +35,12 @@ pub enum Play {
     TargetLeaves,
     /// Such a target is told to stop.
     TargetStops,
+    /// A node that has joined loses its disk.
+    WipedJoiner,
 }
 
 impl Play {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::LateAssignment,
         Self::LateRemoval,
         Self::UnknownMember,
@@ -49,6 +51,7 @@ impl Play {
         Self::LeavingPlanner,
         Self::TargetLeaves,
         Self::TargetStops,
+        Self::WipedJoiner,
     ];
 }
 
@@ -128,7 +131,9 @@ pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random)
 pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &mut Random) {
     without_faults(config, mix);
     let play = Play::ALL[seed as usize % Play::ALL.len()];
-    config.layout = local(3, random.between(3, 5) as usize, 3);
+    // Of three shards, a fifth node gets one replica.
+    let shards = if play == Play::TargetLeaves { 3 } else { random.between(3, 5) as usize };
+    config.layout = local(3, shards, 3);
     config.joiners = if play == Play::SharedProcesses { 3 } else { 2 };
     config.play = Some(play);
     config.node.election_timeout_ms = 200;

@@ -20,17 +20,21 @@ impl World {
         match play {
             Play::LateAssignment => self.delay_an_assignment(),
             Play::UnknownMember => self.meet_an_unknown_member(),
+            Play::TargetLeaves => self.let_a_target_leave(),
             _ => self.await_balance(),
         }?;
         match play {
-            Play::LateAssignment | Play::UnknownMember | Play::SharedProcesses => Ok(()),
+            Play::LateAssignment
+            | Play::UnknownMember
+            | Play::SharedProcesses
+            | Play::TargetLeaves => Ok(()),
             Play::LateRemoval => self.delay_a_removal(),
             Play::Outage => self.lose_two_nodes(),
             Play::NewPlanner => self.lose_the_planner(),
             Play::DeadSurplus => self.shrink_with_a_dead_node(),
             Play::LeavingPlanner => self.let_the_planner_leave(),
-            Play::TargetLeaves => self.let_a_target_leave(),
             Play::TargetStops => self.stop_a_target(),
+            Play::WipedJoiner => self.wipe_a_joiner(),
         }?;
         self.set_cut([]);
         (0..self.machines.len()).for_each(|at| self.switch_on(at));
@@ -40,12 +44,24 @@ impl World {
     /// A new node is told to leave while the id of its first replica is on its way.
     fn delay_an_assignment(&mut self) -> Result<(), String> {
         self.await_step("the cluster is founded", |it| it.leader_of(ShardId(1)).is_some())?;
-        let (leader, target) = (self.await_leader(ShardId(1))?, self.join_one());
-        self.await_step("the new node has a link", |it| it.has_replica(target, META))?;
-        self.set_cut([(leader, target)]);
-        self.run_until(self.now + SECOND / 2)?;
-        self.operate(&Request::Leave(vec![self.id_of(target)]))?;
-        self.run_until(self.now + 50 * MILLI)?;
+        let (planner, at) = (self.await_leader(META)?, self.join_one());
+        self.await_step("the new node has a link", |it| it.has_replica(at, META))?;
+        let target = self.id_of(at);
+        self.set_cut((0..at).filter(|other| *other != planner).map(|other| (other, at)));
+        let assigned = |it: &Self| {
+            it.config.layout.shard_ids().find(|shard| {
+                let leader = it.leader_of(*shard).and_then(|leader| it.node_at(leader));
+                let learners =
+                    leader.and_then(|it| Some(&it.core(*shard)?.configuration().learners));
+                it.leader_of(*shard) != Some(planner) && learners.is_some_and(|it| !it.is_empty())
+            })
+        };
+        if let Some(shard) = self.poll(2 * SECOND, assigned)? {
+            self.operate(&Request::Leave(vec![target]))?;
+            self.poll(SECOND, |it| {
+                it.node_at(at).filter(|it| !it.members().wants(shard, target)).map(drop)
+            })?;
+        }
         self.set_cut([]);
         Ok(())
     }
@@ -153,18 +169,38 @@ impl World {
         })
     }
 
-    /// The target of a move is told to leave when it votes already, which the planner doesn't know.
+    /// A new node is told to leave when its only replica votes, which the planner doesn't know.
     fn let_a_target_leave(&mut self) -> Result<(), String> {
-        let Some((shard, target)) = self.move_unreported()? else { return Ok(()) };
+        self.await_step("the cluster is founded", |it| it.leader_of(ShardId(1)).is_some())?;
+        let fourth = self.join_one();
+        self.await_step("the fourth node has its share", |it| {
+            it.has_data(it.id_of(fourth)) && it.newest_members().is_some_and(|it| !it.is_changing())
+        })?;
+        let at = self.join_one();
+        let joined = |it: &Self| {
+            let votes = |shard: &ShardId| it.voters_at_leader(*shard).contains(&it.id_of(at));
+            it.config.layout.shard_ids().find(votes)
+        };
+        let Some(shard) = self.poll(10 * SECOND, joined)? else { return Ok(()) };
+        let (leader, planner) = (self.await_leader(shard)?, self.await_leader(META)?);
+        let target = self.id_of(at);
+        self.set_cut((leader != planner).then_some((leader, planner)));
         self.operate(&Request::Leave(vec![target]))?;
-        self.run_until(self.now + 6 * SECOND)?;
         let has_left =
-            self.newest_members().map(|it| it.state_of(target)) == Some(MemberState::Left);
+            |it: &Self| (it.newest_members()?.state_of(target) == MemberState::Left).then_some(());
+        let has_left = self.poll(6 * SECOND, has_left)?.is_some();
         let votes = self.voters_at_leader(shard).contains(&target);
         self.forbid(has_left && votes, "a node has left although it votes")
     }
 
-    /// Such a target is told to stop while another voter is down.
+    /// A node that has joined loses its disk, and gets back the replicas that the map gives it.
+    fn wipe_a_joiner(&mut self) -> Result<(), String> {
+        let at = self.machines.len() - 1;
+        self.wipe(at)?;
+        self.await_step("the wiped node is a member again", Self::is_unhurt)
+    }
+
+    /// A new voter, unknown to the planner, is told to stop while another voter is down.
     fn stop_a_target(&mut self) -> Result<(), String> {
         let Some((shard, target)) = self.move_unreported()? else { return Ok(()) };
         let (at, leader) = (self.places.machines[&target], self.await_leader(shard)?);
@@ -199,11 +235,9 @@ impl World {
         self.await_step("the shard has a goal", |it| target(it).is_some())?;
         let Some(target) = target(self) else { return Ok(None) };
         self.set_cut([(leader, planner)]);
-        let until = self.now + SECOND;
-        while self.now < until && !self.voters_at_leader(shard).contains(&target) {
-            self.run_until(self.now + 5 * MILLI)?;
-        }
-        Ok((self.now < until).then_some((shard, target)))
+        self.poll(SECOND, |it| {
+            it.voters_at_leader(shard).contains(&target).then_some((shard, target))
+        })
     }
 }
 
@@ -235,6 +269,19 @@ impl World {
         self.network.cut = pairs.into_iter().collect();
         self.note_unwell();
         self.release();
+    }
+
+    /// Lets time pass in small steps until something is found, for `span` at most.
+    fn poll<T>(
+        &mut self,
+        span: Micros,
+        find: impl Fn(&Self) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let until = self.now + span;
+        while self.now < until && find(self).is_none() {
+            self.run_until(self.now + MILLI)?;
+        }
+        Ok(find(self))
     }
 
     /// Lets time pass, and fails if the newest map is ever wrong.

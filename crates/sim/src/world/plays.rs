@@ -100,7 +100,7 @@ impl World {
         self.await_step("the seed is a member again", |it| it.is_whole(0))
     }
 
-    fn wipe(&mut self, at: usize) -> Result<(), String> {
+    pub(super) fn wipe(&mut self, at: usize) -> Result<(), String> {
         let mut random = self.random.apart();
         self.await_step("a disk can be wiped", |it| {
             it.spoil_disk(Fault::WipedDisk, at, &mut random)
