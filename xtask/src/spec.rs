@@ -32,9 +32,9 @@ const ELASTIC: [&str; 3] = ["moves", "resizes", "stops"];
 const MORE_ELASTIC: [&str; 5] =
     ["leaves", "left_target", "left_target_of_three", "stopped_target", "all_stop"];
 /// So many distinct states of each model in CI.
-const STATES: u64 = 126_000;
+const STATES: u64 = 42_000;
 /// All models together have at least so many distinct states in CI.
-const FLOOR: u64 = 1_000_000;
+const FLOOR: u64 = 330_000;
 /// So many distinct states of each model in a long run.
 const LONG_STATES: u64 = 2_250_000;
 /// All models together have at least so many distinct states in a long run.

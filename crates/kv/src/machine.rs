@@ -162,8 +162,8 @@ impl Machine {
         self.apply_for(index, entry, |_| true, answers)
     }
 
-    /// Like `apply`, but adds outcomes only for the origins that `is_answered` accepts: this replica
-    /// answers no other origin.
+    /// Like `apply`, but adds outcomes only for the origins that `is_answered` accepts: this
+    /// replica answers no other origin.
     pub fn apply_for(
         &mut self,
         index: u64,

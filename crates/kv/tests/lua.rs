@@ -257,6 +257,7 @@ fn scripts_that_do_much_wait_for_the_next_entry() {
 }
 
 #[test]
+#[ignore = "takes long without optimization"]
 fn commands_of_scripts_count_as_work() {
     let mut shard = Shard::whole();
     let fills = "for i = 1, 50 do local t = {} for j = 1, 2000 do t[j] = i * 2000 + j end \

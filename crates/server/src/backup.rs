@@ -6,9 +6,9 @@
 //! only for one channel poll per turn and for the snapshot itself. A blocking thread reads and
 //! packs the chunks, one at a time and at a bounded rate.
 //!
-//! Invariants: a node sends one copy at a time; a file is pinned exactly as long as its [`PinnedFile`]
-//! exists, which ends when the file is sent or the receiver disconnects or reads nothing for
-//! [`STALLED_AFTER`].
+//! Invariants: a node sends one copy at a time; a file is pinned exactly as long as its
+//! [`PinnedFile`] exists, which ends when the file is sent or the receiver disconnects or reads
+//! nothing for [`STALLED_AFTER`].
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! All sockets of a lane: non-blocking accepting, dialling, reading, writing and closing.
 //!
 //! Readiness is edge-triggered, so this module remembers a socket's readiness until a call would
-//! block. Invariants: a connection is in `index_by_id` exactly while the node knows the connection; a
-//! readable connection that is not blocked is in one of the two `ready` lists; a connection with
+//! block. Invariants: a connection is in `index_by_id` exactly while the node knows the connection;
+//! a readable connection that is not blocked is in one of the two `ready` lists; a connection with
 //! unsent bytes is in one of the two `dirty` lists or waits for its socket to become writable.
 
 mod encryption;

@@ -116,7 +116,10 @@ mod tests {
         }
 
         fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> Result<usize> {
-            let joined: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
+            let mut joined = Vec::new();
+            for slice in slices {
+                joined.extend_from_slice(&slice[..slice.len().min(self.step - joined.len())]);
+            }
             self.write(&joined)
         }
 

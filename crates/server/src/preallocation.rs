@@ -81,8 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// Counts the files that are filled before the first unfilled one, if each takes `create_time` to
-    /// create and is requested `pause` after the previous one.
+    /// Counts the files that are filled before the first unfilled one, if each takes `create_time`
+    /// to create and is requested `pause` after the previous one.
     fn filled(create_time: Duration, pause: Duration) -> usize {
         let (mut preallocation, mut now) = (AllocationRate::default(), Instant::now());
         let takes = |_: &usize| {

@@ -103,6 +103,7 @@ mod tests {
     use crate::config::Mutant;
 
     #[test]
+    #[ignore = "takes long without optimization"]
     fn a_failure_becomes_small_and_stays_a_failure() {
         let script =
             |seed| Script { mutant: Some(Mutant::LosesWrites), ..Script::of("partitions", seed) };

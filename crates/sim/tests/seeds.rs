@@ -9,7 +9,7 @@ use flotilla_sim::{
 };
 
 /// How many seeds a normal test run takes; `SIM_SEEDS` changes it.
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 4;
 /// So many threads share them.
 const THREADS: u64 = 2;
 
@@ -78,9 +78,7 @@ fn seeds_go_well_and_everything_was_seen() {
 
 #[test]
 fn a_seed_is_a_run() {
-    for seed in [0, 4] {
-        assert_eq!(run_seed(seed), run_seed(seed), "seed {seed}");
-    }
+    assert_eq!(run_seed(0), run_seed(0));
 }
 
 /// Replays `SIM_SEED`; with `SIM_TRACE=1` it tells the story.

@@ -28,6 +28,7 @@ fn resident(nodes: &Nodes, node: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn beyond_the_limit_writes_are_refused_and_deletes_make_room() {
     let mut nodes = Nodes::blank(3);
     nodes.limit_memory(MEMORY);

@@ -258,7 +258,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Adds a copied value to `bytes`, and fails above the limit: many elements may name one long value.
+/// Adds a copied value to `bytes`, and fails above the limit: many elements may name one value.
 fn count_copy(bytes: &mut usize, value: &[u8]) -> Result<(), Failure> {
     *bytes += value.len();
     if *bytes > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }

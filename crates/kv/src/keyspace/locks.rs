@@ -75,7 +75,7 @@ impl Keyspace {
         }
     }
 
-    /// Forgets the aborted transactions for which `is_completed` holds, except those still queued here.
+    /// Forgets the aborted transactions for which `is_completed` holds, except queued ones.
     pub(crate) fn forget_aborted(&mut self, is_completed: impl Fn(TransactionId) -> bool) {
         let lock_queue = self.lock_queue.as_deref();
         let waits = |id| lock_queue.is_some_and(|lock_queue| lock_queue.place_of(id).is_some());

@@ -210,7 +210,7 @@ impl SnapshotView {
         }
     }
 
-    /// Keeps an item that was removed from the table and for which [`SnapshotView::needs_item`] holds.
+    /// Keeps a removed item for which [`SnapshotView::needs_item`] holds.
     pub(super) fn preserve_item(&mut self, at: TableId, hash: u64, mut item: Item) {
         let cow_entries = self.cow_entries.entry((at, hash)).or_default();
         match cow_entries.iter_mut().find(|cow_entry| cow_entry.key() == item.key()) {

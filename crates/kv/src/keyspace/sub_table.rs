@@ -29,8 +29,8 @@ pub(super) struct SubTable {
     large: Vec<Item>,
 }
 
-/// A reference to an item: its offset in the arena, with [`ItemRef::PACKED`] if its value is a packed
-/// collection; or [`ItemRef::LARGE`] and its index in `large`.
+/// A reference to an item: its offset in the arena, with [`ItemRef::PACKED`] if its value is a
+/// packed collection; or [`ItemRef::LARGE`] and its index in `large`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ItemRef(u32);
 

@@ -10,8 +10,8 @@
 //! wait.
 //!
 //! Invariants: `by_key` and `whole` index the places by the locks they need, `waiting` indexes the
-//! waiting places, and `by_transaction` the places of transactions; between entries `candidates` is empty, and
-//! every waiter outside `deferred` has a lock conflict.
+//! waiting places, and `by_transaction` the places of transactions; between entries `candidates` is
+//! empty, and every waiter outside `deferred` has a lock conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 

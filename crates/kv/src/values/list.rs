@@ -196,8 +196,8 @@ impl ListEdit {
         self.tree_mut().set(position, element);
     }
 
-    /// Removes the element at a position, after passing it to `visitor`. Panics if there is none. The
-    /// cost is linear in the distance to the nearer end.
+    /// Removes the element at a position, after passing it to `visitor`. Panics if there is none.
+    /// The cost is linear in the distance to the nearer end.
     pub(crate) fn remove<R>(
         &mut self,
         position: usize,

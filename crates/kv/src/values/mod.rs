@@ -263,8 +263,8 @@ impl Large {
         hash_words(key_hash, self.sums().digest, (self.len() as u64) << 8 | self.kind() as u64)
     }
 
-    /// Passes the entries from a position on to `visitor`, until `visitor` returns `false`. Each call gets
-    /// the encoded score (0 if there is none) and the elements that a snapshot stores.
+    /// Passes the entries from a position on to `visitor`, until `visitor` returns `false`. Each
+    /// call gets the encoded score (0 if there is none) and the elements that a snapshot stores.
     pub(crate) fn visit(
         &self,
         position: usize,

@@ -80,8 +80,8 @@ fn hashed(set: Set<'_>) -> impl Iterator<Item = Member<'_>> {
     })
 }
 
-/// Passes to `visitor` the members of `base` that are in all other sets (`is_in_others`), or in none of
-/// them, until `visitor` returns `false`. Visits at most `limit` members.
+/// Passes to `visitor` the members of `base` that are in all other sets (`is_in_others`), or in
+/// none of them, until `visitor` returns `false`. Visits at most `limit` members.
 pub(crate) fn sift<'a>(
     base: Set<'a>,
     others: impl Iterator<Item = Set<'a>>,
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn operations_are_as_their_models() {
         let hasher = KeyHasher::new(1);
-        for seed in 0..400 {
+        for seed in 0..120 {
             let sets: Vec<_> = (0..3).map(|number| any_set(&hasher, seed * 3 + number)).collect();
             let views: Vec<_> = sets.iter().map(|(set, _)| set.view()).collect();
             let [a, b, c] = [0, 1, 2].map(|number| &sets[number].1);

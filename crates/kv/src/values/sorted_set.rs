@@ -613,8 +613,8 @@ impl SortedSetEdit {
         Some(old)
     }
 
-    /// Removes the member at a position, and passes it with its score to `visitor`. Panics if there is
-    /// none.
+    /// Removes the member at a position, and passes it with its score to `visitor`. Panics if there
+    /// is none.
     pub(crate) fn remove_at<R>(
         &mut self,
         position: usize,

@@ -26,8 +26,8 @@ impl Value<'_> {
         chain(0, value)
     }
 
-    /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands take
-    /// them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
+    /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands
+    /// take them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
     /// produce commands instead.
     pub(crate) fn each_entry(&self, visitor: &mut dyn FnMut(&[&[u8]])) {
         let mut emit = |entry: &[Element<'_>], score: Option<f64>| {

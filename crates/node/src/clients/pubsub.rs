@@ -702,7 +702,7 @@ mod tests {
         assert_eq!(answer("RESET"), "+RESET\r\n");
         assert_eq!(answer("PUBLISH news x"), ":0\r\n");
         answer("MULTI");
-        assert!(answer("SUBSCRIBE news").starts_with("-ERR a transaction can't begin"));
+        assert!(answer("SUBSCRIBE news").starts_with("-ERR a transaction can't change subscr"));
         assert!(answer("EXEC").starts_with("-EXECABORT "));
     }
 }

@@ -9,8 +9,8 @@
 //! Sockets on `io_uring` gain nothing over `epoll`: a reply costs 9.5 to 13.2 µs of CPU instead of
 //! 9.8 to 12.1.
 //!
-//! Invariant: a client's request is delayed only while [`BATCH_CLIENTS_MIN`] others wait, and by at most
-//! a millisecond plus the lane's current turn.
+//! Invariant: a client's request is delayed only while [`BATCH_CLIENTS_MIN`] others wait, and by at
+//! most a millisecond plus the lane's current turn.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

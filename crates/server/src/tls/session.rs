@@ -81,8 +81,8 @@ impl Session {
         matches!(&self.state, State::Begun(tls) if !tls.is_handshaking())
     }
 
-    /// Decrypts received bytes and appends the result to `plaintext`. On an error the session writes
-    /// an alert and accepts no more bytes.
+    /// Decrypts received bytes and appends the result to `plaintext`. On an error the session
+    /// writes an alert and accepts no more bytes.
     pub(crate) fn decrypt(
         &mut self,
         mut ciphertext: &[u8],

@@ -44,8 +44,7 @@ impl World {
     /// A new node is told to leave while the id of its first replica is on its way.
     fn delay_an_assignment(&mut self) -> Result<(), String> {
         self.await_step("the cluster is founded", |it| it.leader_of(ShardId(1)).is_some())?;
-        let (planner, at) = (self.await_leader(META)?, self.join_one());
-        self.await_step("the new node has a link", |it| it.has_replica(at, META))?;
+        let (planner, at) = (self.await_leader(META)?, self.join_one()?);
         let target = self.id_of(at);
         self.set_cut((0..at).filter(|other| *other != planner).map(|other| (other, at)));
         let assigned = |it: &Self| {
@@ -73,8 +72,7 @@ impl World {
         })?;
         self.run_until(self.now + SECOND)?;
         self.power_goes(2);
-        let new = self.join_one();
-        self.await_step("the new node is a member", |it| it.has_replica(new, META))?;
+        self.join_one()?;
         self.set_cut([(0, 2), (1, 2), (2, 0), (2, 1)]);
         self.switch_on(2);
         let knows_all = |it: &mut Self| it.members_of(2).is_some_and(|it| it.nodes.len() == 4);
@@ -172,11 +170,11 @@ impl World {
     /// A new node is told to leave when its only replica votes, which the planner doesn't know.
     fn let_a_target_leave(&mut self) -> Result<(), String> {
         self.await_step("the cluster is founded", |it| it.leader_of(ShardId(1)).is_some())?;
-        let fourth = self.join_one();
+        let fourth = self.join_one()?;
         self.await_step("the fourth node has its share", |it| {
             it.has_data(it.id_of(fourth)) && it.newest_members().is_some_and(|it| !it.is_changing())
         })?;
-        let at = self.join_one();
+        let at = self.join_one()?;
         let joined = |it: &Self| {
             let votes = |shard: &ShardId| it.voters_at_leader(*shard).contains(&it.id_of(at));
             it.config.layout.shard_ids().find(votes)
@@ -243,10 +241,12 @@ impl World {
 
 /// The steps of the plays.
 impl World {
-    fn join_one(&mut self) -> usize {
+    /// Starts a spare machine, and waits until its node is a member.
+    fn join_one(&mut self) -> Result<usize, String> {
         let at = self.places.spare.pop_first().expect("the family has joiners");
         self.switch_on(at);
-        at
+        self.await_step("the new node is a member", |it| it.has_replica(at, META))?;
+        Ok(at)
     }
 
     /// Repeats an operator's request until it is granted.

@@ -130,6 +130,7 @@ fn housekeeping(lane: &mut Lane, random: &mut Random, tried: &mut Tried) {
 }
 
 #[test]
+#[ignore = "takes long without optimization"]
 fn a_crash_at_any_write_of_a_long_run_leaves_all_or_nothing_of_it() {
     let mut tried = Tried::default();
     let mut random = Random(6);

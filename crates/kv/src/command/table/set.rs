@@ -40,8 +40,8 @@ const STORE: Spec = Spec {
 };
 
 /// The complexity of intersections and differences.
-const FILTER_COMPLEXITY: &str = "O(N*M) in the number of members gone through and of sets, less if sets of \
-                      similar size are large";
+const FILTER_COMPLEXITY: &str = "O(N*M) in the number of members gone through and of sets, less if \
+                                 sets of similar size are large";
 
 /// The complexity of unions.
 const UNION_COMPLEXITY: &str = "O(N) in the number of members of all sets";

@@ -1,11 +1,11 @@
 //! The protocol state of one client connection: decodes commands and encodes replies.
 //!
-//! A [`Client`] is one connection of either [`PortKind`]. The node feeds in received bytes and polls
-//! for the next command. The connection itself rejects protocol errors, unknown commands, wrong
-//! arity and exceeded limits. [`answer_local`] answers every command whose
-//! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::complete_local`] applies the result.
-//! All other commands are deferred: the node reserves a place in the reply queue and fills it when
-//! the shards have answered.
+//! A [`Client`] is one connection of either [`PortKind`]. The node feeds in received bytes and
+//! polls for the next command. The connection itself rejects protocol errors, unknown commands,
+//! wrong arity and exceeded limits. [`answer_local`] answers every command whose
+//! [`Reach`](flotilla_kv::command::Reach) is the node, and [`Client::complete_local`] applies the
+//! result. All other commands are deferred: the node reserves a place in the reply queue and fills
+//! it when the shards have answered.
 //!
 //! ```
 //! use flotilla_access::Users;
@@ -14,8 +14,8 @@
 //! use flotilla_raft::Time;
 //!
 //! let now = Now { time: Time(0), wall_ms: 0 };
-//! let addresses = ("10.0.0.9:40000".to_owned(), "10.0.0.1:7001".to_owned());
-//! let connected = Connected { id: 1, port_kind: PortKind::Plain, remote: addresses.0, local: addresses.1 };
+//! let (remote, local) = ("10.0.0.9:40000".to_owned(), "10.0.0.1:7001".to_owned());
+//! let connected = Connected { id: 1, port_kind: PortKind::Plain, remote, local };
 //! let options = Options::default();
 //! let mut client = Client::new(connected, &options, &Users::default(), now);
 //!

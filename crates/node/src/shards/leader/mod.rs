@@ -211,8 +211,8 @@ impl LeaderState {
     }
 
     /// Builds the payload of one entry from the staged batches, up to the size limit, in the format
-    /// of feature level `level`. Follow with [`LeaderState::on_proposed`], which removes the batches, or
-    /// [`LeaderState::on_busy`].
+    /// of feature level `level`. Follow with [`LeaderState::on_proposed`], which removes the
+    /// batches, or [`LeaderState::on_busy`].
     pub(crate) fn entry(
         &mut self,
         clock: Option<Reading>,

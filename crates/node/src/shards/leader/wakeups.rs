@@ -6,9 +6,9 @@
 //! and waiting costs no log entries.
 //!
 //! The leader wakes a key's clients in the order in which they blocked, one per element. If a
-//! client does not execute its command within [`WAKEUP_TIMEOUT_MICROS`], the leader wakes the next one.
-//! Commands from different nodes could overtake each other. So the leader wakes a client of another
-//! node only after the earlier clients have their elements, unless the key has a backlog.
+//! client does not execute its command within [`WAKEUP_TIMEOUT_MICROS`], the leader wakes the next
+//! one. Commands from different nodes could overtake each other. So the leader wakes a client of
+//! another node only after the earlier clients have their elements, unless the key has a backlog.
 //!
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.

@@ -8,15 +8,15 @@ use crate::single_node::Host;
 const OTHER: ConnId = ConnId(77);
 
 /// A node whose jobs wait for the test. The set `{a}set` is too large for the event loop, and the
-/// key `{b}small` is in the other shard.
+/// key `{c}small` is in the other shard.
 fn host() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
     let map = host.node.cx.map.as_ref().expect("the node is founded");
-    let owners = [b"a", b"b"].map(|tag| map.owner(flotilla_shard::slot_of(tag)));
+    let owners = [b"a", b"c"].map(|tag| map.owner(flotilla_shard::slot_of(tag)));
     assert_ne!(owners[0], owners[1]);
     let members: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
     host.ask(&format!("SADD {{a}}set {}", members.join(" ")));
-    host.ask("SET {b}small x");
+    host.ask("SET {c}small x");
     assert_eq!(host.take_answer(), ":1000\r\n+OK\r\n");
     (host.node.cx.options.max_inline_elements, host.holds_jobs) = (100, true);
     host
@@ -34,7 +34,7 @@ fn release(host: &mut Host) -> String {
 fn other_shards_are_served_while_a_heavy_write_is_applied() {
     let mut host = host();
     host.ask("SUNIONSTORE {a}copy {a}set\r\nSCARD {a}copy");
-    host.ask_as(OTHER, "GET {b}small");
+    host.ask_as(OTHER, "GET {c}small");
     assert_eq!(host.take_answer_of(OTHER), "$1\r\nx\r\n");
     let status = host.status();
     assert!(status.ready && status.replicas.iter().map(|it| it.keys).sum::<u64>() == 2);
@@ -62,7 +62,7 @@ fn light_commands_on_a_large_value_need_no_job() {
 #[test]
 fn a_command_over_two_shards_takes_a_job_for_each_step() {
     let mut host = host();
-    host.ask("SUNIONSTORE {b}copy {a}set");
+    host.ask("SUNIONSTORE {c}copy {a}set");
     let mut jobs = 0;
     while let Some(mut job) = host.jobs.pop() {
         job.run();

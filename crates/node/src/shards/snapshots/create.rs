@@ -35,8 +35,8 @@ impl LogSize {
     }
 
     /// Whether the log grows too fast for the usual write rate. Snapshots began at log size
-    /// `before`, with some headroom up to [`UNTHROTTLE_FACTOR`] times the threshold. True if the share
-    /// of headroom left is less than the `unwritten` share of all tables. Always true without
+    /// `before`, with some headroom up to [`UNTHROTTLE_FACTOR`] times the threshold. True if the
+    /// share of headroom left is less than the `unwritten` share of all tables. Always true without
     /// headroom, whatever is left to write: a snapshot holds more than its table.
     fn outruns(&self, before: u64, unwritten: u64) -> bool {
         let [room, all_room] = [self.log, before.max(self.due)]

@@ -4,9 +4,9 @@
 //! Snapshots are loaded one at a time, the lowest shard first. So the read-ahead memory is bounded
 //! whatever the number of shards, and the first shards serve early.
 //!
-//! A request for a loading table waits like a request without a leader. After [`REJECT_AFTER_MICROS`]
-//! the leader rejects its queued requests, none of which it has proposed, and clients get
-//! `LOADING`.
+//! A request for a loading table waits like a request without a leader. After
+//! [`REJECT_AFTER_MICROS`] the leader rejects its queued requests, none of which it has proposed,
+//! and clients get `LOADING`.
 
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
