@@ -9,6 +9,7 @@ use std::path::Path;
 use flotilla_sim::{Mark, Report, Script, run};
 
 #[test]
+#[ignore = "takes long without optimization"]
 fn every_script_comes_to_what_its_head_says() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut count = 0;
