@@ -11,7 +11,7 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seeds = match number("RAFT_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("RAFT_SEEDS").unwrap_or(200),
+        None => 0..number("RAFT_SEEDS").unwrap_or(600),
     };
     let (mut committed, mut reads, mut by_lease, mut changes, mut transfers) = (0, 0, 0, 0, 0);
     let (mut repaired, mut in_chunks, mut states_lost, mut states_found) = (0, 0, 0, 0);

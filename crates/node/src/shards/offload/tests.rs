@@ -33,7 +33,8 @@ fn release(host: &mut Host) -> String {
 #[test]
 fn other_shards_are_served_while_a_heavy_write_is_applied() {
     let mut host = host();
-    host.ask("SUNIONSTORE {a}copy {a}set\r\nSCARD {a}copy");
+    host.ask("SUNIONSTORE {a}copy {a}set");
+    host.ask("SCARD {a}copy");
     host.ask_as(OTHER, "GET {c}small");
     assert_eq!(host.take_answer_of(OTHER), "$1\r\nx\r\n");
     let status = host.status();
@@ -55,7 +56,9 @@ fn a_heavy_read_sees_no_later_write() {
 #[test]
 fn light_commands_on_a_large_value_need_no_job() {
     let mut host = host();
-    host.ask("SADD {a}set x\r\nSISMEMBER {a}set x\r\nSPOP {a}set 0");
+    for command in ["SADD {a}set x", "SISMEMBER {a}set x", "SPOP {a}set 0"] {
+        host.ask(command);
+    }
     assert_eq!((host.take_answer().as_str(), host.jobs.len()), (":1\r\n:1\r\n*0\r\n", 0));
 }
 
