@@ -439,7 +439,7 @@ impl Keyspace {
                 let table = std::mem::take(change.table);
                 match change.snapshot_view {
                     Some(snapshot_view) => {
-                        snapshot_view.keep_table(change.at, table, change.free_queue)
+                        snapshot_view.keep_table(change.at, table, change.free_queue);
                     }
                     None => change.free_queue.push_table(table),
                 }
@@ -467,7 +467,7 @@ impl Keyspace {
             let Some(page) = self.slots.page_mut(database, number).take() else { continue };
             match &mut self.snapshot_view {
                 Some(snapshot_view) => {
-                    snapshot_view.keep_page(database, number, page, &mut self.free_queue)
+                    snapshot_view.keep_page(database, number, page, &mut self.free_queue);
                 }
                 None => self.free_queue.push_page(page),
             }

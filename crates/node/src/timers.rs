@@ -7,7 +7,7 @@ use crate::event::Now;
 use crate::node::Node;
 
 impl Node {
-    /// The time at which the node next needs an [`Event::Wake`].
+    /// The time at which the node next needs an [`Event::Wake`](crate::Event::Wake).
     pub fn deadline(&self) -> Time {
         let Self { cx, shards, cluster, clients } = self;
         if cx.stopped {

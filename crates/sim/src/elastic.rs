@@ -37,10 +37,12 @@ pub enum Play {
     TargetStops,
     /// A node that has joined loses its disk.
     WipedJoiner,
+    /// The planner sets a goal for voters that a move has replaced already.
+    OutdatedGoal,
 }
 
 impl Play {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::LateAssignment,
         Self::LateRemoval,
         Self::UnknownMember,
@@ -52,6 +54,7 @@ impl Play {
         Self::TargetLeaves,
         Self::TargetStops,
         Self::WipedJoiner,
+        Self::OutdatedGoal,
     ];
 }
 

@@ -193,7 +193,7 @@ impl Change<'_> {
                 snapshot_view.preserve_item(self.at, hash, item);
             }
             (Some(snapshot_view), None, item) => {
-                snapshot_view.preserve_item(self.at, hash, item.into_item())
+                snapshot_view.preserve_item(self.at, hash, item.into_item());
             }
             (None, Some(undo), item) => undo.preserve_item(at, item.into_item()),
             (None, None, Removed::Large(item)) => free_queue.push_item(item),

@@ -9,6 +9,7 @@ use crate::command::{Cost, entry_of};
 use crate::entry::{Chunk, ChunkCommand, EntryView};
 use crate::execute::parse_i64;
 use crate::scripts::ScriptCall;
+use crate::transactions::LockQueue;
 use crate::values::Value;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
@@ -26,7 +27,7 @@ impl Machine {
     /// The entry's commands count, and all commands in the lock queue: the entry may release them.
     fn estimate(&self, entry: &[u8]) -> usize {
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
-        let queued = self.keyspace.lock_queue().into_iter().flat_map(|queue| queue.groups());
+        let queued = self.keyspace.lock_queue().into_iter().flat_map(LockQueue::groups);
         let batches = entry.chunks().chain(queued.map(Chunk::validated));
         let cost = |command: ChunkCommand<'_>| self.cost_of(command.args);
         batches.map(|batch| batch.commands().map(cost).sum::<usize>()).sum()

@@ -34,6 +34,7 @@ impl World {
             Play::DeadSurplus => self.shrink_with_a_dead_node(),
             Play::LeavingPlanner => self.let_the_planner_leave(),
             Play::TargetStops => self.stop_a_target(),
+            Play::OutdatedGoal => self.outdate_a_goal(),
             Play::WipedJoiner => self.wipe_a_joiner(),
         }?;
         self.set_cut([]);
@@ -189,6 +190,14 @@ impl World {
         let has_left = self.poll(6 * SECOND, has_left)?.is_some();
         let votes = self.voters_at_leader(shard).contains(&target);
         self.forbid(has_left && votes, "a node has left although it votes")
+    }
+
+    /// The planner gives a move another target, and doesn't know that the move is done. The check
+    /// of placements judges what the shard's leader makes of that goal.
+    fn outdate_a_goal(&mut self) -> Result<(), String> {
+        let Some((_, target)) = self.move_unreported()? else { return Ok(()) };
+        self.operate(&Request::Leave(vec![target]))?;
+        self.run_until(self.now + 6 * SECOND)
     }
 
     /// A node that has joined loses its disk, and gets back the replicas that the map gives it.
