@@ -16,6 +16,12 @@ pub struct Progress {
     shown: Instant,
 }
 
+impl Default for Progress {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Progress {
     /// Nothing shown yet.
     pub fn new() -> Self {

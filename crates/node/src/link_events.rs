@@ -215,7 +215,7 @@ impl Node {
                 clients.on_replies(cx, shards, body, now).map_err(to_text)?;
             }
             PacketKind::Snapshot => {
-                shards.on_snapshot(cx, conn, node, body, now).map_err(to_text)?
+                shards.on_snapshot(cx, conn, node, body, now).map_err(to_text)?;
             }
             PacketKind::SnapshotReply => {
                 shards.on_snapshot_reply(cx, conn, body, now).map_err(to_text)?;

@@ -354,7 +354,7 @@ impl Clients {
         match blocked_client.end.take() {
             // No attempt has reached a leader, so a null reply could be false.
             Some(_) if blocked_client.needs_probe => {
-                self.finish_blocking(cx, shards, number, reply)
+                self.finish_blocking(cx, shards, number, reply);
             }
             Some(end) => self.finish_blocking(cx, shards, number, &end),
             None => self.register_wakeups(cx, shards, number, None),

@@ -132,7 +132,7 @@ impl Cluster {
         shards.fence_left_nodes(cx);
         let map_version = if self.founding.is_durable() { cx.map_version() } else { 0 };
         let is_drained = cx.is_draining && is_idle;
-        let report = Report { map_version, is_drained, ..report(cx, shards, now.time) };
+        let report = Report { is_drained, map_version, ..report(cx, shards, now.time) };
         let meta = shards.replicas.get(META).filter(|replica| replica.is_open());
         let Some(term) = meta.map(|replica| replica.raft.term()) else {
             self.planning = Planning { due: self.planning.due, ..Planning::default() };

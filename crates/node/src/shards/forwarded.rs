@@ -67,7 +67,7 @@ impl Shards {
         for request in Requests::new(body) {
             match request? {
                 Request::ConfirmingTerm { shard, confirming_term } => {
-                    confirming = Some((shard, confirming_term))
+                    confirming = Some((shard, confirming_term));
                 }
                 Request::Writes { shard, chunk } => self.on_writes(cx, shard, chunk, sender)?,
                 Request::Read {

@@ -59,7 +59,7 @@ impl Placements {
 
     /// Voters move to other nodes only for a goal that was made for the voters before the move.
     fn check_leader(&mut self, node: &Node, shard: ShardId) -> Result<(), String> {
-        let Some(configuration) = node.core(shard).map(|core| core.configuration()) else {
+        let Some(configuration) = node.core(shard).map(flotilla_raft::Raft::configuration) else {
             return Ok(());
         };
         self.admitted.extend(configuration.members().into_iter().map(|id| (shard, id)));

@@ -3,7 +3,9 @@
 
 use flotilla_node::Node;
 use flotilla_raft::Term;
-use flotilla_shard::{META, MemberState, Membership, NodeId, Reason, Request, Setting, ShardId};
+use flotilla_shard::{
+    META, MemberState, Membership, NodeId, Placement, Reason, Request, Setting, ShardId,
+};
 
 use super::World;
 use super::disks::Loss;
@@ -158,7 +160,7 @@ impl World {
         let mut is_early = false;
         self.await_step("the node has left", |it| {
             let Some(members) = it.newest_members() else { return false };
-            let meta = members.placement(META).map(|meta| meta.wanted()).unwrap_or_default();
+            let meta = members.placement(META).map(Placement::wanted).unwrap_or_default();
             is_early |= !meta.contains(&node) && it.has_data(node);
             members.state_of(node) == MemberState::Left
         })?;

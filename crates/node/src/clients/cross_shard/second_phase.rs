@@ -127,7 +127,7 @@ impl Clients {
         match second_phase.outcome {
             None => second_phase.outcome = Some(reply == b":1\r\n"),
             Some(_) if !second_phase.shards.is_empty() => {
-                second_phase.shards.retain(|it| *it != shard)
+                second_phase.shards.retain(|it| *it != shard);
             }
             Some(_) => {
                 self.transactions.second_phase.remove(&number);

@@ -320,7 +320,7 @@ pub(crate) fn send_wakeups(cx: &mut Context, shard: ShardId, clients: Vec<Blocke
             cx.notifications.woken.push((shard, since));
         } else if let Some(outbox) = cx.peers.outbox(node) {
             outbox.add(PacketKind::Wakeups, |out| {
-                put_wakeup(out, (shard, since, WakeupMessage::Wake))
+                put_wakeup(out, (shard, since, WakeupMessage::Wake));
             });
         }
     }

@@ -300,7 +300,7 @@ fn reads_before_a_write_take_their_places_in_the_log_unless_one_has_gone() {
     };
     queue.submit(RequestKind::Read, get(other), &mut OpenRequests::default(), &mut last_seq);
     (1..3).for_each(|place| {
-        queue.submit(RequestKind::Read, get(to(place)), &mut open, &mut last_seq)
+        queue.submit(RequestKind::Read, get(to(place)), &mut open, &mut last_seq);
     });
     assert!(queue.move_reads_to_log(ConnId(1), &mut open, &mut last_seq));
     assert_eq!((open.reads, open.logged, open.logged_reads), (0, 2, 2));
