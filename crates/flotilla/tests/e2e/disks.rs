@@ -24,6 +24,20 @@ fn write(nodes: &Nodes, names: &str) {
     }
 }
 
+/// The same, and waits until every node has synced them. A reply needs only a majority.
+fn write_to_all_disks(nodes: &Nodes, names: &str) {
+    write(nodes, names);
+    let replicas = |node| once(nodes, node, "a status", |_| true).replicas;
+    let written: Vec<_> = nodes.running().into_iter().flat_map(replicas).collect();
+    let has_all = |status: &Status| {
+        let mut pairs = status.replicas.iter().flat_map(|it| written.iter().map(move |w| (it, w)));
+        pairs.all(|(own, other)| own.shard != other.shard || own.durable >= other.commit)
+    };
+    for node in nodes.running() {
+        once(nodes, node, "all entries are synced", has_all);
+    }
+}
+
 /// All of them are there, by any node.
 fn check(nodes: &Nodes, names: &[&str]) {
     for node in nodes.running() {
@@ -203,7 +217,7 @@ fn an_older_image_is_noticed_and_comes_back_as_another_disk() {
 #[test]
 fn rot_is_repaired_from_peers() {
     let mut nodes = Nodes::start(3);
-    write(&nodes, "key");
+    write_to_all_disks(&nodes, "key");
     nodes.kill(1);
     assert_eq!(flip(&nodes.data(1), "key-150"), 1, "the log has the value");
     nodes.start_node(1);
@@ -232,7 +246,7 @@ fn spoiled_at(node: usize) -> impl Iterator<Item = String> {
 #[ignore = "needs a release build in FLOTILLA"]
 fn damage_at_different_places_of_every_log_is_healed_and_served_in_time() {
     let mut nodes = Nodes::start(3);
-    write(&nodes, "key");
+    write_to_all_disks(&nodes, "key");
     (1..=3).for_each(|node| nodes.kill(node));
     for node in 1..=3 {
         for key in spoiled_at(node) {

@@ -106,6 +106,8 @@ impl World {
         let begins = self.snapshot_of(leader, play.shard);
         if leader != play.straggler && begins.zip(last).is_some_and(|(begins, last)| begins > last)
         {
+            // Entries that are still in transit would make the snapshot unnecessary.
+            self.silence(play.straggler);
             self.keep_together(&[]);
             play.lags = false;
             play.torn_at = self.transfers.stored(play.straggler, play.shard);
