@@ -101,8 +101,9 @@ const PURE_DEPENDENCIES: [&str; 13] = [
 /// Crates that another project can take without taking anything else.
 const ALONE: [&str; 2] = ["flotilla-raft", "flotilla-resp"];
 
-/// Files in which `unsafe` may stand, each block with its reason: Lua is a library in C.
-const UNSAFE: [&str; 5] = [
+/// Files in which `unsafe` may stand, each block with its reason: Lua and mimalloc are in C.
+const UNSAFE: [&str; 6] = [
+    "crates/server/src/allocator.rs",
     "crates/lua/src/heap.rs",
     "crates/lua/src/vm.rs",
     "crates/lua/src/vm/callbacks.rs",

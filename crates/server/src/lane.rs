@@ -15,6 +15,7 @@ use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::ShardId;
 use flotilla_storage::{BuildOn, Chore, Damage};
 
+use crate::allocator::release_empty_pages;
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
 use crate::config::ServerError;
@@ -32,6 +33,9 @@ use crate::worker::Worker;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The least interval between runs of the log's housekeeping.
 const CHORES_EVERY: Duration = Duration::from_millis(10);
+/// A lane that has slept this long is idle, and releases its unused memory at this interval.
+const IDLE_SLEEP: Duration = Duration::from_millis(10);
+const RELEASE_EVERY: Duration = Duration::from_secs(1);
 /// The least interval between publications of the node's status.
 const PUBLISH_EVERY: Duration = Duration::from_millis(200);
 /// The most turns for which a very late timer waits until the peer sockets are drained.
@@ -86,6 +90,8 @@ pub(crate) struct Lane {
     /// A timer later than this waits until the peer sockets are drained, microseconds.
     late_micros: u64,
     late_turns: u32,
+    /// The earliest time of the next release of unused memory.
+    release_at: Instant,
 }
 
 /// The components of a lane.
@@ -166,6 +172,7 @@ impl Lane {
             due: Time(0),
             late_micros,
             late_turns: 0,
+            release_at: Instant::now(),
         }
     }
 
@@ -233,6 +240,10 @@ impl Lane {
         self.network.end_silent_links(now);
         self.do_chores(now)?;
         self.publish_if_due(now);
+        if now >= self.release_at && now - asleep_from >= IDLE_SLEEP {
+            self.release_at = now + RELEASE_EVERY;
+            release_empty_pages();
+        }
         let idle = !self.network.is_ready() && self.due > before.time;
         if idle && self.frames.seal_due().is_some_and(|due| due <= now) {
             self.frames.seal()?;

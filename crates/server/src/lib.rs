@@ -29,6 +29,7 @@
 //! - A frame is reported as written only after the system has confirmed that the frame is durable.
 
 mod admin;
+mod allocator;
 mod backup;
 mod clock;
 mod config;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flotilla_node::{Durations, Figures, Status, Users};
 
+use crate::allocator::return_freed_memory;
 use crate::config::ServerError;
 use crate::console::{Level, log_line};
 use crate::sync::Mutex;
@@ -18,11 +19,6 @@ pub(crate) const STUCK_CHECKS: u64 = 30;
 const UNRESPONSIVE_CHECKS: u64 = 3;
 /// The interval between checks.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The size of a block that the allocator maps separately from the system, bytes.
-const BLOCK_BYTES: usize = 1 << 20;
-/// The number of blocks freed in a row. Each free makes the allocator scan at most a quarter of its
-/// areas, and the area left by the previous block counts as one.
-const BLOCKS: usize = 5;
 
 /// The status and metrics that a lane publishes.
 #[derive(Clone, Debug, Default)]
@@ -146,16 +142,6 @@ pub(crate) fn start_watchdog(shared: &Arc<SharedState>) -> Result<(), ServerErro
         }
     };
     spawn("watchdog", watch)
-}
-
-/// Makes the allocator return memory that was freed a while ago to the system. The allocator does
-/// so only when a separately mapped block is freed. A node that compacts its log (half the size of
-/// its data) after a snapshot and then stays idle frees no such block, and would keep all that
-/// memory. Returning each page at once (`MIMALLOC_PURGE_DELAY=0`) costs a tenth more CPU.
-fn return_freed_memory() {
-    for _ in 0..BLOCKS {
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(BLOCK_BYTES)));
-    }
 }
 
 /// Checks periodically that a lane makes progress.

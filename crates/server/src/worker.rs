@@ -6,11 +6,16 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
+use crate::allocator::release_empty_pages;
 use crate::config::ServerError;
 use crate::console::inherit_node_label;
 use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::sync::thread;
+
+/// A worker that has had no job for this long releases its unused memory.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Ends a lane's current sleep or, if the lane is awake, its next one.
 pub(crate) trait Wake: fmt::Debug + Send + Sync {
@@ -76,7 +81,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
         let (jobs, to_do) = channel();
         let (done, answers) = to_lane(waker);
         spawn(name, move || {
-            for job in to_do {
+            while let Some(job) = next_job(&to_do) {
                 if let Some(answer) = work(job)
                     && done.send(answer).is_err()
                 {
@@ -110,6 +115,14 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
         let name = self.name;
         ServerError::Node(format!("the {name} has ended, which is a bug: see the lines above"))
     }
+}
+
+/// Waits for a worker's next job; `None` if the lane has dropped its handle.
+fn next_job<J>(jobs: &Receiver<J>) -> Option<J> {
+    jobs.recv_timeout(IDLE_AFTER).ok().or_else(|| {
+        release_empty_pages();
+        jobs.recv().ok()
+    })
 }
 
 /// Starts a detached thread.

@@ -73,7 +73,8 @@ fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
     let node = Node::start(data)?;
     let mut client = Client::connect(node.address())?;
     let mut at_rest = || {
-        // Each shard drops its log when it has a snapshot.
+        // Each shard drops its log when it has a snapshot. One that has begun already leaves some.
+        wait_for_snapshots(&node)?;
         while !node.writes_snapshot() {
             for key in ["{a}pad", "{b}pad", "{c}pad"] {
                 send(&mut client, &[request(&[b"SET", key.as_bytes(), &PADDING])])?;
