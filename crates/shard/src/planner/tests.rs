@@ -136,6 +136,19 @@ fn leaving_nodes_are_emptied_and_give_up_meta_last() {
 }
 
 #[test]
+fn a_leave_ends_only_when_no_leader_can_make_the_node_a_voter() {
+    let mut cluster = Cluster::new(4, 8, 3);
+    cluster.ask(Request::Leave(vec![NodeId(4)])).expect("three nodes stay");
+    cluster.facts(4).may_become_voter = true;
+    cluster.settle();
+    assert_eq!(cluster.replicas()[3], 0);
+    assert_eq!(cluster.members.state_of(NodeId(4)), MemberState::Leaving);
+    cluster.facts(4).may_become_voter = false;
+    cluster.settle();
+    assert_eq!(cluster.members.state_of(NodeId(4)), MemberState::Left);
+}
+
+#[test]
 fn a_leave_that_can_not_end_is_refused_with_its_reason() {
     let refusal = |cluster: &mut Cluster| {
         cluster.ask(Request::Leave(vec![NodeId(3)])).expect_err("the leave could not end")

@@ -186,7 +186,9 @@ impl World {
         let (leader, planner) = (self.await_leader(shard)?, self.await_leader(META)?);
         let target = self.id_of(at);
         self.set_cut((leader != planner).then_some((leader, planner)));
-        self.operate(&Request::Leave(vec![target]))?;
+        if !self.try_to_leave(target)? {
+            return Ok(());
+        }
         let has_left =
             |it: &Self| (it.newest_members()?.state_of(target) == MemberState::Left).then_some(());
         let has_left = self.poll(6 * SECOND, has_left)?.is_some();
@@ -198,7 +200,7 @@ impl World {
     /// of placements judges what the shard's leader makes of that goal.
     fn outdate_a_goal(&mut self) -> Result<(), String> {
         let Some((_, target)) = self.move_unreported()? else { return Ok(()) };
-        self.operate(&Request::Leave(vec![target]))?;
+        self.try_to_leave(target)?;
         self.run_until(self.now + 6 * SECOND)
     }
 
@@ -263,6 +265,17 @@ impl World {
     /// Repeats an operator's request until it is granted.
     fn operate(&mut self, request: &Request) -> Result<(), String> {
         self.await_step("the request is granted", |it| it.request(request))
+    }
+
+    /// Tells a node to leave while links are cut. Returns false if the planner refuses, as it must
+    /// once it takes other nodes for silent.
+    fn try_to_leave(&mut self, node: NodeId) -> Result<bool, String> {
+        let (until, mut is_granted) = (self.now + SECOND, false);
+        self.await_step("the request is answered", |it| {
+            is_granted = it.request(&Request::Leave(vec![node]));
+            is_granted || it.now >= until
+        })?;
+        Ok(is_granted)
     }
 
     fn resize(&mut self, count: u8) -> Result<(), String> {
