@@ -38,7 +38,7 @@ mod table;
 
 pub use access::{ChannelUse, KeyUse};
 pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_args_replaced};
-pub use combine::{Combine, PartReply};
+pub use combine::{Combine, Merge, PartReply};
 pub use compat::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
 pub use keys::KeysError;
@@ -65,7 +65,7 @@ pub const fn table_version(level: u8) -> u16 {
 pub const COMMAND_COUNT: usize = table::COMMAND_COUNT;
 
 /// The definition of one command or subcommand.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Spec {
     /// The command's index below [`COMMAND_COUNT`] in this binary, for sets of commands.
     pub number: u16,
@@ -96,6 +96,8 @@ pub struct Spec {
     /// The rule for merging the replies of the parts. Without a rule, a multi-key command needs
     /// all its keys in one slot.
     pub combine: Option<Combine>,
+    /// Overrides the rule in `reach`, where no [`Combine`] fits.
+    pub(crate) merge: Option<Merge>,
     /// One sentence that describes the command.
     pub summary: &'static str,
     /// The arguments, in the notation of the Redis manual.
@@ -191,20 +193,16 @@ pub(crate) type ArgumentErrorFn = fn(Args<'_>) -> Option<Vec<u8>>;
 pub enum Reach {
     /// On the node alone, without a shard's log or read index.
     Node,
-    /// A read of keys.
+    /// A read of keys, or of shard 0 ([`Spec::is_of_meta`]).
     Read,
-    /// A write of keys.
+    /// A write of keys, or of shard 0.
     Write,
-    /// A read of every shard as a whole.
+    /// A read of every shard as a whole. [`Spec::merge_of_shards`] may override the rule.
     EveryShardRead(Combine),
     /// A write of every shard as a whole.
     EveryShardWrite(Combine),
     /// A read of the one shard that owns the cursor's slot.
     Scan,
-    /// A read of the cluster-wide state in shard 0.
-    MetaRead,
-    /// A write of the cluster-wide state in shard 0.
-    MetaWrite,
 }
 
 /// The function with which a replica executes a command, if any.
@@ -226,7 +224,20 @@ impl Spec {
 
     /// Whether the command goes through the log.
     pub fn is_write(&self) -> bool {
-        matches!(self.reach, Reach::Write | Reach::EveryShardWrite(_) | Reach::MetaWrite)
+        matches!(self.reach, Reach::Write | Reach::EveryShardWrite(_))
+    }
+
+    /// Whether the command reads or writes the cluster-wide state in shard 0.
+    pub fn is_of_meta(&self) -> bool {
+        matches!(self.reach, Reach::Read | Reach::Write) && !self.has_keys()
+    }
+
+    /// The rule for merging the replies of all shards; `None` if the command does not go to all.
+    pub fn merge_of_shards(&self) -> Option<Merge> {
+        let (Reach::EveryShardRead(combine) | Reach::EveryShardWrite(combine)) = self.reach else {
+            return None;
+        };
+        Some(self.merge.unwrap_or(Merge::Combine(combine)))
     }
 
     /// Whether the node answers the command without any shard.

@@ -29,8 +29,8 @@ mod totals;
 mod undo;
 mod watches;
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use flotilla_shard::{SLOTS, Slot};
 
@@ -92,9 +92,9 @@ pub struct Keyspace {
     /// The seed of random choices: the entry's index, and the number of draws in that entry.
     seed: (u64, u64),
     /// Number of reads outside the log.
-    reads: Cell<u64>,
+    reads: Counter,
     /// Number of key lookups by read-only commands, and number of hits.
-    lookups: Cell<(u64, u64)>,
+    lookups: (Counter, Counter),
     /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
     /// Whether a key has ever held a tree. Until then no command scans a large value.
@@ -116,6 +116,21 @@ pub struct Keyspace {
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
+}
+
+/// A statistic that reads update through a shared reference. Threads that share a keyspace may lose
+/// each other's updates, which saves a locked instruction per read.
+#[derive(Debug, Default)]
+struct Counter(AtomicU64);
+
+impl Counter {
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    fn add(&self, count: u64) {
+        self.0.store(self.get().wrapping_add(count), Relaxed);
+    }
 }
 
 /// The string value of a key, as [`Keyspace::get`] returns it.
@@ -175,8 +190,8 @@ impl Keyspace {
             index: 0,
             seed: (0, 0),
             has_had_tree: false,
-            reads: Cell::new(0),
-            lookups: Cell::new((0, 0)),
+            reads: Counter::default(),
+            lookups: Default::default(),
             expired: 0,
             all_changed_at: 0,
             is_aborted: false,
@@ -215,20 +230,20 @@ impl Keyspace {
     /// Counts a key lookup by a read-only command.
     #[inline]
     pub(crate) fn note_lookup(&self, existed: bool) {
-        let (all, found) = self.lookups.get();
-        self.lookups.set((all + 1, found + u64::from(existed)));
+        self.lookups.0.add(1);
+        self.lookups.1.add(u64::from(existed));
     }
 
     /// Number of key lookups by read-only commands since this keyspace was created, and number of
     /// hits. Not replicated state.
     pub fn lookups(&self) -> (u64, u64) {
-        self.lookups.get()
+        (self.lookups.0.get(), self.lookups.1.get())
     }
 
     /// The random seed for a read outside the log.
     pub(crate) fn seed_of_read(&self) -> u64 {
         let number = self.reads.get();
-        self.reads.set(number.wrapping_add(1));
+        self.reads.add(1);
         hash_words(self.hash_seed, number, u64::MAX)
     }
 

@@ -8,7 +8,7 @@
 
 mod lines;
 
-use flotilla_kv::command::{self, Combine, Part, PartReply, Reach, Spec};
+use flotilla_kv::command::{self, Combine, Merge, Part, PartReply, Reach, Spec};
 use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, execute};
 use flotilla_shard::{SLOTS, slot_of};
 use lines::request;
@@ -45,9 +45,9 @@ impl Shard {
             self.answer_by_slot(spec, args, &mut out);
         } else {
             self.execute(spec, None, args, &mut out);
-            if let Reach::EveryShardRead(combine) | Reach::EveryShardWrite(combine) = spec.reach {
+            if let Some(merge) = spec.merge_of_shards() {
                 let whole = std::mem::take(&mut out);
-                combine.replies(&[PartReply { reply: &whole, positions: &[] }], &mut out);
+                merge.replies(&[PartReply { reply: &whole, positions: &[] }], &mut out);
             }
         }
         out
@@ -183,13 +183,21 @@ fn flags_reach_and_keys_agree() {
     for spec in command::all() {
         let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
         // The node asks the shards of these keys, in words of its own.
-        let keyed =
-            matches!(spec.reach, Reach::Read | Reach::Write) || spec.name == "watch" || is_script;
+        let goes_to_one_shard = matches!(spec.reach, Reach::Read | Reach::Write);
+        let is_shared =
+            ["function|", "script|", "flotilla|versions"].map(|it| spec.name.starts_with(it));
+        assert_eq!(
+            spec.is_of_meta(),
+            goes_to_one_shard && is_shared.contains(&true),
+            "{}",
+            spec.name
+        );
+        let keyed = (goes_to_one_shard && !spec.is_of_meta()) || spec.name == "watch" || is_script;
         assert_eq!(spec.has_keys(), keyed, "{}", spec.name);
         assert_eq!(spec.has_flag("write"), spec.is_write(), "{}", spec.name);
         let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan);
         // A script reads no key by itself, and LOLWUT reads nothing.
-        let is_free = is_script || spec.name == "lolwut";
+        let is_free = is_script || spec.is_of_meta() || spec.name == "lolwut";
         assert!(is_free || spec.has_flag("readonly") == reads, "{}", spec.name);
         if spec.combine.is_some() {
             assert_eq!(spec.last_key, -1, "{} is cut by slot to its end", spec.name);
@@ -269,15 +277,16 @@ fn parts_are_by_slot_and_keep_their_order() {
 
 #[test]
 fn replies_of_parts_become_one() {
-    let combined = |combine: Combine, parts: &[(&str, &[u32])]| {
+    let merged = |merge: Merge, parts: &[(&str, &[u32])]| {
         let parts: Vec<PartReply<'_>> = parts
             .iter()
             .map(|(reply, positions)| PartReply { reply: reply.as_bytes(), positions })
             .collect();
         let mut out = Vec::new();
-        combine.replies(&parts, &mut out);
+        merge.replies(&parts, &mut out);
         String::from_utf8(out).expect("the parts are text")
     };
+    let combined = |combine, parts: &[(&str, &[u32])]| merged(Merge::Combine(combine), parts);
     assert_eq!(combined(Combine::Sum, &[(":2\r\n", &[]), (":40\r\n", &[])]), ":42\r\n");
     assert_eq!(combined(Combine::AllOk, &[("+OK\r\n", &[]), ("+OK\r\n", &[])]), "+OK\r\n");
     assert_eq!(
@@ -296,8 +305,8 @@ fn replies_of_parts_become_one() {
         ("_\r\n", &[]),
         ("*3\r\n:7\r\n:0\r\n$1\r\nb\r\n", &[]),
     ];
-    assert_eq!(combined(Combine::Choose, &chosen), "$1\r\nb\r\n");
-    assert_eq!(combined(Combine::Choose, &[("_\r\n", &[])]), "_\r\n");
+    assert_eq!(merged(Merge::Choose, &chosen), "$1\r\nb\r\n");
+    assert_eq!(merged(Merge::Choose, &[("_\r\n", &[])]), "_\r\n");
     let first_error = combined(Combine::Sum, &[(":1\r\n", &[]), ("-ERR no\r\n", &[])]);
     assert_eq!(first_error, "-ERR no\r\n");
     let odd: [(Combine, &str); 7] = [

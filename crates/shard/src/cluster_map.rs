@@ -37,7 +37,7 @@ pub struct ClusterMap {
 impl ClusterMap {
     /// The map that a cluster begins with.
     pub fn founded(record: &FoundingRecord) -> Self {
-        Self { version: 1, level: record.level, membership: None }
+        Self { version: 1, level: record.level(), membership: None }
     }
 
     /// The next map, in which the level is one higher.

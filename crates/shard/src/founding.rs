@@ -20,9 +20,10 @@ pub const META_VOTERS: usize = 5;
 
 /// What a cluster was founded with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct FoundingRecord {
-    /// [`FOUNDING_FORMAT_VERSION`] of the code that built it.
+    /// [`FOUNDING_FORMAT_VERSION`] of the code that built it. The highest byte holds the feature
+    /// level ([`FoundingRecord::level`]).
     pub format_version: u32,
     /// The nodes and the data shards.
     pub layout: Layout,
@@ -34,9 +35,41 @@ pub struct FoundingRecord {
     pub hash_seed: u64,
     /// The first configuration of each shard, at the position of its id: meta's is the first.
     pub replicas: Vec<Vec<FoundingReplica>>,
-    /// The feature level of the first [`crate::ClusterMap`]; left out where it is 0.
+}
+
+/// The position of the feature level in [`FoundingRecord::format_version`]. A separate field
+/// would break programs that construct records.
+const LEVEL_SHIFT: u32 = 24;
+
+/// A record as it is encoded.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    format_version: u32,
+    layout: Layout,
+    storage_ids: Vec<StorageId>,
+    map: SlotMap,
+    hash_seed: u64,
+    replicas: Vec<Vec<FoundingReplica>>,
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub level: u8,
+    level: u8,
+}
+
+impl From<Stored> for FoundingRecord {
+    fn from(stored: Stored) -> Self {
+        let Stored { format_version, layout, storage_ids, map, hash_seed, replicas, level } =
+            stored;
+        Self { format_version, layout, storage_ids, map, hash_seed, replicas }.at_level(level)
+    }
+}
+
+impl From<FoundingRecord> for Stored {
+    fn from(record: FoundingRecord) -> Self {
+        let level = record.level();
+        let FoundingRecord { format_version, layout, storage_ids, map, hash_seed, replicas } =
+            record.at_level(0);
+        Self { format_version, layout, storage_ids, map, hash_seed, replicas, level }
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -72,14 +105,19 @@ impl FoundingRecord {
             replicas: first_configurations(&layout),
             layout,
             storage_ids,
-            level: 0,
         }
     }
 
     /// The same at another feature level.
     #[must_use]
     pub fn at_level(self, level: u8) -> Self {
-        Self { level, ..self }
+        let version = self.format_version % (1 << LEVEL_SHIFT);
+        Self { format_version: version | u32::from(level) << LEVEL_SHIFT, ..self }
+    }
+
+    /// The feature level of the first [`crate::ClusterMap`].
+    pub fn level(&self) -> u8 {
+        (self.format_version >> LEVEL_SHIFT) as u8
     }
 
     /// The one encoding of the record: JSON without white space.

@@ -18,6 +18,7 @@ mod full_disk;
 mod full_memory;
 mod hostile;
 mod inspect;
+mod interface;
 mod jobs;
 mod lanes;
 mod operating;

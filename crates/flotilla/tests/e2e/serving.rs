@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 
 use redis::Commands as _;
 
-use crate::support::{Nodes, Up, Wire, client, output_of, socket, status, wait_for};
+use crate::support::{Nodes, Up, Wire, client, http, output_of, socket, status, wait_for};
 
 #[test]
 fn up_serves_set_and_get_on_any_node() {
@@ -175,15 +175,6 @@ fn a_node_that_waits_is_alive_and_not_ready() {
     });
     nodes.start_node(2);
     nodes.wait_until_ready();
-}
-
-fn http(port: u16, path: &str) -> String {
-    let mut socket = socket(port);
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).expect("it takes requests");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).expect("it answers");
-    answer
 }
 
 #[test]

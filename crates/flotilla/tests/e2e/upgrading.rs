@@ -34,6 +34,22 @@ fn write_and_read(nodes: &Nodes, name: &str) {
     }
 }
 
+/// Regression: the node asked shard 0 for the users' version by a command of level 1, was refused
+/// for ever, and answered `LOADING`.
+#[test]
+fn a_wiped_node_serves_clients_before_the_upgrade_is_finished() {
+    let mut nodes = Nodes::blank(3);
+    nodes.know_level(0);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    nodes.wait_until_ready();
+    let wiped = nodes.leader(0) % 3 + 1;
+    nodes.kill(wiped);
+    std::fs::remove_dir_all(nodes.data(wiped)).expect("its disk is wiped");
+    nodes.start_node(wiped);
+    wait_for("a new disk", || status(nodes.port(wiped)).filter(|it| it.ready && it.disk == 1));
+    write_and_read(&nodes, "after");
+}
+
 #[test]
 fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished() {
     let mut nodes = Nodes::blank(3);

@@ -17,6 +17,14 @@ pub enum Combine {
     Interleave,
     /// Arrays, one after the other: `KEYS`.
     Concat,
+}
+
+/// Any rule for merging replies: a [`Combine`], or a rule that single commands need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Merge {
+    /// One of the general rules.
+    Combine(Combine),
     /// One of the shards' chosen keys, weighted by each shard's number of keys: `RANDOMKEY`.
     Choose,
     /// Entries by stream, one after the other; null if all parts are null: `XREAD`, `XREADGROUP`.
@@ -34,6 +42,13 @@ pub struct PartReply<'a> {
 }
 
 impl Combine {
+    /// Appends the reply of the whole command, as [`Merge::replies`] does.
+    pub fn replies(self, parts: &[PartReply<'_>], out: &mut Vec<u8>) {
+        Merge::Combine(self).replies(parts, out);
+    }
+}
+
+impl Merge {
     /// Appends the reply of the whole command.
     ///
     /// If a part's reply has an unexpected shape, the result is an error: the reply came from
@@ -45,10 +60,10 @@ impl Combine {
         }
         let start = out.len();
         let combined = match self {
-            Self::Sum => sum(parts, out),
-            Self::AllOk => all_ok(parts, out),
-            Self::Interleave => interleave(parts, out),
-            Self::Concat => concat(parts, out),
+            Self::Combine(Combine::Sum) => sum(parts, out),
+            Self::Combine(Combine::AllOk) => all_ok(parts, out),
+            Self::Combine(Combine::Interleave) => interleave(parts, out),
+            Self::Combine(Combine::Concat) => concat(parts, out),
             Self::Choose => choose(parts, out),
             Self::Streams => streams(parts, out),
         };

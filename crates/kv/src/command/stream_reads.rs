@@ -1,6 +1,6 @@
 //! Splits `XREAD` and `XREADGROUP` into one command per stream.
 //!
-//! [`Combine::Streams`](super::Combine::Streams) joins the replies.
+//! [`Merge::Streams`](super::Merge::Streams) joins the replies.
 
 use super::entry_of;
 use crate::args::{Args, ArgsBuf};

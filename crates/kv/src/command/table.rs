@@ -19,7 +19,7 @@ mod stream;
 mod string;
 mod transactions;
 
-use super::{Combine, Cost, FurtherKeys, Reach, Run, Spec, Timeout};
+use super::{Combine, Cost, FurtherKeys, Merge, Reach, Run, Spec, Timeout};
 use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The groups, in the order of the documentation.
@@ -69,8 +69,7 @@ pub(super) static COMMANDS: [Spec; COUNTS.0] = {
         let mut at = 0;
         while at < GROUPS[group].len() {
             let count = GROUPS[group][at].subcommands.len();
-            commands[number] = GROUPS[group][at];
-            commands[number].number = number as u16;
+            commands[number] = Spec { number: number as u16, ..GROUPS[group][at] };
             commands[number].subcommands = SUBCOMMANDS.split_at(subcommands).1.split_at(count).0;
             (at, number, subcommands) = (at + 1, number + 1, subcommands + count);
         }
@@ -88,8 +87,8 @@ static SUBCOMMANDS: [Spec; COUNTS.1] = {
         while at < GROUPS[group].len() {
             let mut subcommand = 0;
             while subcommand < GROUPS[group][at].subcommands.len() {
-                commands[number] = GROUPS[group][at].subcommands[subcommand];
-                commands[number].number = (COUNTS.0 + number) as u16;
+                let spec = &GROUPS[group][at].subcommands[subcommand];
+                commands[number] = Spec { number: (COUNTS.0 + number) as u16, ..*spec };
                 (subcommand, number) = (subcommand + 1, number + 1);
             }
             at += 1;
@@ -202,6 +201,7 @@ const NODE: Spec = Spec {
     tips: &[],
     reach: Reach::Node,
     combine: None,
+    merge: None,
     summary: "",
     syntax: "",
     since: "",

@@ -93,7 +93,7 @@ pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 const DRAWS_MAX: usize = 100;
 
 /// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
-/// [`Combine::Choose`](crate::command::Combine::Choose) uses these to choose among shards.
+/// [`Merge::Choose`](crate::command::Merge::Choose) uses these to choose among shards.
 pub(crate) fn randomkey(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (database, now_ms) = (call.args.database(), call.scope.now_ms);
     let (keys, _) = call.keyspace.database_len(database);

@@ -227,12 +227,12 @@ impl Runner<'_, '_> {
             }
             return;
         }
-        let (Reach::EveryShardRead(combine) | Reach::EveryShardWrite(combine)) = spec.reach else {
+        let Some(merge) = spec.merge_of_shards() else {
             return self.execute_in(None, args, out);
         };
         let mut reply = Vec::new();
         self.execute_in(None, args, &mut reply);
-        combine.replies(&[PartReply { reply: &reply, positions: &[] }], out);
+        merge.replies(&[PartReply { reply: &reply, positions: &[] }], out);
     }
 
     /// In a script, `SCAN` returns all keys at once.

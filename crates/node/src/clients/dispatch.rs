@@ -7,7 +7,7 @@
 //! Order (P8): a write waits at its client's head of line while a read of the same client in the
 //! same shard is open; a read carries the last open write of its client in that shard.
 
-use flotilla_kv::command::{Combine, Reach, Spec, blocking_timeout};
+use flotilla_kv::command::{Combine, Merge, Reach, Spec, blocking_timeout};
 use flotilla_shard::{ShardId, slot_of};
 use smallvec::SmallVec;
 
@@ -207,17 +207,18 @@ impl Clients {
         conn: ConnId,
         spec: &Spec,
         requests: Requests,
-        combine: Option<Combine>,
+        combine: Option<Merge>,
         now: Now,
     ) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if requests.is_empty() {
             let mut reply = Vec::new();
-            combine.unwrap_or(Combine::Concat).replies(&[], &mut reply);
+            combine.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
             caller.client.reply(&reply);
             return;
         }
-        let may_be_logged = spec.reach == Reach::Read && caller.client.expects_short_replies();
+        let may_be_logged =
+            spec.reach == Reach::Read && spec.has_keys() && caller.client.expects_short_replies();
         let place = if combine.is_some() {
             caller.client.defer_with_command()
         } else {

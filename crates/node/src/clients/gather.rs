@@ -1,7 +1,7 @@
 //! Scatter/gather: collects and combines the partial replies of a command over several slots or
 //! shards.
 
-use flotilla_kv::command::{Combine, PartReply};
+use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 
 use flotilla_resp::encode;
@@ -29,7 +29,7 @@ pub(crate) struct Gather {
 #[derive(Debug)]
 enum GatherKind {
     /// One command.
-    Command(Combine),
+    Command(Merge),
     /// All commands of a transaction, in their order.
     Transaction {
         /// Whether the first part is a check that decides if the transaction runs.
@@ -47,7 +47,7 @@ pub(crate) enum Member {
     Answered(Vec<u8>),
     /// The command consists of this many consecutive parts, with the rule to combine their replies,
     /// if any.
-    Parts(usize, Option<Combine>),
+    Parts(usize, Option<Merge>),
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ struct Part {
 impl Gather {
     /// Starts gathering one command. `positions` lists, for each part, the positions of its keys in
     /// the whole command (empty if the order of keys does not matter).
-    pub(crate) fn new(place: u64, write: bool, combine: Combine, positions: Vec<Vec<u32>>) -> Self {
+    pub(crate) fn new(place: u64, write: bool, combine: Merge, positions: Vec<Vec<u32>>) -> Self {
         Self::of(place, write, GatherKind::Command(combine), positions)
     }
 
@@ -92,7 +92,7 @@ impl Gather {
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
     /// request.
-    pub(crate) fn split_only_request(&mut self, count: usize, combine: Combine) {
+    pub(crate) fn split_only_request(&mut self, count: usize, combine: Merge) {
         if let GatherKind::Transaction { members, .. } | GatherKind::Batch(members) =
             &mut self.whole
         {
@@ -251,10 +251,13 @@ const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applie
 
 #[cfg(test)]
 mod tests {
+    use flotilla_kv::command::Combine;
+
     use super::*;
 
     fn combined(write: bool, replies: [&[u8]; 2]) -> Vec<u8> {
-        let mut gather = Gather::new(1, write, Combine::Sum, vec![vec![0], vec![1]]);
+        let mut gather =
+            Gather::new(1, write, Merge::Combine(Combine::Sum), vec![vec![0], vec![1]]);
         assert!(!gather.answer(0, replies[0]));
         assert!(gather.answer(1, replies[1]));
         let mut out = Vec::new();
@@ -276,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_reply_that_gets_too_long_is_an_error_and_not_kept() {
-        let mut gather = Gather::new(1, false, Combine::Concat, vec![vec![0], vec![1], vec![2]]);
+        let mut gather =
+            Gather::new(1, false, Merge::Combine(Combine::Concat), vec![vec![0], vec![1], vec![2]]);
         let half = vec![b'x'; MAX_REPLY_BYTES / 2 + 1];
         assert!(!gather.answer(0, &half));
         assert!(!gather.answer(2, &half));

@@ -6,7 +6,7 @@
 //! go only to the shards led here.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Combine, Part, Reach, Spec, split};
+use flotilla_kv::command::{Merge, Part, Reach, Spec, split};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::{cursor_at, cursor_slot};
@@ -65,7 +65,7 @@ const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shar
 /// The result of planning a command.
 pub(crate) enum Plan {
     /// Requests, and how their replies combine; `None` for a single one.
-    Requests(Requests, Option<Combine>),
+    Requests(Requests, Option<Merge>),
     /// An immediate reply.
     Reply(Vec<u8>),
 }
@@ -102,14 +102,12 @@ impl<'a> Planner<'a> {
         };
         match spec.reach {
             Reach::Node => Plan::Reply(Vec::new()),
-            Reach::EveryShardRead(combine) => self.plan_every_shard(args, port_kind, combine),
+            Reach::EveryShardRead(_) => self.plan_every_shard(spec, args, port_kind),
             // Leaders change without notice to clients, so send to every shard: flushing a shard
             // twice is harmless, but missing one is not.
-            Reach::EveryShardWrite(combine) => {
-                self.plan_every_shard(args, PortKind::Plain, combine)
-            }
+            Reach::EveryShardWrite(_) => self.plan_every_shard(spec, args, PortKind::Plain),
             Reach::Scan => self.plan_scan(args, port_kind, map),
-            Reach::MetaRead | Reach::MetaWrite => {
+            Reach::Read | Reach::Write if spec.is_of_meta() => {
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(smallvec![request], None)
             }
@@ -118,14 +116,14 @@ impl<'a> Planner<'a> {
     }
 
     /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
-    fn plan_every_shard(self, args: Args<'_>, port_kind: PortKind, combine: Combine) -> Plan {
+    fn plan_every_shard(self, spec: &Spec, args: Args<'_>, port_kind: PortKind) -> Plan {
         let shards = match port_kind {
             PortKind::Plain => self.cx.data_shards.clone(),
             PortKind::Cluster => self.shards.shards_led_here(),
         };
         let copy = || ArgsBuf::from(args);
         let requests = shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, copy()));
-        Plan::Requests(requests.collect(), Some(combine))
+        Plan::Requests(requests.collect(), spec.merge_of_shards())
     }
 
     /// Plans the next `SCAN` page for a client of the plain port.
@@ -189,7 +187,7 @@ impl<'a> Planner<'a> {
             let refusal = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
             return Plan::Reply(refusal.to_vec());
         }
-        let Some(combine) = spec.combine else {
+        let Some(combine) = spec.combine.map(Merge::Combine) else {
             let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
                 return Plan::Reply(NOT_SERVED.to_vec());
             };

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_kv::command::{Combine, Reach, Spec};
+use flotilla_kv::command::{Combine, Merge, Spec};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_resp::encode;
@@ -241,7 +241,7 @@ impl Clients {
                     Plan::Reply(reply) => Member::Answered(reply),
                     Plan::Requests(requests, combine) => {
                         may_grow(shards, spec, requests.iter().map(|request| request.shard))?;
-                        let is_of_meta = matches!(spec.reach, Reach::MetaRead | Reach::MetaWrite);
+                        let is_of_meta = spec.is_of_meta();
                         lists |= !spec.has_keys() && !spec.is_write() && !is_of_meta;
                         flushes |= !spec.has_keys() && spec.is_write() && !is_of_meta;
                         let member = Member::Parts(requests.len(), combine);
@@ -302,7 +302,8 @@ impl Clients {
             caller.client.note_watch(request.shard, request.positions.len());
         }
         let place = caller.client.defer_with_command();
-        let gather = Gather::new(place, true, Combine::AllOk, positions_of(&requests));
+        let gather =
+            Gather::new(place, true, Merge::Combine(Combine::AllOk), positions_of(&requests));
         self.submit_to_shards(cx, conn, (true, false), requests, (place, Some(gather)), now);
         true
     }

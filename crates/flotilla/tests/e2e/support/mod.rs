@@ -7,6 +7,7 @@ mod process;
 mod seeded;
 mod wire;
 
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -305,6 +306,16 @@ pub(crate) fn socket(port: u16) -> TcpStream {
     let socket = TcpStream::connect(("127.0.0.1", port)).expect("the node listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("it is a timeout");
     socket
+}
+
+/// The response to an HTTP `GET`.
+pub(crate) fn http(port: u16, path: &str) -> String {
+    let mut socket = socket(port);
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    socket.write_all(request.as_bytes()).expect("it takes requests");
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).expect("it answers");
+    answer
 }
 
 /// The address of a port as the `redis` crate wants it.

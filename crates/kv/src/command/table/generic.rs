@@ -1,7 +1,7 @@
 //! The commands for keys of any type.
 
 use super::{
-    Combine, Cost, FurtherKeys, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY,
+    Combine, Cost, FurtherKeys, Merge, NODE, READ, READ_MANY, Reach, Run, Spec, WRITE, WRITE_MANY,
 };
 use crate::execute::{dump, expiry, generic, object, rename_copy, sort, whole};
 
@@ -277,7 +277,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["readonly"],
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        reach: Reach::EveryShardRead(Combine::Choose),
+        reach: Reach::EveryShardRead(Combine::Concat),
+        merge: Some(Merge::Choose),
         summary: "Gives one of all keys, each as likely as any other.",
         since: "1.0.0",
         group: "generic",

@@ -43,7 +43,7 @@ const SCRIPT: Spec = Spec {
 const FUNCTION: Spec = Spec {
     arity: 2,
     since: "7.0.0",
-    reach: Reach::MetaRead,
+    reach: Reach::Read,
     complexity: "O(N) in the number of functions",
     ..SCRIPT
 };
@@ -53,7 +53,7 @@ const FUNCTION_WRITE: Spec = Spec {
     flags: &["write", "noscript"],
     acl_categories: &["@write", "@slow", "@scripting"],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    reach: Reach::MetaWrite,
+    reach: Reach::Write,
     difference: "Counts on all nodes; those that are behind follow within a tenth of a second.",
     ..FUNCTION
 };
@@ -229,7 +229,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         syntax: "[ASYNC | SYNC]",
         since: "2.6.0",
         complexity: "O(N) in the number of scripts",
-        reach: Reach::MetaWrite,
+        reach: Reach::Write,
         run: Run::Write(functions::flush_scripts),
         ..SCRIPT
     },
@@ -259,7 +259,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         since: "2.6.0",
         complexity: "O(N) in the length of the script",
         difference: "Above 8 MiB of scripts the oldest are forgotten.",
-        reach: Reach::MetaWrite,
+        reach: Reach::Write,
         run: Run::Write(functions::load_script),
         ..SCRIPT
     },

@@ -507,8 +507,9 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         flags: &["readonly"],
         acl_categories: &["@read", "@slow"],
         group: "server",
-        level: 1,
-        reach: Reach::MetaRead,
+        // A node with a new disk asks this before it knows the cluster's level.
+        level: 0,
+        reach: Reach::Read,
         summary: "Says how often the functions and scripts of the cluster were changed.",
         difference: "Not in Redis. Nodes ask it of shard 0.",
         run: Run::Read(functions::versions),

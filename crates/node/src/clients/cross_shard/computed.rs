@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_access::Reason;
-use flotilla_kv::command::{Combine, resolve};
+use flotilla_kv::command::{Merge, resolve};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::{Message, ScriptCall, ScriptContext, key_in_other_database, run_script};
 use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, TransactionId, execute};
@@ -509,7 +509,7 @@ impl Computation {
             Some((keys.get(&key[..])?.shard, slot_of(&key).0, args))
         };
         let writes: Vec<_> = commands.into_iter().map(to_write).collect::<Option<_>>()?;
-        self.gather.split_only_request(writes.len(), Combine::Streams);
+        self.gather.split_only_request(writes.len(), Merge::Streams);
         Some(writes)
     }
 

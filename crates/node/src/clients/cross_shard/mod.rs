@@ -25,7 +25,7 @@ use std::iter;
 use std::sync::Arc;
 
 use flotilla_access::User;
-use flotilla_kv::command::Combine;
+use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
 use flotilla_kv::{ArgsBuf, TransactionId};
@@ -196,7 +196,7 @@ impl Clients {
         mut gather: Gather,
     ) {
         if let Some(parts) = cx.map.as_ref().and_then(|map| split_xread(&requests, map)) {
-            gather.split_only_request(parts.len(), Combine::Streams);
+            gather.split_only_request(parts.len(), Merge::Streams);
             if watched.is_empty() {
                 return self.begin_optimistic_read(cx, client, parts, gather);
             }

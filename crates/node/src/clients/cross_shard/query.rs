@@ -5,7 +5,7 @@
 //! state shortly before the script.
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Combine, PartReply};
+use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
@@ -23,7 +23,7 @@ use crate::context::Context;
 #[derive(Debug)]
 pub(super) struct KeyspaceQuery {
     pub(super) args: ArgsBuf,
-    pub(super) combine: Combine,
+    pub(super) combine: Merge,
     /// One reply for each shard.
     replies: Vec<Option<Vec<u8>>>,
     commands: Option<SuspendedCommands>,
@@ -41,7 +41,7 @@ pub(super) struct SuspendedCommands {
 
 impl KeyspaceQuery {
     /// Creates a query whose replies from the shards are merged by `combine`.
-    pub(super) fn new(args: ArgsBuf, combine: Combine) -> Self {
+    pub(super) fn new(args: ArgsBuf, combine: Merge) -> Self {
         Self { args, combine, replies: Vec::new(), commands: None }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_access::{Reason, User};
-use flotilla_kv::command::{Reach, Spec};
+use flotilla_kv::command::Spec;
 use flotilla_kv::scripts::ScriptAccess;
 use flotilla_kv::{Args, ArgsBuf, Keyspace};
 
@@ -63,7 +63,7 @@ impl ScriptAccess for BorrowedKeys<'_> {
     }
 
     fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {
-        let Reach::EveryShardRead(combine) = spec.reach else {
+        let Some(combine) = spec.merge_of_shards().filter(|_| !spec.is_write()) else {
             self.missing.all_keys = true;
             return None;
         };

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use flotilla_kv::command::{Combine, Reach, Spec};
+use flotilla_kv::command::{Merge, Reach, Spec};
 
 use super::WaitingClient;
 use crate::clients::Clients;
@@ -55,7 +55,7 @@ impl Clients {
         conn: ConnId,
         spec: &'static Spec,
         requests: Requests,
-        combine: Option<Combine>,
+        combine: Option<Merge>,
     ) -> Option<&'static Spec> {
         let caller = self.callers.get_mut(conn)?;
         if caller.client.pending() > 0 {
@@ -102,7 +102,7 @@ impl Clients {
     ) -> bool {
         // Do not mix reads with writes: every replica would have to store the reads' replies.
         let is_alike = spec.is_write() == batch.is_write;
-        if !is_alike || !matches!(spec.reach, Reach::Read | Reach::Write) {
+        if !is_alike || !matches!(spec.reach, Reach::Read | Reach::Write) || spec.is_of_meta() {
             return false;
         }
         let mut pool = std::mem::take(&mut cx.pool);

@@ -4,7 +4,7 @@
 //! the next level. From then on the node also refuses links with such binaries, whatever their
 //! disk. So no binary receives data in a format that it does not know.
 
-use flotilla_shard::ClusterMap;
+use flotilla_shard::{ClusterMap, FoundingRecord};
 
 use super::{Founding, Peer};
 use crate::transport::codec::{Hello, Levels};
@@ -86,7 +86,7 @@ impl Founding {
     /// Returns the level for a new record: the level that other nodes have already proposed, or
     /// else the highest that all binaries support.
     pub(super) fn founding_level(&self) -> u8 {
-        let proposed = self.peers.values().find_map(Peer::proposal).map(|record| record.level);
+        let proposed = self.peers.values().find_map(Peer::proposal).map(FoundingRecord::level);
         let known = self.peers.values().map(|peer| peer.known_level);
         proposed.unwrap_or_else(|| known.fold(self.known_level, u8::min))
     }

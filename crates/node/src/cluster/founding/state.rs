@@ -114,7 +114,7 @@ impl NodeState {
 
     /// Agrees to a record: from now on the disk rejects binaries below the record's level.
     pub(crate) fn agree_to(&mut self, record: FoundingRecord) {
-        self.require_level(record.level);
+        self.require_level(record.level());
         self.proposed = Some(record);
     }
 

@@ -1,0 +1,95 @@
+//! Everything that the first released program offered is still there: verbs, flags, commands,
+//! fields and HTTP routes. The fixture lists them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+use crate::support::{Nodes, client, http, output_of, status, wait_for};
+
+/// The released names, by kind.
+static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("../fixtures/interface-5df4f5c.json"))
+        .expect("lists of names")
+});
+
+fn assert_offered(kind: &str, offered: &BTreeSet<String>) {
+    let missing: Vec<_> = RELEASED[kind].iter().filter(|name| !offered.contains(*name)).collect();
+    assert!(missing.is_empty(), "{kind}: {missing:?} are gone");
+}
+
+/// Collects the paths of all fields, such as `.nodes[].id`.
+fn collect_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
+    for item in value.as_array().into_iter().flatten() {
+        collect_paths(item, &format!("{path}[]"), paths);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        collect_paths(field, &path, paths);
+        paths.insert(path);
+    }
+}
+
+#[test]
+fn released_verbs_have_their_flags() {
+    let verbs: Vec<&str> = RELEASED.keys().filter_map(|it| it.strip_prefix("flags of ")).collect();
+    assert_eq!(verbs.len(), 11);
+    for verb in verbs {
+        let help = output_of(&["help", verb]);
+        let words = help.split(|letter: char| letter != '-' && !letter.is_ascii_alphanumeric());
+        assert_offered(&format!("flags of {verb}"), &words.map(str::to_owned).collect());
+    }
+}
+
+#[test]
+fn released_commands_fields_and_routes_are_served() {
+    let nodes = Nodes::start(1);
+    let mut connection = client(nodes.port(1));
+    redis::cmd("SET").arg("key").arg("value").exec(&mut connection).expect("a write is answered");
+
+    let commands = redis::cmd("COMMAND").arg("LIST").query(&mut connection);
+    assert_offered("commands", &commands.expect("a list of names"));
+
+    let info: String = redis::cmd("INFO").arg("everything").query(&mut connection).expect("text");
+    let fields = info.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
+    assert_offered("INFO", &fields.collect());
+
+    let at = format!("127.0.0.1:{}", nodes.port(1));
+    for words in [&["status"][..], &["plan"], &["where", "key"]] {
+        let json = output_of(&[words, &["--at", &at, "--json"]].concat());
+        let mut paths = BTreeSet::new();
+        collect_paths(&serde_json::from_str(&json).expect("JSON"), "", &mut paths);
+        assert_offered(&format!("{} --json", words[0]), &paths);
+    }
+
+    let port = status(nodes.port(1)).expect("the node answers").nodes[0].http_port;
+    for route in &RELEASED["routes"] {
+        wait_for(route, || http(port, route).starts_with("HTTP/1.1 200").then_some(()));
+    }
+}
+
+/// Programs may match these enums exhaustively, construct the record, and share these types among
+/// threads. This compiles only while they can; `cargo semver-checks` checks the rest.
+const _: () = {
+    use flotilla_kv::command::{Combine, Reach};
+    use flotilla_kv::{Audit, Expiring, Keyspace, Machine, Restorer};
+    use flotilla_shard::FoundingRecord;
+
+    const fn is_shareable<T: Send + Sync + std::panic::RefUnwindSafe>() {}
+    is_shareable::<(Audit, Expiring<'_>, Keyspace, Machine, Restorer)>();
+
+    let _ = |(Combine::Sum | Combine::AllOk | Combine::Interleave | Combine::Concat)| ();
+    let _ = |reach| match reach {
+        Reach::Node | Reach::Read | Reach::Write | Reach::Scan => (),
+        Reach::EveryShardRead(_) | Reach::EveryShardWrite(_) => unreachable!(),
+    };
+    let _ = |format_version, layout, storage_ids, map, hash_seed, replicas| FoundingRecord {
+        format_version,
+        layout,
+        storage_ids,
+        map,
+        hash_seed,
+        replicas,
+    };
+};
