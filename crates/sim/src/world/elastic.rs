@@ -147,8 +147,16 @@ impl World {
             return false;
         }
         let (all, other) = (self.machines.len(), random.position(self.machines.len()));
+        // A machine that leaves comes back empty. At the address of a node that is down, it would
+        // take that node's place.
+        let leaves = |at: usize| {
+            let id = self.machines[at].process.as_ref().map(|process| process.node.id());
+            self.members_of(at)
+                .zip(id)
+                .is_some_and(|(it, id)| it.state_of(id) != MemberState::Active)
+        };
         let moved: Vec<usize> = match random.below(3) {
-            0 if other != at => {
+            0 if other != at && !leaves(at) && !leaves(other) => {
                 self.places.addresses.swap(at, other);
                 self.crash(at, random);
                 self.crash(other, random);
