@@ -195,9 +195,10 @@ fn flags_reach_and_keys_agree() {
         let keyed = (goes_to_one_shard && !spec.is_of_meta()) || spec.name == "watch" || is_script;
         assert_eq!(spec.has_keys(), keyed, "{}", spec.name);
         assert_eq!(spec.has_flag("write"), spec.is_write(), "{}", spec.name);
-        let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan);
+        let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan)
+            && !spec.is_of_meta();
         // A script reads no key by itself, and LOLWUT reads nothing.
-        let is_free = is_script || spec.is_of_meta() || spec.name == "lolwut";
+        let is_free = is_script || spec.name == "lolwut";
         assert!(is_free || spec.has_flag("readonly") == reads, "{}", spec.name);
         if spec.combine.is_some() {
             assert_eq!(spec.last_key, -1, "{} is cut by slot to its end", spec.name);

@@ -28,11 +28,10 @@ fn write(nodes: &Nodes, names: &str) {
 fn write_to_all_disks(nodes: &Nodes, names: &str) {
     write(nodes, names);
     let replicas = |node| once(nodes, node, "a status", |_| true).replicas;
-    let written: Vec<_> = nodes.running().into_iter().flat_map(replicas).collect();
-    let has_all = |status: &Status| {
-        let mut pairs = status.replicas.iter().flat_map(|it| written.iter().map(move |w| (it, w)));
-        pairs.all(|(own, other)| own.shard != other.shard || own.durable >= other.commit)
-    };
+    let all: Vec<_> = nodes.running().into_iter().flat_map(replicas).collect();
+    let committed = |shard| all.iter().filter(|it| it.shard == shard).map(|it| it.commit).max();
+    let has_all =
+        |status: &Status| status.replicas.iter().all(|it| Some(it.durable) >= committed(it.shard));
     for node in nodes.running() {
         once(nodes, node, "all entries are synced", has_all);
     }

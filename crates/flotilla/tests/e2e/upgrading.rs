@@ -14,6 +14,15 @@ fn ended(args: &[&str]) -> (bool, String) {
     (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
 }
 
+/// Founds a cluster of three nodes that know only level 0.
+fn start_at_level_0() -> Nodes {
+    let mut nodes = Nodes::blank(3);
+    nodes.know_level(0);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    nodes.wait_until_ready();
+    nodes
+}
+
 /// Replaces the program of a node by one that knows this feature level and the one below.
 fn replace(nodes: &mut Nodes, node: usize, known_level: u8) {
     nodes.process(node).interrupt();
@@ -38,10 +47,7 @@ fn write_and_read(nodes: &Nodes, name: &str) {
 /// for ever, and answered `LOADING`.
 #[test]
 fn a_wiped_node_serves_clients_before_the_upgrade_is_finished() {
-    let mut nodes = Nodes::blank(3);
-    nodes.know_level(0);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    let mut nodes = start_at_level_0();
     let wiped = nodes.leader(0) % 3 + 1;
     nodes.kill(wiped);
     std::fs::remove_dir_all(nodes.data(wiped)).expect("its disk is wiped");
@@ -52,10 +58,7 @@ fn a_wiped_node_serves_clients_before_the_upgrade_is_finished() {
 
 #[test]
 fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished() {
-    let mut nodes = Nodes::blank(3);
-    nodes.know_level(0);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    let mut nodes = start_at_level_0();
     let at = format!("127.0.0.1:{}", nodes.port(1));
     let upgrade = |more: &[&str]| ended(&[&["upgrade", "--at", &at][..], more].concat());
     write_and_read(&nodes, "old");
