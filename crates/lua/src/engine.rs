@@ -1,18 +1,12 @@
-//! The engine: one Lua state for many scripts.
-//!
-//! Every run begins with the memory that the state had right after it was made, or after the script
-//! was compiled: for scripts that come again this is kept. Nobody can tell the two apart.
+//! The engine: an interpreter for each dialect, and the limits of a run.
 
 use flotilla_resp::Value;
 use thiserror::Error;
 
-use crate::convert::Replies;
-use crate::flags::Flags;
-use crate::functions::{Library, library_name};
-use crate::kept::Kept;
-use crate::session::Session;
-use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
-use crate::{bits, json, math, messagepack, random, redis, sha1_hex, standard, structs};
+use crate::dialect::Dialect;
+use crate::functions::Library;
+use crate::interpreter::Interpreter;
+use crate::vm::Call;
 
 /// How much one script may do.
 #[derive(Clone, Copy, Debug)]
@@ -20,13 +14,25 @@ pub struct Limits {
     /// Instructions of Lua's virtual machine, and as many for the work of library functions.
     pub instructions: u64,
     /// Bytes that the script may hold at one time, with those that Lua has not yet collected.
+    /// Memory is touched only when a script uses it, and is given back after the run.
     pub memory_bytes: usize,
+    /// The same at feature levels 0 and 1.
+    pub level_1_memory_bytes: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { instructions: 100_000_000, memory_bytes: 64 << 20 }
+        Self { instructions: 100_000_000, memory_bytes: 1 << 30, level_1_memory_bytes: 64 << 20 }
     }
+}
+
+/// The limit that has ended a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The script did more work than allowed.
+    Instructions,
+    /// The script needed more memory than allowed.
+    Memory,
 }
 
 /// Why there is no engine.
@@ -55,64 +61,43 @@ pub struct Run<'a> {
     pub args: &'a [&'a [u8]],
     /// What `math.random` begins with.
     pub seed: u32,
+    /// The feature level of the log entry. Results and counted work of a level never change.
+    pub level: u8,
+    /// Replaces [`Limits::instructions`]. A script can't see its limit: a run that is not
+    /// [stopped](Engine::stopped) has the same result and work under every higher limit.
+    pub instructions: Option<u64>,
 }
 
 /// Runs scripts one after the other. None sees anything of those before it.
 pub struct Engine {
-    machine: Machine,
-    limits: Limits,
-    /// Before any script.
-    empty: Moment,
-    kept: Kept,
-}
-
-/// A compiled script, or a library that was loaded.
-pub(crate) struct Program {
-    pub(crate) moment: Moment,
-    /// The SHA-1 of a script in hexadecimal digits.
-    sha1: String,
-    flags: Flags,
-    /// Of a library.
-    library: Option<Library>,
+    /// Indexed by dialect.
+    interpreters: [Interpreter; 2],
+    instructions: u64,
+    /// The dialect of the last run.
+    last: Dialect,
 }
 
 impl Engine {
     /// An engine whose scripts have these limits.
     pub fn new(limits: Limits) -> Result<Self, Error> {
-        if limits.memory_bytes < LEAST_MEMORY_BYTES {
+        if limits.memory_bytes.min(limits.level_1_memory_bytes) < LEAST_MEMORY_BYTES {
             return Err(Error::Limit);
         }
-        let mut machine = Machine::new(limits)?;
-        for &(library, name, function) in standard::FUNCTIONS {
-            machine.register(library, name, function);
-        }
-        let libraries = [
-            (c"bit", bits::FUNCTIONS),
-            (c"cjson", json::FUNCTIONS),
-            (c"cmsgpack", messagepack::FUNCTIONS),
-            (c"math", math::FUNCTIONS),
-            (c"math", random::FUNCTIONS),
-            (c"redis", redis::FUNCTIONS),
-            (c"struct", structs::FUNCTIONS),
+        let interpreters = [
+            Interpreter::new(Dialect::Level1, limits.level_1_memory_bytes)?,
+            Interpreter::new(Dialect::Level2, limits.memory_bytes)?,
         ];
-        for (library, functions) in libraries {
-            for &(name, function) in functions {
-                machine.register(library, name, function);
-            }
-        }
-        machine.arrange(include_str!("globals.lua"));
-        let empty = machine.save();
-        Ok(Self { machine, limits, empty, kept: Kept::default() })
+        Ok(Self { interpreters, instructions: limits.instructions, last: Dialect::Level1 })
     }
 
     /// Compiles a script without running it. Fails with the error reply of `SCRIPT LOAD`.
-    pub fn check(&mut self, script: &[u8]) -> Result<(), String> {
-        self.compile(script).map(|_| ())
+    pub fn check(&mut self, script: &[u8], level: u8) -> Result<(), String> {
+        self.with_interpreter(level, None, |interpreter| interpreter.compile(script).map(|_| ()))
     }
 
     /// Loads a function library without keeping it. Fails with the error reply of `FUNCTION LOAD`.
-    pub fn library(&mut self, code: &[u8]) -> Result<Library, String> {
-        self.load_library(code)
+    pub fn library(&mut self, code: &[u8], level: u8) -> Result<Library, String> {
+        self.with_interpreter(level, None, |interpreter| interpreter.load_library(code))
     }
 
     /// Runs a script and gives its reply. `call` executes the commands of the script.
@@ -123,167 +108,33 @@ impl Engine {
     /// # Panics
     /// If `call` panics; the engine can be used again after that.
     pub fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
-        if let Err(text) = self.begin(run) {
-            return Value::Error(text);
-        }
-        let arguments = match run.function {
-            None => push_globals(self.machine.lua(), run).map(|()| 0),
-            Some(name) => push_arguments(&mut self.machine, name, run).map(|()| 2),
-        };
-        let arguments = match arguments {
-            Ok(arguments) => arguments,
-            Err(fault) => return self.refusal(&fault),
-        };
-        match self.machine.execute(arguments, redis::describe_error, call) {
-            End::Value => match Replies::new(self.machine.lua()).take(0) {
-                Ok(reply) => reply,
-                Err(fault) => self.refusal(&fault),
-            },
-            End::Error(text) => Value::Error(text),
-            End::Stopped => self.refusal(&Fault::Stopped),
-            End::Memory => self.refusal(&Fault::Plain(String::new())),
-        }
+        self.with_interpreter(run.level, run.instructions, |interpreter| interpreter.run(run, call))
+    }
+
+    fn with_interpreter<R>(
+        &mut self,
+        level: u8,
+        instructions: Option<u64>,
+        work: impl FnOnce(&mut Interpreter) -> R,
+    ) -> R {
+        self.last = Dialect::of(level);
+        let interpreter = &mut self.interpreters[self.last as usize];
+        interpreter.machine.set_budget(instructions.unwrap_or(self.instructions));
+        let result = work(interpreter);
+        interpreter.machine.release_memory();
+        result
     }
 
     /// The work of the last run, in instructions.
-    pub fn spent(&mut self) -> u64 {
-        self.limits.instructions - self.machine.lua().remaining()
+    pub fn spent(&self) -> u64 {
+        self.interpreters[self.last as usize].machine.spent()
     }
 
-    /// Has the state as it is right after a script was compiled, or a library was loaded.
-    fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
-        let is_library = run.function.is_some();
-        if let Some(program) = self.kept.find(run.script, is_library) {
-            let session = program.session(run)?;
-            self.machine.restore(&program.moment, session);
-            return Ok(());
-        }
-        let program = if is_library {
-            let library = Some(self.load_library(run.script)?);
-            let (sha1, flags) = (String::new(), Flags::default());
-            Program { moment: self.machine.save(), sha1, flags, library }
-        } else {
-            let flags = self.compile(run.script)?;
-            let (sha1, library) = (sha1_hex(run.script), None);
-            if !self.kept.is_wanted(run.script) {
-                let session = session_of(run, sha1, flags);
-                self.machine.settle();
-                *self.machine.lua().session() = session;
-                return Ok(());
-            }
-            Program { moment: self.machine.save(), sha1, flags, library }
-        };
-        let session = program.session(run);
-        self.kept.add(run.script, is_library, program);
-        *self.machine.lua().session() = session?;
-        Ok(())
+    /// The limit that has ended the last run, if one did. The reply of that run is an error, and
+    /// the script has executed no command since it reached the limit.
+    ///
+    /// At levels 0 and 1 a refused allocation is an ordinary error, which a script can catch.
+    pub fn stopped(&self) -> Option<Limit> {
+        self.interpreters[self.last as usize].machine.stopped()
     }
-
-    /// Leaves the function of a script on the stack.
-    fn compile(&mut self, script: &[u8]) -> Result<Flags, String> {
-        let flags = Flags::of(script)?.unwrap_or_default();
-        self.machine.restore(&self.empty, Session::default());
-        self.machine.load(without_mark(script), c"@user_script").map_err(|text| {
-            let text = text.replace(['\r', '\n'], " ");
-            format!("ERR Error compiling script (new function): {text}")
-        })?;
-        Ok(flags)
-    }
-
-    /// Runs the code of a library, which registers its functions.
-    fn load_library(&mut self, code: &[u8]) -> Result<Library, String> {
-        let name = library_name(code)?;
-        let session = Session { is_loading: true, ..Session::default() };
-        self.machine.restore(&self.empty, session);
-        self.machine.load(without_mark(code), c"@user_function").map_err(|text| {
-            let text = text.replace(['\r', '\n'], " ");
-            format!("ERR Error compiling function: {text}")
-        })?;
-        self.machine.begin_loading();
-        let mut call = |_: &crate::Command<'_>| Value::Null;
-        let refusal = match self.machine.execute(0, redis::describe_error, &mut call) {
-            End::Value => None,
-            End::Error(text) => Some(text),
-            End::Stopped => Some(self.stopped(&Fault::Stopped)),
-            End::Memory => Some(self.stopped(&Fault::Plain(String::new()))),
-        };
-        if let Some(text) = refusal {
-            return Err(format!("ERR Error registering functions: {text}"));
-        }
-        self.machine.end_loading();
-        let functions = std::mem::take(&mut self.machine.lua().session().registered);
-        if functions.is_empty() {
-            return Err("ERR No functions registered".to_owned());
-        }
-        Ok(Library { name, functions })
-    }
-
-    fn refusal(&self, fault: &Fault) -> Value {
-        Value::Error(self.stopped(fault))
-    }
-
-    fn stopped(&self, fault: &Fault) -> String {
-        let Limits { instructions, memory_bytes } = self.limits;
-        match fault {
-            Fault::Stopped => {
-                format!("ERR script stopped: it took more than {instructions} instructions")
-            }
-            _ => format!("ERR script stopped: it needed more than {memory_bytes} bytes of memory"),
-        }
-    }
-}
-
-impl Program {
-    /// What a run begins with, or the error where a library has no such function.
-    fn session(&self, run: &Run<'_>) -> Result<Session, String> {
-        let (name, flags) = match (&self.library, run.function) {
-            (Some(library), Some(name)) => {
-                let found = library.functions.iter().find(|function| function.name == name);
-                (name.to_owned(), found.ok_or("ERR Function not found")?.flags)
-            }
-            _ => (self.sha1.clone(), self.flags),
-        };
-        Ok(session_of(run, name, flags))
-    }
-}
-
-fn session_of(run: &Run<'_>, name: String, flags: Flags) -> Session {
-    let random = random::Generator::new(run.seed);
-    Session { name, random, is_read_only: flags.no_writes, ..Session::default() }
-}
-
-/// A text without its first line if that is no Lua; the other lines keep their numbers.
-fn without_mark(text: &[u8]) -> &[u8] {
-    let is_marked = text.starts_with(b"#!");
-    let hidden = if is_marked { text.iter().position(|&byte| byte == b'\n') } else { None };
-    &text[hidden.unwrap_or(0)..]
-}
-
-/// Sets `KEYS` and `ARGV`.
-fn push_globals(lua: &mut Lua, run: &Run<'_>) -> Result<(), Fault> {
-    lua.push_globals();
-    for (name, values) in [("KEYS", run.keys), ("ARGV", run.args)] {
-        push_values(lua, values)?;
-        lua.set_field(-2, name)?;
-    }
-    lua.pop(1);
-    Ok(())
-}
-
-/// Pushes a function and its two arguments.
-fn push_arguments(machine: &mut Machine, name: &str, run: &Run<'_>) -> Result<(), Fault> {
-    machine.push_callback(name.as_bytes())?;
-    push_values(machine.lua(), run.keys)?;
-    push_values(machine.lua(), run.args)
-}
-
-/// Pushes a table of values.
-fn push_values(lua: &mut Lua, values: &[&[u8]]) -> Result<(), Fault> {
-    lua.charge(values.len() as u64)?;
-    lua.push_table(values.len(), 0)?;
-    for (index, value) in values.iter().enumerate() {
-        lua.push_bytes(value)?;
-        lua.set_element(lua.absolute(-2), index + 1)?;
-    }
-    Ok(())
 }

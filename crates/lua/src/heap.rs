@@ -40,6 +40,8 @@ pub(crate) struct Heap {
     state: State,
     /// The highest end of used memory since the last time that memory was given back.
     high_bytes: usize,
+    /// How much of the region stays in memory after this run.
+    kept_bytes: usize,
 }
 
 /// The beginning of a free block: the next one of its class.
@@ -90,7 +92,7 @@ impl Heap {
             allocated_blocks: 0,
         };
         let base = reserve(region_bytes)?;
-        Ok(Self { base, region_bytes, state, high_bytes: 0 })
+        Ok(Self { base, region_bytes, state, high_bytes: 0, kept_bytes: KEPT_BYTES })
     }
 
     /// The bytes that the state holds now.
@@ -183,9 +185,14 @@ impl Heap {
         // SAFETY: the copy was taken from this place.
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.base.as_ptr(), bytes.len()) };
         self.high_bytes = self.high_bytes.max(bytes.len());
-        let kept = KEPT_BYTES.max(bytes.len().next_multiple_of(1 << 16));
+        self.kept_bytes = KEPT_BYTES.max(bytes.len().next_multiple_of(1 << 16));
+    }
+
+    /// Gives back what lies above the image that was restored last. Blocks there are lost.
+    pub(crate) fn release(&mut self) {
+        let kept = self.kept_bytes;
         if self.high_bytes > kept {
-            // SAFETY: nothing above the restored part is in use.
+            // SAFETY: the pages belong to the region, and stay mapped.
             let freed = unsafe {
                 let above = self.base.as_ptr().add(kept).cast();
                 madvise(above, self.region_bytes - kept, Advice::LinuxDontNeed)

@@ -1,6 +1,6 @@
 //! Compiled scripts that are likely to be run again.
 
-use crate::engine::Program;
+use crate::interpreter::Program;
 
 /// Scripts that are kept, at most, and the memory that they take together, bytes.
 const PROGRAMS_MAX: usize = 64;

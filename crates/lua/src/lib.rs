@@ -44,10 +44,12 @@
 
 mod bits;
 mod convert;
+mod dialect;
 mod engine;
 mod flags;
 mod functions;
 mod heap;
+mod interpreter;
 mod json;
 mod kept;
 mod math;
@@ -61,7 +63,7 @@ mod standard;
 mod structs;
 mod vm;
 
-pub use engine::{Engine, Error, Limits, Run};
+pub use engine::{Engine, Error, Limit, Limits, Run};
 pub use flags::Flags;
 pub use functions::{Function, Library, library_name};
 pub use vm::Command;

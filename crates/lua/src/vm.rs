@@ -20,7 +20,8 @@ use std::ptr;
 use flotilla_resp::Value;
 
 use self::callbacks::{allocate, count, mark, protected_call, push_entry};
-use crate::engine::{Error, Limits};
+use crate::dialect::Dialect;
+use crate::engine::{Error, Limit};
 use crate::heap::{Heap, Image};
 use crate::session::Session;
 
@@ -121,15 +122,19 @@ pub(crate) struct Position {
 /// What belongs to a state beside its memory. Lua hands its address to the allocator.
 struct Host {
     heap: Heap,
-    limits: Limits,
+    dialect: Dialect,
+    memory_bytes: usize,
+    /// The limit of this run, in instructions.
+    budget: u64,
     /// Whether a library function runs or the engine itself: then no memory is refused.
     is_inside: bool,
-    remaining: u64,
+    spent: u64,
     /// What the heap had done when the work was last added up.
     counted_work: u64,
     /// How much was allocated at the last full collection.
     collected_bytes: u64,
-    is_stopped: bool,
+    /// The limit that ends the run.
+    stop: Option<Limit>,
     functions: Vec<Function>,
     session: Session,
     /// The `&mut Call` of the running script, or null.
@@ -147,7 +152,22 @@ impl Host {
         let beyond = unsafe { ffi::lua_takework() } as u64;
         let work = instructions + beyond + allocated - self.counted_work;
         self.counted_work = allocated;
-        self.remaining = self.remaining.saturating_sub(work);
+        self.spent = self.spent.saturating_add(work);
+    }
+
+    /// Whether the run must end, because of its work or an earlier reason.
+    fn must_stop(&mut self) -> bool {
+        if self.spent >= self.budget {
+            self.stop.get_or_insert(Limit::Instructions);
+        }
+        self.stop.is_some()
+    }
+
+    /// Notes that the script did not get the memory that it asked for.
+    fn refuse_memory(&mut self) {
+        if self.dialect >= Dialect::Level2 {
+            self.stop.get_or_insert(Limit::Memory);
+        }
     }
 }
 
@@ -163,7 +183,7 @@ unsafe impl Send for Machine {}
 /// A machine at one moment at which no Lua code runs.
 pub(crate) struct Moment {
     memory: Image,
-    remaining: u64,
+    spent: u64,
 }
 
 impl Moment {
@@ -187,10 +207,8 @@ pub(crate) enum End {
     Value,
     /// With an error text, made by the error handler.
     Error(String),
-    /// With more work than allowed.
+    /// With more work or memory than allowed.
     Stopped,
-    /// With more memory than allowed.
-    Memory,
 }
 
 /// Places in the registry.
@@ -201,15 +219,17 @@ const CALLBACKS: i32 = 4;
 
 impl Machine {
     /// A state with Lua's own libraries, and nothing else in it yet.
-    pub(crate) fn new(limits: Limits) -> Result<Self, Error> {
+    pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let host = Box::into_raw(Box::new(Host {
-            heap: Heap::new(limits.memory_bytes).map_err(Error::Memory)?,
-            limits,
+            heap: Heap::new(memory_bytes).map_err(Error::Memory)?,
+            dialect,
+            memory_bytes,
+            budget: u64::MAX,
             is_inside: true,
-            remaining: limits.instructions,
+            spent: 0,
             counted_work: 0,
             collected_bytes: 0,
-            is_stopped: false,
+            stop: None,
             functions: Vec::new(),
             session: Session::default(),
             call: ptr::null_mut(),
@@ -290,7 +310,7 @@ impl Machine {
             ffi::lua_gc(state, ffi::GC_SET_STEP_MULTIPLIER, 0);
             ffi::lua_gc(state, ffi::GC_COLLECT, 0);
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, STEP as c_int);
-            (*self.host).remaining = (*self.host).limits.instructions;
+            (*self.host).spent = 0;
         }
     }
 
@@ -298,7 +318,7 @@ impl Machine {
     /// machine goes on from here as a restored one does.
     pub(crate) fn save(&mut self) -> Moment {
         let host = self.settled();
-        Moment { memory: host.heap.image(), remaining: host.remaining }
+        Moment { memory: host.heap.image(), spent: host.spent }
     }
 
     /// Counts all work so far, and has everything else begin from here.
@@ -307,27 +327,46 @@ impl Machine {
     }
 
     fn settled(&mut self) -> &mut Host {
-        // SAFETY: no Lua code runs, so nobody else has the host.
-        let host = unsafe { &mut *self.host };
+        let host = self.host_mut();
         host.add_up(0);
         host.collected_bytes = host.heap.allocated_bytes();
         host
     }
 
     /// Makes everything as it was at a moment, for the next script.
-    pub(crate) fn restore(&mut self, moment: &Moment, session: Session) -> &mut Lua {
-        // SAFETY: no Lua code runs, so nobody else has the host.
-        let host = unsafe { &mut *self.host };
+    pub(crate) fn restore(&mut self, moment: &Moment) {
+        let host = self.host_mut();
         host.heap.restore(&moment.memory);
         host.counted_work = host.heap.work();
         host.collected_bytes = host.heap.allocated_bytes();
         // SAFETY: the function only reads and writes a number of this thread.
         unsafe { ffi::lua_takework() };
-        host.remaining = moment.remaining;
-        host.is_stopped = false;
+        host.spent = moment.spent;
+        host.stop = None;
         host.is_inside = true;
-        host.session = session;
-        &mut self.lua
+    }
+
+    /// Sets the limit of the next run, in instructions.
+    pub(crate) fn set_budget(&mut self, instructions: u64) {
+        self.host_mut().budget = instructions;
+    }
+
+    /// Gives the memory of a run back to the system. The next run must [`Self::restore`] first.
+    pub(crate) fn release_memory(&mut self) {
+        self.host_mut().heap.release();
+    }
+
+    /// Ends the run at a limit, which is that of memory unless another is known. Gives the error.
+    pub(crate) fn stop(&mut self) -> String {
+        let Host { stop, budget, memory_bytes, .. } = self.host_mut();
+        match stop.get_or_insert(Limit::Memory) {
+            Limit::Instructions => {
+                format!("ERR script stopped: it took more than {budget} instructions")
+            }
+            Limit::Memory => {
+                format!("ERR script stopped: it needed more than {memory_bytes} bytes of memory")
+            }
+        }
     }
 
     /// Compiles a text and leaves the function on the stack, or gives Lua's error text.
@@ -411,17 +450,16 @@ impl Machine {
             (*self.host).call = ptr::null_mut();
             status
         };
-        // SAFETY: no Lua code runs any more.
-        let host = unsafe { &mut *self.host };
+        let host = self.host_mut();
         if let Some(panic) = host.panic.take() {
             resume_unwind(panic);
         }
-        if host.is_stopped {
+        if host.stop.is_some() {
             return End::Stopped;
         }
         match status {
             ffi::OK => End::Value,
-            ffi::ERROR_MEMORY => End::Memory,
+            ffi::ERROR_MEMORY => End::Stopped,
             _ => {
                 let text = self.lua.bytes(-1).unwrap_or(b"ERR unknown error");
                 End::Error(String::from_utf8_lossy(text).into_owned())
@@ -432,6 +470,24 @@ impl Machine {
     /// Access to the stack.
     pub(crate) fn lua(&mut self) -> &mut Lua {
         &mut self.lua
+    }
+
+    fn host_mut(&mut self) -> &mut Host {
+        // SAFETY: Lua code runs only within other methods, so nobody else has the host.
+        unsafe { &mut *self.host }
+    }
+
+    /// The work of the last run, in instructions.
+    pub(crate) fn spent(&self) -> u64 {
+        // SAFETY: as in `host_mut`.
+        let host = unsafe { &*self.host };
+        host.spent.min(host.budget)
+    }
+
+    /// The limit that has ended the last run.
+    pub(crate) fn stopped(&self) -> Option<Limit> {
+        // SAFETY: as in `host_mut`.
+        unsafe { (*self.host).stop }
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use flotilla_lua::{Engine, Limits, Run};
+use flotilla_lua::{Engine, Limit, Limits, Run};
 use flotilla_resp::Value;
 
-const LIMITS: Limits = Limits { instructions: 2_000_000, memory_bytes: 8 << 20 };
+const LIMITS: Limits =
+    Limits { instructions: 2_000_000, memory_bytes: 8 << 20, level_1_memory_bytes: 8 << 20 };
 
 fn engine() -> Engine {
     Engine::new(LIMITS).expect("an engine")
@@ -221,10 +222,11 @@ fn a_function_runs_as_if_its_library_were_just_loaded() {
     let code =
         b"#!lua name=mine\nlocal n = 0 redis.register_function('count', function(keys, args) \
                  n = n + 1 return n .. keys[1] .. args[1] .. math.random(1000) end)";
-    let library = engine.library(code).expect("it is valid");
+    let library = engine.library(code, 1).expect("it is valid");
     assert_eq!((library.name.as_str(), library.functions[0].name.as_str()), ("mine", "count"));
     let (keys, args): ([&[u8]; 1], [&[u8]; 1]) = ([b"k"], [b"a"]);
-    let run = Run { script: code, function: Some("count"), keys: &keys, args: &args, seed: 0 };
+    let run =
+        Run { script: code, function: Some("count"), keys: &keys, args: &args, ..Run::default() };
     let call = |engine: &mut Engine, seed| engine.run(&Run { seed, ..run }, &mut |_| Value::Null);
     let first = call(&mut engine, 7);
     assert!(first.as_bytes().is_some_and(|text| text.starts_with(b"1ka")), "{first:?}");
@@ -258,16 +260,58 @@ fn precompiled_code_is_refused() {
         return {done == nil and 1 or 2, loaded == nil and 1 or 2}";
     let expected = Value::Array(vec![Value::Integer(1); 2]);
     assert_eq!(run(&mut engine(), script), expected);
-    assert!(engine().check(b"\x1bLua").is_err());
-    assert!(engine().check(b"\n\x1bLua").is_err());
+    assert!(engine().check(b"\x1bLua", 1).is_err());
+    assert!(engine().check(b"\n\x1bLua", 1).is_err());
 }
 
 #[test]
 fn a_script_is_checked_without_running() {
     let mut engine = engine();
-    assert_eq!(engine.check(b"while true do end"), Ok(()));
-    let error = engine.check(b"return }").expect_err("not valid");
+    assert_eq!(engine.check(b"while true do end", 1), Ok(()));
+    let error = engine.check(b"return }", 1).expect_err("not valid");
     let text =
         "ERR Error compiling script (new function): user_script:1: unexpected symbol near '}'";
     assert_eq!(error, text);
+}
+
+#[test]
+fn a_run_has_a_limit_of_its_own() {
+    let mut engine = engine();
+    for level in [1, 2] {
+        let run = Run { script: b"for i = 1, 3e6 do end return 1", level, ..Run::default() };
+        let mut spent = Vec::new();
+        for instructions in [10, 5_000, 4_000_000, 10, u64::MAX] {
+            let run = Run { instructions: Some(instructions), ..run };
+            let reply = engine.run(&run, &mut |_| Value::Null);
+            if instructions < 3_000_000 {
+                assert!(reply.as_error().is_some());
+                assert_eq!(engine.stopped(), Some(Limit::Instructions));
+            } else {
+                assert_eq!((reply, engine.stopped()), (Value::Integer(1), None));
+                spent.push(engine.spent());
+            }
+        }
+        assert_eq!(spent[0], spent[1]);
+    }
+}
+
+#[test]
+fn no_script_goes_on_after_a_limit() {
+    let mut engine = engine();
+    let causes = [
+        ("while true do end", Limit::Instructions),
+        ("string.rep('x', 1e9)", Limit::Memory),
+        ("local s = 'x' while true do s = s .. s end", Limit::Memory),
+    ];
+    for catch in ["pcall(f)", "xpcall(f, type)", "coroutine.resume(coroutine.create(f))", "load(f)"]
+    {
+        for (cause, limit) in causes {
+            let script = format!("local function f() {cause} end {catch} redis.pcall('x')");
+            let run = Run { script: script.as_bytes(), level: 2, ..Run::default() };
+            let run = Run { instructions: Some(10_000_000), ..run };
+            let reply = engine.run(&run, &mut |_| panic!("{script} went on"));
+            assert!(reply.as_error().is_some_and(|text| text.contains("script stopped")));
+            assert_eq!(engine.stopped(), Some(limit), "{script}");
+        }
+    }
 }

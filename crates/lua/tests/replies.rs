@@ -56,11 +56,12 @@ fn reply(engine: &mut Engine, line: &str) -> String {
     let (keys, args): ([&[u8]; 2], [&[u8]; 1]) = ([b"k1", b"k2"], [b"a1"]);
     let run = if is_library {
         let function = Some("f");
-        Run { script: script.as_bytes(), function, keys: &keys, args: &args, seed: 0 }
+        Run { script: script.as_bytes(), function, keys: &keys, args: &args, ..Run::default() }
     } else {
         Run { script: script.as_bytes(), ..Run::default() }
     };
-    let loaded = if is_library { engine.library(run.script).map(|_| ()) } else { Ok(()) };
+    let loaded =
+        if is_library { engine.library(run.script, run.level).map(|_| ()) } else { Ok(()) };
     let value = match loaded {
         Ok(()) => engine.run(&run, &mut |command| {
             if command.is_question { Value::Boolean(true) } else { store.execute(command.args) }

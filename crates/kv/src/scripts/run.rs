@@ -83,7 +83,14 @@ pub fn run_script(
 ) -> (Vec<u8>, Vec<Message>) {
     let seed = if call.function.is_some() { context.keyspace.next_seed() as u32 } else { 0 };
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
-    let run = Run { script: text.unwrap_or_default(), function: *function, keys, args, seed };
+    let run = Run {
+        script: text.unwrap_or_default(),
+        function: *function,
+        keys,
+        args,
+        seed,
+        ..Run::default()
+    };
     let mut runner = Runner { context, access, args: ArgsBuf::new(), to_publish: Vec::new() };
     let (reply, work) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
 use super::{Answer, Fault, Host, Kind, Lua, STEP, ffi};
+use crate::engine::Limit;
 
 /// So many bytes that are in use when all garbage is collected count as one instruction.
 const BYTES_PER_COLLECTION_WORK: u64 = 16;
@@ -88,12 +89,12 @@ unsafe fn enter(state: *mut ffi::State) -> Exit {
             },
             Err(panic) => {
                 (*host).panic = Some(panic);
-                (*host).is_stopped = true;
+                (*host).stop = Some(Limit::Instructions);
                 lua.push_fault(Fault::Stopped);
                 Exit::Raise
             }
         };
-        if (*host).is_stopped {
+        if (*host).stop.is_some() {
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, 1);
         }
         (*host).is_inside = false;
@@ -109,7 +110,7 @@ pub(super) unsafe extern "C-unwind" fn protected_call(state: *mut ffi::State) ->
         // If there is no work left, the next instruction ends the script.
         _ = (Lua { state }).charge(PROTECTED_CALL_WORK);
         let status = ffi::lua_pcall(state, ffi::lua_gettop(state) - 1, ffi::MULTIPLE, 0);
-        if (*Lua { state }.host()).is_stopped {
+        if (*Lua { state }.host()).stop.is_some() {
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
         }
@@ -149,14 +150,13 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, _: *mut ffi
     // SAFETY: no library function runs, so nobody else has the host; nothing here needs dropping.
     unsafe {
         (*host).add_up(STEP);
-        if (*host).remaining == 0 {
-            (*host).is_stopped = true;
+        if (*host).must_stop() {
             // From now on every instruction ends here, so `pcall` can't go on.
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, 1);
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
         }
-        if (*host).heap.used_bytes() > (*host).limits.memory_bytes / 2 {
+        if (*host).heap.used_bytes() > (*host).memory_bytes / 2 {
             collect(state);
         }
     }
@@ -168,12 +168,12 @@ pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
     // SAFETY: the host is not borrowed while Lua collects, and no object has a finalizer.
     unsafe {
         let allocated = (*host).heap.allocated_bytes();
-        if allocated - (*host).collected_bytes < (*host).limits.memory_bytes as u64 / 8 {
+        if allocated - (*host).collected_bytes < (*host).memory_bytes as u64 / 8 {
             return false;
         }
         (*host).collected_bytes = allocated;
         let work = (*host).heap.used_bytes() as u64 / BYTES_PER_COLLECTION_WORK;
-        (*host).remaining = (*host).remaining.saturating_sub(work);
+        (*host).spent = (*host).spent.saturating_add(work);
         ffi::lua_gc(state, ffi::GC_COLLECT, 0);
         true
     }
@@ -189,12 +189,14 @@ pub(super) unsafe extern "C" fn allocate(
     let host = data.cast::<Host>();
     // SAFETY: the data is the host, which nobody borrows while Lua code runs.
     unsafe {
-        let limit = (*host).limits.memory_bytes;
+        let limit = (*host).memory_bytes;
         let grows = new > old;
-        if grows && !(*host).is_inside && (*host).heap.used_bytes() - old + new > limit {
-            return ptr::null_mut();
-        }
         let heap = &mut (*host).heap;
-        heap.resize(block.cast(), old, new).cast()
+        let is_over = grows && !(*host).is_inside && heap.used_bytes() - old + new > limit;
+        let block = if is_over { ptr::null_mut() } else { heap.resize(block.cast(), old, new) };
+        if block.is_null() && new != 0 {
+            (*host).refuse_memory();
+        }
+        block.cast()
     }
 }

@@ -29,18 +29,15 @@ impl Lua {
     pub(crate) fn charge(&mut self, instructions: u64) -> Result<(), Fault> {
         // SAFETY: as in `session`.
         let host = unsafe { &mut *self.host() };
-        host.remaining = host.remaining.saturating_sub(instructions);
-        if host.remaining > 0 {
-            return Ok(());
-        }
-        host.is_stopped = true;
-        Err(Fault::Stopped)
+        host.spent = host.spent.saturating_add(instructions);
+        if host.must_stop() { Err(Fault::Stopped) } else { Ok(()) }
     }
 
     /// How many instructions the script may still do.
     pub(crate) fn remaining(&self) -> u64 {
-        // SAFETY: only a number is read.
-        unsafe { (*self.host()).remaining }
+        // SAFETY: only numbers are read.
+        let host = unsafe { &*self.host() };
+        host.budget.saturating_sub(host.spent)
     }
 
     /// Fails if the script may not have so many bytes more.
@@ -49,6 +46,8 @@ impl Lua {
         if self.has_room(bytes) || (unsafe { collect(self.state) } && self.has_room(bytes)) {
             return Ok(());
         }
+        // SAFETY: no Lua code runs, and nothing that is borrowed lies in the host.
+        unsafe { (*self.host()).refuse_memory() };
         Err(Fault::Plain("not enough memory".to_owned()))
     }
 
@@ -57,7 +56,7 @@ impl Lua {
         let (limit, used, untouched) = unsafe {
             let host = self.host();
             let heap = &(*host).heap;
-            ((*host).limits.memory_bytes, heap.used_bytes(), heap.untouched_bytes())
+            ((*host).memory_bytes, heap.used_bytes(), heap.untouched_bytes())
         };
         let after = used.saturating_add(bytes);
         // The largest block that one more value can need is that of a table which doubles.

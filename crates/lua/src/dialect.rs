@@ -1,0 +1,18 @@
+//! The behaviour of the engine at a feature level.
+
+/// Feature levels at which scripts behave alike. Log entries are replayed, so a released dialect
+/// keeps its replies, its order of `pairs` and its counted work; only security fixes change it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Dialect {
+    /// Levels 0 and 1.
+    Level1,
+    /// Level 2 and later.
+    Level2,
+}
+
+impl Dialect {
+    /// The dialect of a feature level.
+    pub(crate) fn of(level: u8) -> Self {
+        if level < 2 { Self::Level1 } else { Self::Level2 }
+    }
+}

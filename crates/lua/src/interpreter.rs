@@ -1,0 +1,207 @@
+//! The interpreter: one Lua state for many scripts.
+//!
+//! Every run begins with the memory that the state had right after it was made, or after the script
+//! was compiled: for scripts that come again this is kept. Nobody can tell the two apart.
+
+use flotilla_resp::Value;
+
+use crate::convert::Replies;
+use crate::dialect::Dialect;
+use crate::engine::{Error, Run};
+use crate::flags::Flags;
+use crate::functions::{Library, library_name};
+use crate::kept::Kept;
+use crate::session::Session;
+use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
+use crate::{bits, json, math, messagepack, random, redis, sha1_hex, standard, structs};
+
+/// Runs the scripts of one dialect.
+pub(crate) struct Interpreter {
+    pub(crate) machine: Machine,
+    /// Before any script.
+    empty: Moment,
+    kept: Kept,
+}
+
+/// A compiled script, or a library that was loaded.
+pub(crate) struct Program {
+    pub(crate) moment: Moment,
+    /// The SHA-1 of a script in hexadecimal digits.
+    sha1: String,
+    flags: Flags,
+    /// Of a library.
+    library: Option<Library>,
+}
+
+impl Interpreter {
+    /// An interpreter whose scripts may hold so many bytes.
+    pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
+        let mut machine = Machine::new(dialect, memory_bytes)?;
+        for &(library, name, function) in standard::FUNCTIONS {
+            machine.register(library, name, function);
+        }
+        let libraries = [
+            (c"bit", bits::FUNCTIONS),
+            (c"cjson", json::FUNCTIONS),
+            (c"cmsgpack", messagepack::FUNCTIONS),
+            (c"math", math::FUNCTIONS),
+            (c"math", random::FUNCTIONS),
+            (c"redis", redis::FUNCTIONS),
+            (c"struct", structs::FUNCTIONS),
+        ];
+        for (library, functions) in libraries {
+            for &(name, function) in functions {
+                machine.register(library, name, function);
+            }
+        }
+        machine.arrange(include_str!("globals.lua"));
+        let empty = machine.save();
+        Ok(Self { machine, empty, kept: Kept::default() })
+    }
+
+    /// Runs a script and gives its reply.
+    pub(crate) fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
+        if let Err(text) = self.begin(run) {
+            return Value::Error(text);
+        }
+        let arguments = match run.function {
+            None => push_globals(self.machine.lua(), run).map(|()| 0),
+            Some(name) => push_arguments(&mut self.machine, name, run).map(|()| 2),
+        };
+        let Ok(arguments) = arguments else { return self.refusal() };
+        match self.machine.execute(arguments, redis::describe_error, call) {
+            End::Value => {
+                Replies::new(self.machine.lua()).take(0).unwrap_or_else(|_| self.refusal())
+            }
+            End::Error(text) => Value::Error(text),
+            End::Stopped => self.refusal(),
+        }
+    }
+
+    /// Has the state as it is right after a script was compiled, or a library was loaded.
+    fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
+        let is_library = run.function.is_some();
+        if let Some(program) = self.kept.find(run.script, is_library) {
+            self.machine.restore(&program.moment);
+            *self.machine.lua().session() = program.session(run)?;
+            return Ok(());
+        }
+        let program = if is_library {
+            let library = Some(self.load_library(run.script)?);
+            let (sha1, flags) = (String::new(), Flags::default());
+            Program { moment: self.machine.save(), sha1, flags, library }
+        } else {
+            let flags = self.compile(run.script)?;
+            let (sha1, library) = (sha1_hex(run.script), None);
+            if !self.kept.is_wanted(run.script) {
+                let session = session_of(run, sha1, flags);
+                self.machine.settle();
+                *self.machine.lua().session() = session;
+                return Ok(());
+            }
+            Program { moment: self.machine.save(), sha1, flags, library }
+        };
+        let session = program.session(run);
+        self.kept.add(run.script, is_library, program);
+        *self.machine.lua().session() = session?;
+        Ok(())
+    }
+
+    /// Leaves the function of a script on the stack.
+    pub(crate) fn compile(&mut self, script: &[u8]) -> Result<Flags, String> {
+        self.machine.restore(&self.empty);
+        let flags = Flags::of(script)?.unwrap_or_default();
+        self.machine.load(without_mark(script), c"@user_script").map_err(|text| {
+            let text = text.replace(['\r', '\n'], " ");
+            format!("ERR Error compiling script (new function): {text}")
+        })?;
+        Ok(flags)
+    }
+
+    /// Runs the code of a library, which registers its functions.
+    pub(crate) fn load_library(&mut self, code: &[u8]) -> Result<Library, String> {
+        self.machine.restore(&self.empty);
+        let name = library_name(code)?;
+        *self.machine.lua().session() = Session { is_loading: true, ..Session::default() };
+        self.machine.load(without_mark(code), c"@user_function").map_err(|text| {
+            let text = text.replace(['\r', '\n'], " ");
+            format!("ERR Error compiling function: {text}")
+        })?;
+        self.machine.begin_loading();
+        let mut call = |_: &crate::Command<'_>| Value::Null;
+        let refusal = match self.machine.execute(0, redis::describe_error, &mut call) {
+            End::Value => None,
+            End::Error(text) => Some(text),
+            End::Stopped => Some(self.machine.stop()),
+        };
+        if let Some(text) = refusal {
+            return Err(format!("ERR Error registering functions: {text}"));
+        }
+        self.machine.end_loading();
+        let functions = std::mem::take(&mut self.machine.lua().session().registered);
+        if functions.is_empty() {
+            return Err("ERR No functions registered".to_owned());
+        }
+        Ok(Library { name, functions })
+    }
+
+    /// The error for a fault outside of Lua code, where only a limit can cause one.
+    fn refusal(&mut self) -> Value {
+        Value::Error(self.machine.stop())
+    }
+}
+
+impl Program {
+    /// What a run begins with, or the error where a library has no such function.
+    fn session(&self, run: &Run<'_>) -> Result<Session, String> {
+        let (name, flags) = match (&self.library, run.function) {
+            (Some(library), Some(name)) => {
+                let found = library.functions.iter().find(|function| function.name == name);
+                (name.to_owned(), found.ok_or("ERR Function not found")?.flags)
+            }
+            _ => (self.sha1.clone(), self.flags),
+        };
+        Ok(session_of(run, name, flags))
+    }
+}
+
+fn session_of(run: &Run<'_>, name: String, flags: Flags) -> Session {
+    let random = random::Generator::new(run.seed);
+    Session { name, random, is_read_only: flags.no_writes, ..Session::default() }
+}
+
+/// A text without its first line if that is no Lua; the other lines keep their numbers.
+fn without_mark(text: &[u8]) -> &[u8] {
+    let is_marked = text.starts_with(b"#!");
+    let hidden = if is_marked { text.iter().position(|&byte| byte == b'\n') } else { None };
+    &text[hidden.unwrap_or(0)..]
+}
+
+/// Sets `KEYS` and `ARGV`.
+fn push_globals(lua: &mut Lua, run: &Run<'_>) -> Result<(), Fault> {
+    lua.push_globals();
+    for (name, values) in [("KEYS", run.keys), ("ARGV", run.args)] {
+        push_values(lua, values)?;
+        lua.set_field(-2, name)?;
+    }
+    lua.pop(1);
+    Ok(())
+}
+
+/// Pushes a function and its two arguments.
+fn push_arguments(machine: &mut Machine, name: &str, run: &Run<'_>) -> Result<(), Fault> {
+    machine.push_callback(name.as_bytes())?;
+    push_values(machine.lua(), run.keys)?;
+    push_values(machine.lua(), run.args)
+}
+
+/// Pushes a table of values.
+fn push_values(lua: &mut Lua, values: &[&[u8]]) -> Result<(), Fault> {
+    lua.charge(values.len() as u64)?;
+    lua.push_table(values.len(), 0)?;
+    for (index, value) in values.iter().enumerate() {
+        lua.push_bytes(value)?;
+        lua.set_element(lua.absolute(-2), index + 1)?;
+    }
+    Ok(())
+}
