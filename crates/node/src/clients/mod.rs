@@ -20,6 +20,7 @@ pub(crate) mod pubsub;
 pub(crate) mod ready_queue;
 pub(crate) mod refusals;
 pub(crate) mod requests;
+pub(crate) mod script_catalog;
 pub(crate) mod scripts;
 pub(crate) mod slow_clients;
 pub(crate) mod stream_ends;
@@ -49,6 +50,7 @@ use crate::clients::ready_queue::ReadyQueue;
 use crate::clients::requests::queue::RequestQueue;
 use crate::clients::requests::queues::RequestQueues;
 use crate::clients::requests::window::Window;
+use crate::clients::script_catalog::ScriptCatalog;
 use crate::clients::scripts::Scripts;
 use crate::clients::timing::Timing;
 use crate::context::Context;
@@ -84,6 +86,7 @@ pub(crate) struct Clients {
     pub(crate) transactions: Transactions,
     pub(crate) blocked: BlockedClients,
     pub(crate) channels: Channels,
+    pub(crate) catalog: ScriptCatalog,
     pub(crate) scripts: Scripts,
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
@@ -124,6 +127,7 @@ impl Clients {
             transactions: Transactions::default(),
             blocked: BlockedClients::default(),
             channels: Channels::default(),
+            catalog: ScriptCatalog::default(),
             scripts: Scripts::default(),
             monitors: Monitors::default(),
             pause: Pause::default(),

@@ -16,33 +16,27 @@
 //! pipelined like any write. If a pipelined script does need a restart and has commands behind it,
 //! the client gets an error.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_kv::Args;
 use flotilla_kv::command::{Spec, find, resolve};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
 use flotilla_kv::scripts::{Message, ScriptCall, ScriptNeeds, ScriptReply};
-use flotilla_kv::{Args, ArgsBuf, DocumentKind, Documents};
-use flotilla_lua::{Flags, sha1, sha1_hex};
 use flotilla_raft::Time;
-use flotilla_resp::encode;
 use flotilla_shard::{META, ShardId, slot_of};
 
 use crate::clients::Clients;
-use crate::clients::callers::{Caller, OpenRequests};
+use crate::clients::callers::Caller;
 use crate::clients::connection::Client;
 use crate::clients::cross_shard::WaitingClient;
 use crate::clients::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Request, Requests};
 use crate::clients::refusals::is_refusal;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::script_catalog::{ScriptPlanError, documents};
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
-
-/// The size of the node's script cache, bytes. The oldest scripts are evicted first.
-const CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// A script up to this many bytes is always sent with its text.
 const SHORT_TEXT_BYTES: usize = 256;
@@ -56,30 +50,15 @@ const RUNS_BEFORE_PIPELINING: u32 = 16;
 /// The most scripts whose run history the node keeps.
 const RUNS_MAX: usize = 10_000;
 
-const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const NO_FUNCTION: &str = "ERR Function not found";
-
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
 /// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
     shard that KEYS does not name, and the client has sent other commands behind it\r\n";
 
-/// A node's script cache and run history.
+/// The run history of a node's scripts.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
-    /// The scripts that clients have sent, by hexadecimal SHA-1.
-    texts: BTreeMap<String, Vec<u8>>,
-    /// Their SHA-1s, oldest first.
-    order: VecDeque<String>,
-    bytes: usize,
-    /// The cluster's count of script flushes; a change clears the cache.
-    flushes: u64,
-    functions: Functions,
     runs: BTreeMap<[u8; 20], RunHistory>,
-    /// Clients that called a script which this node lacks but the cluster may have.
-    missing: BTreeMap<ConnId, ScriptLookup>,
-    /// The version requests sent to the meta shard for these clients, by number.
-    asked: BTreeMap<u64, ConnId>,
 }
 
 /// The run history of a script.
@@ -91,15 +70,6 @@ struct RunHistory {
     uses_undeclared_keys: bool,
     /// When each shard last ran the script, and whether it did so from its cache.
     used: BTreeMap<ShardId, (Time, bool)>,
-}
-
-/// The state of the lookup of a script that this node lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ScriptLookup {
-    /// The node has asked the meta shard for the versions of functions and scripts.
-    Requested,
-    /// The meta shard's versions. A script still missing at these versions does not exist.
-    Known(u64, u64),
 }
 
 /// Commands with scripts that were sent to their shard.
@@ -122,90 +92,7 @@ pub(crate) struct ScriptJob {
     sent_at: Time,
 }
 
-/// Why a script cannot start.
-pub(crate) enum ScriptPlanError {
-    /// The script is rejected with this reply.
-    Refused(Vec<u8>),
-    /// This node lacks the script. The text is the error if the cluster lacks it too.
-    Unknown(&'static str),
-}
-
 impl Scripts {
-    /// Caches a script that a client has sent.
-    pub(crate) fn add(&mut self, text: &[u8]) {
-        let name = sha1_hex(text);
-        if self.texts.insert(name.clone(), text.to_vec()).is_none() {
-            self.order.push_back(name);
-            self.bytes += text.len();
-        }
-        while self.bytes > CACHE_BYTES_MAX
-            && self.order.len() > 1
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.bytes -= self.texts.remove(&oldest).map_or(0, |text| text.len());
-        }
-    }
-
-    /// Applies the meta shard's function libraries and script flushes.
-    fn refresh(&mut self, documents: Option<&Documents>) {
-        let Some(documents) = documents else { return };
-        self.functions.refresh(documents);
-        let flushes = script_flushes(documents);
-        if self.flushes != flushes {
-            self.flushes = flushes;
-            (self.texts, self.order, self.bytes) = (BTreeMap::new(), VecDeque::new(), 0);
-        }
-    }
-
-    fn text<'a>(&'a self, documents: Option<&'a Documents>, name: &str) -> Option<&'a [u8]> {
-        let own = self.texts.get(name).map(Vec::as_slice);
-        own.or_else(|| loaded_script(documents?, name))
-    }
-
-    /// Resolves a client's command into a call with the script's text.
-    fn call<'a>(
-        &'a self,
-        documents: Option<&'a Documents>,
-        args: Args<'a>,
-    ) -> Result<(ScriptCall<'a>, Flags), ScriptPlanError> {
-        let mut words = args.iter();
-        let name = words.next().unwrap_or_default().to_ascii_lowercase();
-        let first = words.next().unwrap_or_default();
-        let is_read_only = name.ends_with(b"_ro");
-        let (mut call, flags);
-        if name.starts_with(b"fcall") {
-            let function =
-                self.functions.get(first).ok_or(ScriptPlanError::Unknown(NO_FUNCTION))?;
-            let code = documents.and_then(|it| library_code(it, &function.library));
-            let (sha1, function_name) = (function.sha1, Some(function.name.as_str()));
-            flags = function.flags;
-            call =
-                ScriptCall { sha1, text: code, function: function_name, ..ScriptCall::default() };
-        } else {
-            let text = if name.starts_with(b"evalsha") {
-                let digits = String::from_utf8_lossy(first).to_ascii_lowercase();
-                self.text(documents, &digits).ok_or(ScriptPlanError::Unknown(NO_SCRIPT))?
-            } else {
-                first
-            };
-            let found = Flags::of(text);
-            let found = found.map_err(|text| ScriptPlanError::refused(&text))?;
-            let writes = found.is_some_and(|flags| !flags.no_writes);
-            flags = Flags { no_writes: !writes, ..found.unwrap_or_default() };
-            call = ScriptCall { sha1: sha1(text), text: Some(text), ..ScriptCall::default() };
-        }
-        if is_read_only && !flags.no_writes {
-            return Err(ScriptPlanError::refused(
-                "ERR Can not execute a script with write flag using *_ro command.",
-            ));
-        }
-        let count = args.get(2).and_then(|count| str::from_utf8(count).ok()?.parse().ok());
-        let rest: Vec<&[u8]> = args.iter().skip(3).collect();
-        let (keys, rest) = rest.split_at(count.unwrap_or(0).min(rest.len()));
-        (call.keys, call.args, call.is_read_only) = (keys.to_vec(), rest.to_vec(), is_read_only);
-        Ok((call, flags))
-    }
-
     /// Whether a script may be pipelined, and whether its text can be omitted for this shard.
     fn expects(&self, call: &ScriptCall<'_>, shard: ShardId, now: Time) -> (bool, bool) {
         let is_short = call.text.is_none_or(|text| text.len() <= SHORT_TEXT_BYTES);
@@ -238,47 +125,6 @@ impl Scripts {
             runs.uses_undeclared_keys = true;
         }
     }
-
-    /// Answers the node-local subcommands of `SCRIPT` and `FUNCTION`.
-    pub(crate) fn answer(
-        &mut self,
-        shards: &Shards,
-        verb: &str,
-        args: Args<'_>,
-        out: &mut Vec<u8>,
-    ) {
-        if verb != "exists" {
-            return encode::error(out, b"NOTBUSY No scripts in execution right now.");
-        }
-        let documents = documents(shards);
-        self.refresh(documents);
-        encode::array_header(out, args.len() - 2);
-        for name in args.iter().skip(2) {
-            let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-            encode::integer(out, i64::from(self.text(documents, &name).is_some()));
-        }
-    }
-}
-
-impl ScriptPlanError {
-    fn refused(text: &str) -> Self {
-        let mut reply = Vec::new();
-        encode::error(&mut reply, text);
-        Self::Refused(reply)
-    }
-
-    /// The reply that the client gets.
-    pub(crate) fn into_reply(self) -> Vec<u8> {
-        match self {
-            Self::Refused(reply) => reply,
-            Self::Unknown(text) => format!("-{text}\r\n").into_bytes(),
-        }
-    }
-}
-
-/// The documents in this node's replica of the meta shard.
-pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
-    shards.replicas.get(META)?.machine()?.documents()
 }
 
 /// Whether a command calls a script or a function.
@@ -297,7 +143,7 @@ impl Clients {
         args: Args<'_>,
     ) -> Result<Request, ScriptPlanError> {
         let Some(map) = &cx.map else { return Err(ScriptPlanError::Refused(NOT_FOUNDED.to_vec())) };
-        let (call, flags) = self.scripts.call(documents(shards), args)?;
+        let (call, flags) = self.catalog.call(documents(shards), args)?;
         if flags.no_cluster && client.port_kind() == PortKind::Cluster {
             let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
             return Err(ScriptPlanError::refused(text));
@@ -329,7 +175,7 @@ impl Clients {
             if !is_script {
                 return Ok(request);
             }
-            let found = self.scripts.call(documents(shards), request.args());
+            let found = self.catalog.call(documents(shards), request.args());
             let (call, _) = found.map_err(ScriptPlanError::into_reply)?;
             let args = call.to_args().with_context_of(request.args());
             let mut request = Request::whole(META, WHOLE_SHARD, args);
@@ -348,12 +194,12 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Option<&'static Spec> {
-        self.scripts.refresh(documents(shards));
+        self.catalog.refresh(documents(shards));
         let caller = self.callers.get(conn)?;
         let args = caller.client.args();
         if spec.name == "eval" || spec.name == "eval_ro" {
             let text = args.get(1).unwrap_or_default().to_vec();
-            self.scripts.add(&text);
+            self.catalog.add(&text);
         }
         let caller = self.callers.get(conn)?;
         let request = match self.plan_script(cx, shards, &caller.client, caller.client.args()) {
@@ -366,9 +212,7 @@ impl Clients {
                 return None;
             }
         };
-        if !self.scripts.missing.is_empty() {
-            self.scripts.missing.remove(&conn);
-        }
+        self.catalog.end_lookup(conn);
         let caller = self.callers.get(conn)?;
         let requests = Requests::from_iter([request]);
         if requests[0].spans_shards {
@@ -399,7 +243,7 @@ impl Clients {
     }
 
     fn may_pipeline(&self, shards: &Shards, request: &Request, now: Time) -> bool {
-        let call = self.scripts.call(documents(shards), request.args());
+        let call = self.catalog.call(documents(shards), request.args());
         call.is_ok_and(|(call, _)| self.scripts.expects(&call, request.shard, now).0)
     }
 
@@ -424,7 +268,7 @@ impl Clients {
         for request in &requests {
             let args = request.args();
             let is_script = resolve(args).is_ok_and(is_script);
-            let call = is_script.then(|| self.scripts.call(documents(shards), args).ok()).flatten();
+            let call = is_script.then(|| self.catalog.call(documents(shards), args).ok()).flatten();
             let Some((mut call, _)) = call else {
                 asked.push(Request::whole(shard, request.slot, args.into()));
                 continue;
@@ -520,86 +364,6 @@ impl Clients {
             Err(reply) => self.answer_waiting(cx, &client, &watched, &[reply]),
         }
     }
-
-    /// Whether the client must wait until this node has caught up with the meta shard, because the
-    /// missing script or function may still be replicating.
-    fn waits_for_meta(&mut self, cx: &mut Context, shards: &Shards, conn: ConnId) -> bool {
-        let versions = versions(documents(shards));
-        match self.scripts.missing.get(&conn) {
-            Some(ScriptLookup::Known(functions, scripts))
-                if versions.0 >= *functions && versions.1 >= *scripts =>
-            {
-                self.scripts.missing.remove(&conn);
-                return false;
-            }
-            Some(_) => return true,
-            None => {}
-        }
-        self.scripts.missing.insert(conn, ScriptLookup::Requested);
-        self.last_seq += 1;
-        let (number, shard) = (self.last_seq, META);
-        self.scripts.asked.insert(number, conn);
-        if let Some(queue) = self.queues.get_mut(META) {
-            let args = ArgsBuf::from_slices(&[b"FLOTILLA", b"VERSIONS"]);
-            let reply_to = ReplyTo::Transaction { number, shard, part: 0 };
-            let deadline = cx.request_deadline();
-            let submission =
-                Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
-        }
-        true
-    }
-
-    /// Handles the meta shard's reply or error for a version request. Returns false if `number` is
-    /// no such request.
-    pub(crate) fn take_versions(&mut self, number: u64, reply: &[u8]) -> bool {
-        let Some(conn) = self.scripts.asked.remove(&number) else { return false };
-        let known = versions_in(reply)
-            .map(|[functions, scripts, _]| ScriptLookup::Known(functions, scripts));
-        // If the meta shard is unreachable, the node uses its local state.
-        let known = known.unwrap_or(ScriptLookup::Known(0, 0));
-        if let Some(missing) = self.scripts.missing.get_mut(&conn) {
-            *missing = known;
-        }
-        self.ready.insert(conn);
-        true
-    }
-
-    /// Resumes the clients for which this node has caught up with the meta shard.
-    pub(crate) fn wake_for_scripts(&mut self, shards: &Shards) {
-        if self.scripts.missing.is_empty() {
-            return;
-        }
-        let (functions, scripts) = versions(documents(shards));
-        let callers = &self.callers;
-        self.scripts.missing.retain(|conn, _| callers.get(*conn).is_some());
-        for (conn, missing) in &self.scripts.missing {
-            if let ScriptLookup::Known(wanted, others) = missing
-                && functions >= *wanted
-                && scripts >= *others
-            {
-                self.ready.insert(*conn);
-            }
-        }
-    }
-}
-
-/// The versions of functions and scripts in this node's replica.
-fn versions(documents: Option<&Documents>) -> (u64, u64) {
-    let version = |kind| documents.map_or(0, |documents| documents.version(kind));
-    (version(DocumentKind::Functions), version(DocumentKind::Scripts))
-}
-
-/// Parses the meta shard's versions of functions, scripts and users.
-pub(crate) fn versions_in(reply: &[u8]) -> Option<[u64; 3]> {
-    let text = str::from_utf8(reply).ok()?.strip_prefix('+')?;
-    let mut numbers = text.trim_end().split(' ').map(|number| number.parse().ok());
-    Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
 /// Makes the client wait for the reply to its last command.

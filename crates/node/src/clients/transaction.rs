@@ -192,7 +192,7 @@ impl Clients {
                 "script|load" => 2,
                 _ => continue,
             };
-            self.scripts.add(args.as_args().get(at).unwrap_or_default());
+            self.catalog.add(args.as_args().get(at).unwrap_or_default());
         }
     }
 

@@ -85,7 +85,7 @@ impl Clients {
         let mut reply = Vec::new();
         let is_of_scripts = spec.group == "scripting" && !spec.name.ends_with("|help");
         if let Some((_, verb)) = spec.name.split_once('|').filter(|_| is_of_scripts) {
-            self.scripts.answer(shards, verb, caller.client.args(), &mut reply);
+            self.catalog.answer(shards, verb, caller.client.args(), &mut reply);
             return Some((Change::default(), reply));
         }
         if spec.group == "pubsub" && self.answer_pubsub(cx, conn, spec.name, &mut reply).is_some() {
