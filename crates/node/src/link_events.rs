@@ -70,11 +70,6 @@ impl Node {
 
     fn on_link_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) {
         let Some(link) = self.cx.links.get_mut(conn) else { return };
-        link.bytes_before_hello += if link.hello.is_none() { bytes.len() } else { 0 };
-        if link.bytes_before_hello > HELLO_BYTES_MAX {
-            self.drop_link(conn, "the peer sent too many bytes without a hello", now);
-            return;
-        }
         link.reader.feed(bytes);
         // A long packet arrives slowly, but each part shows that its sender is alive.
         if let Some(peer) = link.node.and_then(|node| self.cx.peers.map.get_mut(&node))
@@ -84,7 +79,13 @@ impl Node {
         }
         self.read_packets(conn, now);
         self.note_partial_packet(conn, now);
-        if self.cluster.is_oversized_from_stranger(&self.cx, conn) {
+        // One read may hold the hello and much that follows it, so the packets are handled first.
+        if let Some(link) = self.cx.links.get_mut(conn).filter(|link| link.hello.is_none()) {
+            link.bytes_before_hello += bytes.len();
+            if link.bytes_before_hello > HELLO_BYTES_MAX {
+                self.drop_link(conn, "the peer sent too many bytes without a hello", now);
+            }
+        } else if self.cluster.is_oversized_from_stranger(&self.cx, conn) {
             self.drop_link(conn, "a node outside this cluster sent too many bytes", now);
         }
     }

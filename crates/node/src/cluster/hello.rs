@@ -61,7 +61,8 @@ impl Cluster {
         self.objections.note(StorageId::default(), Some(reason), now);
     }
 
-    fn hello(
+    /// Returns this node's hello to another node.
+    pub(crate) fn hello(
         &self,
         cx: &Context,
         shards: &Shards,

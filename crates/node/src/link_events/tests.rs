@@ -1,10 +1,11 @@
-//! Tests with a peer that has vanished silently: nothing arrives, and no connection breaks.
+//! Tests with one link: its first bytes, and a peer that has vanished without breaking it.
 
-use flotilla_shard::ShardId;
+use flotilla_shard::{ShardId, StorageId};
 
+use super::HELLO_BYTES_MAX;
 use crate::event::{ConnId, Event};
 use crate::single_node::{Host, PEER};
-use crate::transport::codec::{FrameNumber, FrameWriter, PacketKind, Purpose};
+use crate::transport::codec::{FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
 use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS};
 
 #[test]
@@ -68,6 +69,24 @@ fn a_packet_that_takes_long_to_come_ends_no_lead() {
         host.wait(SILENT_MICROS / 2);
         host.tell(Event::Received { conn, bytes: piece });
         assert_eq!(notified_at(&host), Some(host.now.time), "the cores were notified");
+    }
+}
+
+#[test]
+fn only_bytes_before_the_hello_count_against_its_limit() {
+    for has_hello in [true, false] {
+        let (mut host, conn) = Host::with_peer();
+        let Host { node, now, .. } = &host;
+        let own = node.cluster.hello(&node.cx, &node.shards, (node.cx.me, Purpose::Main), *now);
+        let blank = Hello { from: PEER, storage_id: StorageId([2; 16]), cluster: None, ..own };
+        let mut number = FrameNumber::default();
+        let mut writer = FrameWriter::new(&mut number);
+        if has_hello {
+            writer.packet_with(PacketKind::Hello, 1, |out| blank.encode(out));
+        }
+        writer.packet(PacketKind::Raft, &vec![0; 2 * HELLO_BYTES_MAX], 1);
+        host.tell(Event::Received { conn, bytes: &writer.take()[..=HELLO_BYTES_MAX] });
+        assert_eq!(host.closed.contains(&conn), !has_hello, "{:?}", host.warnings);
     }
 }
 
