@@ -90,9 +90,9 @@ impl Shards {
                     self.apply_budget = budget;
                 }
             }
-            Effect::Proposed { index, .. } => {
+            Effect::Proposed { id, index, .. } => {
                 if let Some(lead) = &mut replica.lead {
-                    lead.on_proposed(index, now.time);
+                    lead.on_proposed(id, index, now.time);
                 }
             }
             Effect::ReadReady { id, index, .. } => {

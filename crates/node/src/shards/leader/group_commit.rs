@@ -162,8 +162,8 @@ impl Shards {
         let State::Serving(machine) = &replica.state else { return };
         let proposes = needs_clock_entry || (lead.has_staged() && !is_batching);
         if proposes {
-            let payload = Payload::new(lead.entry(clock, machine, level));
-            let id = lead.next_id();
+            let (id, entry) = lead.entry(clock, machine, level);
+            let payload = Payload::new(entry);
             let before = replica.raft.last_index();
             self.step(cx, shard, Input::Propose { id, payload }, now);
             self.after_propose(shard, before);

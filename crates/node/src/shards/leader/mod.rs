@@ -74,8 +74,8 @@ pub(crate) struct LeaderState {
     staged: Vec<Staged>,
     /// The number of the next batch.
     next_batch: u64,
-    /// The number of `staged` batches in the entry built last.
-    in_entry: usize,
+    /// The proposal of the entry built last, and the number of `staged` batches in that entry.
+    in_entry: Option<(RequestId, usize)>,
     /// The recent proposals, for group commit.
     pub(crate) in_flight: InFlight,
     pending_reads: Vec<LeaderRead>,
@@ -112,7 +112,7 @@ impl LeaderState {
             gate: EpochGate::default(),
             staged: Vec::new(),
             next_batch: 0,
-            in_entry: 0,
+            in_entry: None,
             in_flight: InFlight::default(),
             pending_reads: Vec::new(),
             rounds: BTreeMap::new(),
@@ -211,14 +211,14 @@ impl LeaderState {
     }
 
     /// Builds the payload of one entry from the staged batches, up to the size limit, in the format
-    /// of feature level `level`. Follow with [`LeaderState::on_proposed`], which removes the
-    /// batches, or [`LeaderState::on_busy`].
+    /// of feature level `level`, and returns the payload with the id of its proposal. Follow with
+    /// [`LeaderState::on_proposed`], which removes the batches, or [`LeaderState::on_busy`].
     pub(crate) fn entry(
         &mut self,
         clock: Option<Reading>,
         machine: &Machine,
         level: u8,
-    ) -> Vec<u8> {
+    ) -> (RequestId, Vec<u8>) {
         let (mut count, mut bytes) = (0, 0);
         while count < self.staged.len() && bytes < self.entry_bytes {
             bytes += self.staged[count].bytes.len();
@@ -235,13 +235,16 @@ impl LeaderState {
             entry.push_chunk(&staged.bytes);
             self.hot_keys.count_writes(Chunk::validated(&staged.bytes), timestamp);
         }
-        self.in_entry = count;
-        entry.finish()
+        let id = self.next_id();
+        self.in_entry = Some((id, count));
+        (id, entry.finish())
     }
 
-    /// Removes the batches of the entry that was appended at `index`.
-    pub(crate) fn on_proposed(&mut self, index: Index, now: Time) {
-        let proposed = self.staged.drain(..self.in_entry);
+    /// Removes the batches of the entry that was appended at `index`. Other proposals, such as a
+    /// cluster map, hold no batches.
+    pub(crate) fn on_proposed(&mut self, id: RequestId, index: Index, now: Time) {
+        let Some((_, count)) = self.in_entry.take_if(|(own, _)| *own == id) else { return };
+        let proposed = self.staged.drain(..count);
         self.in_flight.add(index, proposed.map(|staged| staged.commands).sum(), now);
     }
 
