@@ -72,7 +72,7 @@ pub(crate) struct Up {
     /// replicas are in different processes [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: Option<u16>,
-    /// How many shards [default: three for each of a process's nodes]
+    /// How many shards [default: 1]
     #[arg(long)]
     pub(crate) shards: Option<usize>,
     /// On how many nodes each shard is [default: 3, or as many as there are processes, if fewer]
@@ -112,8 +112,8 @@ pub(crate) struct Serve {
     /// This node's port, where several nodes run on one machine [default: that of the seeds]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
-    /// How many shards a new cluster has; the number never changes
-    #[arg(long, default_value_t = 16, value_name = "N")]
+    /// Number of shards of a new cluster; one shard behaves as one Redis. The number never changes
+    #[arg(long, default_value_t = 1, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: u16,
     /// On how many nodes each shard of a new cluster is: 1, 3 or 5

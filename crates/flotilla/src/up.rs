@@ -28,8 +28,7 @@ use crate::status::ask;
 use crate::tls::Trial;
 
 const DEFAULT_PROCESSES: usize = 3;
-/// For each node of a process.
-const DEFAULT_SHARDS: usize = 3;
+const DEFAULT_SHARDS: usize = 1;
 const DEFAULT_REPLICAS: usize = 3;
 const DEFAULT_PORT: u16 = 7001;
 
@@ -76,7 +75,7 @@ fn asked(up: &Up) -> Numbers {
     Numbers {
         nodes,
         lanes,
-        shards: up.shards.unwrap_or(DEFAULT_SHARDS * lanes),
+        shards: up.shards.unwrap_or(DEFAULT_SHARDS),
         replicas: up.replicas.unwrap_or(DEFAULT_REPLICAS.min(processes)),
         port: up.port.unwrap_or(DEFAULT_PORT),
     }

@@ -254,7 +254,7 @@ impl Up {
     fn launch(count: usize, lanes: usize, ports: &PortRange, directory: &Path) -> Process {
         let mut command = flotilla();
         command.args(["up", "--nodes", &count.to_string(), "--lanes", &lanes.to_string()]);
-        command.args(["--port", &ports.first().to_string()]);
+        command.args(["--port", &ports.first().to_string(), "--shards", &(3 * lanes).to_string()]);
         command.arg("--data").arg(directory.join("data"));
         command.args(["--segment-bytes", SEGMENT_BYTES]);
         Process::start(command, &directory.join("up.log"))
