@@ -81,7 +81,7 @@ impl Host {
         Self::start_at(now, FEATURE_LEVEL, shards, state, disk)
     }
 
-    /// Starts a node whose program knows this feature level and the one below.
+    /// Starts a node whose program knows the feature levels up to this one.
     pub(crate) fn knowing(known_level: u8) -> Self {
         let now = Now { time: Time(1), wall_ms: WALL_MS };
         Self::start_at(now, known_level, 2, None, BTreeMap::new())
@@ -160,7 +160,7 @@ impl Host {
         self.restart_knowing(FEATURE_LEVEL)
     }
 
-    /// Restarts the node with a program that knows this feature level and the one below.
+    /// Restarts the node with a program that knows the feature levels up to this one.
     pub(crate) fn restart_knowing(self, known_level: u8) -> Self {
         Self::start_at(self.now, known_level, 2, self.state, self.disk)
     }

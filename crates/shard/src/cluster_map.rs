@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FoundingRecord, Membership};
 
-/// The highest feature level that this code knows. It also knows the one below.
+/// The highest feature level that this code knows. The code also knows all lower levels.
 ///
 /// | level | brings |
 /// |--:|---|
 /// | 0 | what there was before levels |
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
-pub const FEATURE_LEVEL: u8 = 1;
+/// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
+pub const FEATURE_LEVEL: u8 = 2;
 
 /// What all nodes of a cluster agree on. Fields may only be added with a higher level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

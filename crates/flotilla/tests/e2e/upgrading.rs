@@ -4,6 +4,7 @@
 
 use std::process::Output;
 
+use flotilla_shard::FEATURE_LEVEL;
 use redis::Commands as _;
 
 use crate::support::{Nodes, Up, client, flotilla, output_of, status, wait_for};
@@ -23,7 +24,7 @@ fn start_at_level_0() -> Nodes {
     nodes
 }
 
-/// Replaces the program of a node by one that knows this feature level and the one below.
+/// Replaces the program of a node by one that knows the feature levels up to this one.
 fn replace(nodes: &mut Nodes, node: usize, known_level: u8) {
     nodes.process(node).interrupt();
     nodes.kill(node);
@@ -104,15 +105,8 @@ fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished
     let text = nodes.process(2).printed();
     let words = "this cluster is at feature level 1 and this program knows 0: install a later one";
     assert!(text.contains(words), "{text}");
-    // The next program goes on, and the one after that would not.
     replace_ended(&mut nodes, 2, 2);
     write_and_read(&nodes, "next");
-    nodes.process(3).interrupt();
-    nodes.know_level(3);
-    nodes.start_node(3);
-    assert!(!nodes.process(3).wait().success());
-    let text = nodes.process(3).printed();
-    assert!(text.contains("at feature level 1 and this program knows 2 and 3"), "{text}");
 }
 
 /// The same for a node whose process has ended.
@@ -139,7 +133,7 @@ fn an_older_program_without_data_is_told_to_be_replaced() {
         });
     }
     nodes.kill(2);
-    replace_ended(&mut nodes, 2, 1);
+    replace_ended(&mut nodes, 2, FEATURE_LEVEL);
     write_and_read(&nodes, "after");
 }
 
@@ -149,7 +143,7 @@ fn a_cluster_of_up_is_founded_at_the_latest_level() {
     let up = Up::start_with_lanes(4, 2);
     let at = format!("127.0.0.1:{}", up.port(1));
     let text = output_of(&["upgrade", "--at", &at]);
-    assert_eq!(text, "feature level 1, the highest that its nodes know\n");
+    assert_eq!(text, "feature level 2, the highest that its nodes know\n");
     let said: i64 = client(up.port(4)).hset("hash", "field", 1).expect("it is known");
     assert_eq!(said, 1);
 }

@@ -74,12 +74,6 @@ impl Founding {
         if own < their_least {
             return Err(too_old("this node", own, their_least));
         }
-        if known.abs_diff(own) > 1 {
-            return Err(format!(
-                "the program of node {node} knows feature level {known} and that of this node \
-                 {own}: install versions that are at most one level apart"
-            ));
-        }
         Ok(())
     }
 

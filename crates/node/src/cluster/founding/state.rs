@@ -166,7 +166,7 @@ impl NodeState {
     }
 
     /// Decodes a logged state. Checks that its parts are consistent, and that a binary which
-    /// supports feature level `known` and the level below may use the state.
+    /// supports feature level `known` and all lower levels may use the state.
     pub(crate) fn decode(bytes: &[u8], known: u8) -> Result<Self, NodeStateError> {
         let malformed =
             |error: serde_json::Error| NodeStateError::Malformed { reason: error.to_string() };
@@ -178,11 +178,6 @@ impl NodeState {
             return Err(NodeStateError::Format { found: version.format });
         }
         let state: Self = serde_json::from_slice(bytes).map_err(malformed)?;
-        if let Some(ClusterMap { level, .. }) = state.cluster_map()
-            && level + 1 < known
-        {
-            return Err(NodeStateError::EarlierLevel { level, known });
-        }
         if let Some(record) = &state.proposed {
             // Decoding the record validates it.
             FoundingRecord::decode(&record.encode())?;
@@ -261,18 +256,6 @@ pub(crate) enum NodeStateError {
     )]
     LaterLevel {
         /// The disk's minimum level.
-        level: u8,
-        /// The highest level that the binary supports.
-        known: u8,
-    },
-    /// The binary is too new for the cluster.
-    #[error(
-        "this cluster is at feature level {level} and this program knows {} and {known}: install \
-         the version whose highest level is {} on all nodes first, and run \"flotilla upgrade \
-         --finish\"", known - 1, level + 1
-    )]
-    EarlierLevel {
-        /// The cluster's level.
         level: u8,
         /// The highest level that the binary supports.
         known: u8,
@@ -369,16 +352,13 @@ mod tests {
 
     /// State written at a lower level keeps the format of that level.
     #[test]
-    fn a_disk_takes_programs_of_its_level_and_the_next() {
+    fn a_disk_takes_programs_of_its_level_and_all_later_ones() {
         let mut state = founded();
         assert!(!String::from_utf8(state.encode()).expect("JSON is text").contains("level"));
         let said = |state: &NodeState, known| {
             NodeState::decode(&state.encode(), known).map_err(|error| error.to_string()).map(|_| ())
         };
-        assert_eq!([said(&state, 0), said(&state, 1)], [Ok(()), Ok(())]);
-        let far = said(&state, 2).expect_err("two levels ahead");
-        assert!(far.contains("at feature level 0 and this program knows 1 and 2"), "{far}");
-        assert!(far.contains("whose highest level is 1"), "{far}");
+        assert_eq!([0, 1, 2].map(|known| said(&state, known)), [Ok(()), Ok(()), Ok(())]);
 
         state.require_level(1);
         assert_eq!(said(&state, 1), Ok(()));
@@ -387,10 +367,9 @@ mod tests {
             old,
             "this cluster is at feature level 1 and this program knows 0: install a later one"
         );
-        assert!(said(&state, 2).is_err(), "the level has not risen yet");
+        assert_eq!(said(&state, 2), Ok(()));
         state.map = state.cluster_map().map(|map| map.raised());
-        assert_eq!([said(&state, 1), said(&state, 2)], [Ok(()), Ok(())]);
-        assert!(said(&state, 3).is_err());
+        assert_eq!([1, 2, 3].map(|known| said(&state, known)), [Ok(()), Ok(()), Ok(())]);
     }
 
     /// A later binary may write a state that this binary can't parse.
