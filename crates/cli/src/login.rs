@@ -1,9 +1,10 @@
 //! Passwords, and who a verb is for the nodes that it asks.
 //!
-//! A password is in a file or in the environment, never in a flag: everybody on a machine can read
-//! the command lines of all processes.
+//! A password belongs in a file or in the environment: everybody on a machine can read the command
+//! lines of all processes. Only clients take one in a flag, as `redis-cli` does, and warn.
 
 use std::fmt;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,6 +27,12 @@ const DEFAULT_USER: &str = "default";
 /// A password. It is not in any message.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
+
+impl From<&str> for Password {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
 
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -72,12 +79,29 @@ pub struct LoginFlags {
     /// FLOTILLA_PASSWORD]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// The password itself, which other users of this machine can then see
+    #[arg(short = 'a', long, value_name = "PASSWORD", allow_hyphen_values = true)]
+    #[arg(conflicts_with = "password_file")]
+    pass: Option<Password>,
+    /// Don't warn of that
+    #[arg(long, hide = true)]
+    no_auth_warning: bool,
 }
 
 impl LoginFlags {
-    /// With what is in the file or the environment.
+    /// With what is in the flag, the file or the environment.
     pub fn read(&self) -> anyhow::Result<Login> {
-        let password = read(self.password_file.as_deref())?;
+        if self.pass.is_some() && !self.no_auth_warning {
+            let _ = writeln!(
+                std::io::stderr(),
+                "warning: other users of this machine can see a password in a command line; \
+                 --password-file and {VARIABLE} hide it"
+            );
+        }
+        let password = match &self.pass {
+            Some(password) => Some(password.clone()),
+            None => read(self.password_file.as_deref())?,
+        };
         Ok(Login { user: self.user.clone(), password, tls: None })
     }
 }
@@ -88,19 +112,26 @@ pub struct NodeLogin {
     #[command(flatten)]
     login: LoginFlags,
     /// A PEM file with the authorities of the nodes' certificates: ask by TLS
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, alias = "cacert", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// A PEM file with a certificate to show, where nodes ask for one
-    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    #[arg(long, alias = "cert", value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     tls_cert: Option<PathBuf>,
     /// A PEM file with the private key of --tls-cert
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, alias = "key", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// Insist on TLS, as for `redis-cli`; --tls-ca alone has the same effect
+    #[arg(long, hide = true)]
+    tls: bool,
 }
 
 impl NodeLogin {
     /// With what is in the files or the environment.
     pub fn read(&self) -> anyhow::Result<Login> {
+        ensure!(
+            !self.tls || self.tls_ca.is_some(),
+            "TLS needs --tls-ca FILE, the authority of the nodes' certificates"
+        );
         let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
         let tls = self.tls_ca.as_ref().map(|file| TlsClient::read(file, own)).transpose()?;
         let mut login = self.login.read()?;

@@ -256,8 +256,10 @@ pub(crate) struct Shell {
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// The command and its arguments; none to type commands
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    /// The database to select [default: 0]
+    #[arg(short = 'n', long = "db", value_name = "N")]
+    pub(crate) database: Option<u32>,
+    /// The command and its arguments; none to type commands. After '--', no word is a flag
     pub(crate) command: Vec<OsString>,
 }
 
@@ -477,13 +479,5 @@ mod tests {
         };
         assert!(!told("node").contains("node-of-up"), "{}", told("node"));
         assert!(told("statu").contains("'status'"), "{}", told("statu"));
-    }
-
-    #[test]
-    fn a_command_of_the_shell_may_look_like_flags() {
-        let line = ["flotilla", "shell", "--at", "127.0.0.1:1", "INCRBY", "k", "-1", "--at"];
-        let Verb::Shell(shell) = Arguments::parse_from(line).verb else { panic!("it is shell") };
-        assert_eq!(shell.at, "127.0.0.1:1");
-        assert_eq!(shell.command, ["INCRBY", "k", "-1", "--at"]);
     }
 }

@@ -5,6 +5,7 @@ mod backup;
 mod banner;
 mod children;
 mod cluster_file;
+mod command_line;
 mod inspect;
 mod locate;
 mod members;

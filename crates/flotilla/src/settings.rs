@@ -16,6 +16,7 @@ use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 use toml::de::{DeTable, DeValue};
 
 use crate::arguments::Arguments;
+use crate::command_line::normalized;
 
 /// The verbs that have settings.
 const VERBS: [&str; 2] = ["run", "serve"];
@@ -42,10 +43,10 @@ pub(crate) fn arguments(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Arguments, Error> {
-    let words: Vec<OsString> = words.into_iter().collect();
     // Where a variable can't be left out it is empty.
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
     let mut command = Arguments::command();
+    let words = normalized(&command, words.into_iter().collect())?;
     // Whatever is wrong with the words is said below, by the command as people know it.
     let lenient =
         VERBS.iter().fold(command.clone(), |it, verb| it.mut_subcommand(verb, all_optional));

@@ -31,7 +31,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the verb. It exits with 1 if a reply is an error, unless the commands are typed.
 pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
-    let door = Door { address: &shell.at, login: shell.login.read()? };
+    let door = Door { address: &shell.at, login: shell.login.read()?, database: shell.database };
     if !shell.command.is_empty() {
         let args: Vec<&[u8]> = shell.command.iter().map(|arg| arg.as_bytes()).collect();
         return told(&execute(&mut door.connect()?, &args)?);
@@ -43,6 +43,7 @@ pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
 struct Door<'a> {
     address: &'a str,
     login: Login,
+    database: Option<u32>,
 }
 
 impl Door<'_> {
@@ -53,6 +54,12 @@ impl Door<'_> {
         // Who has no password yet may type it.
         if let Some(error) = said.as_error().filter(|error| error.starts_with("ERR ")) {
             bail!("{} refuses: {error}", self.address);
+        }
+        if let Some(database) = self.database
+            && let Value::Error(error) =
+                client.command(&[b"SELECT", database.to_string().as_bytes()])?
+        {
+            bail!("database {database} can't be selected: {error}");
         }
         Ok(client)
     }

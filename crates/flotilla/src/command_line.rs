@@ -1,0 +1,267 @@
+//! Brings a command line as people type it into the form that the parser takes.
+//!
+//! Flags may stand before the verb and behind the command of `shell`, and the node may be named as
+//! for `redis-cli`. A command never goes to a default node while its words seem to name another.
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::{Arg, Command, Error};
+use percent_encoding::percent_decode_str;
+
+/// The flags that name a node as `redis-cli` does; they are translated into `--at`.
+const NODE_FLAGS: [&str; 5] = ["-h", "--host", "-p", "--port", "-u"];
+/// The host of `-p` alone and the port of `-h` alone: the first node of `flotilla up`.
+const DEFAULT_NODE: (&str, &str) = ("127.0.0.1", "7001");
+/// The port of a URL that names none.
+const URL_PORT: u16 = 6379;
+
+type Words = VecDeque<OsString>;
+
+/// Returns the words with the verb first, with `--at` in place of `-h`, `-p` and `-u`, and with
+/// `--` between the flags of `shell` and its command.
+pub(crate) fn normalized(program: &Command, words: Vec<OsString>) -> Result<Vec<OsString>, Error> {
+    let Some((place, verb)) = find_verb(program, &words) else { return Ok(words) };
+    let mut rest = Words::from(words);
+    let name = rest.remove(place);
+    let mut line: Vec<OsString> = rest.pop_front().into_iter().chain(name).collect();
+    if !asks_nodes(verb) {
+        line.extend(rest);
+        return Ok(line);
+    }
+    let mut flags = take_flags(verb, &mut rest)?;
+    if rest.front().is_some_and(|word| word != "--") {
+        take_trailing_flags(verb, &mut rest, &mut flags)?;
+        rest.push_front("--".into());
+    }
+    line.extend(flags.into_iter().chain(rest));
+    Ok(line)
+}
+
+/// Whether a verb is a client of a cluster.
+pub(crate) fn asks_nodes(verb: &Command) -> bool {
+    flag_of(verb, "--at").is_some()
+}
+
+/// The verb and its place: the first word, or the first behind flags of that verb.
+fn find_verb<'a>(program: &'a Command, words: &[OsString]) -> Option<(usize, &'a Command)> {
+    (1..words.len()).find_map(|place| {
+        let verb = program.find_subcommand(&words[place])?;
+        let mut next = 1;
+        while next < place && text(&words[next]).starts_with('-') {
+            next += 1 + usize::from(takes_value(verb, text(&words[next])));
+        }
+        (next == place).then_some((place, verb))
+    })
+}
+
+/// Takes the words up to `--` or up to the command of `shell`, and translates those of `redis-cli`.
+fn take_flags(verb: &Command, rest: &mut Words) -> Result<Vec<OsString>, Error> {
+    let (mut flags, mut host, mut port) = (Vec::new(), None, None);
+    let is_command = |word: &str| verb.get_name() == "shell" && !word.starts_with('-');
+    while let Some(word) = rest.pop_front_if(|word| word != "--" && !is_command(text(word))) {
+        // Without a host, `-h` asks for help.
+        let is_help = word == "-h" && rest.front().is_none_or(|next| text(next).starts_with('-'));
+        let value = rest.pop_front_if(|_| takes_value(verb, text(&word)) && !is_help);
+        match (text(&word), value.as_ref().map(text)) {
+            ("-h" | "--host", Some(value)) => host = Some(value.to_owned()),
+            ("-p" | "--port", Some(value)) => port = Some(value.to_owned()),
+            ("-u", Some(url)) => flags.extend(flags_of_url(verb, url)?),
+            ("--at", Some(url)) if url.starts_with("redis://") || url.starts_with("rediss://") => {
+                flags.extend(flags_of_url(verb, url)?);
+            }
+            _ => flags.extend([word].into_iter().chain(value)),
+        }
+    }
+    if host.is_some() || port.is_some() {
+        let (host, port) = (host.as_deref().unwrap_or(DEFAULT_NODE.0), port.as_deref());
+        let port = port.unwrap_or(DEFAULT_NODE.1);
+        if port.parse::<u16>().is_err() {
+            return Err(refusal(&format!("-p takes a port, such as 7001, and '{port}' is none")));
+        }
+        let is_ipv6 = host.parse::<std::net::Ipv6Addr>().is_ok();
+        let address = if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        flags.push(format!("--at={address}").into());
+    }
+    Ok(flags)
+}
+
+/// Moves the flags behind the command of `shell` to the others. Other words stay arguments of the
+/// command, unless they seem to name a node while no flag does.
+fn take_trailing_flags(
+    verb: &Command,
+    command: &mut Words,
+    flags: &mut Vec<OsString>,
+) -> Result<(), Error> {
+    let is_in_front = |name: &str| flags.iter().any(|flag| name_of(text(flag)) == name);
+    let has_at_in_front = flags.iter().any(|flag| flag == "--at");
+    let (mut rest, mut trailing) = (std::mem::take(command), Words::new());
+    while let Some(word) = rest.pop_front() {
+        let (name, attached) = (name_of(text(&word)), text(&word).split_once('='));
+        let value = attached.map(|(_, value)| value).or(rest.front().map(text));
+        let Some(value) = value.filter(|_| is_like_flag(name)) else {
+            command.push_back(word);
+            continue;
+        };
+        let is_own = flag_of(verb, name).is_some_and(|flag| {
+            flag.get_short().is_none() && flag.get_long() == name.strip_prefix("--")
+        });
+        if is_own && takes_value(verb, name) && !is_in_front(name) {
+            let value = rest.pop_front_if(|_| attached.is_none());
+            trailing.extend([word].into_iter().chain(value));
+            continue;
+        }
+        let is_doubtful = if has_at_in_front {
+            name == "--at" && is_like_address(value)
+        } else {
+            takes_value(verb, name) || is_like_address(value)
+        };
+        if is_doubtful {
+            return Err(refusal(&format!(
+                "nothing was sent: '{name}' behind the command may be a flag or an argument. Put \
+                 flags before the command, or '--' before a command whose arguments look like flags"
+            )));
+        }
+        command.push_back(word);
+    }
+    flags.extend(take_flags(verb, &mut trailing)?);
+    Ok(())
+}
+
+/// The flags that `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]` stands for.
+fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
+    let Some((scheme @ ("redis" | "rediss"), rest)) = url.split_once("://") else {
+        return Err(refusal("-u takes a URL such as redis://USER:PASSWORD@HOST:PORT/DATABASE"));
+    };
+    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let (user, password) = login.split_once(':').unwrap_or(("", login));
+    let (node, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let node = if is_like_address(node) { node.to_owned() } else { format!("{node}:{URL_PORT}") };
+    // Other verbs than `shell` concern all databases.
+    let database = if flag_of(verb, "--db").is_some() { database } else { "" };
+    let parts = [("at", &*node), ("user", user), ("pass", password), ("db", database)];
+    let given = parts.into_iter().filter(|(_, value)| !value.is_empty());
+    let flags = given
+        .map(|(name, value)| format!("--{name}={}", percent_decode_str(value).decode_utf8_lossy()));
+    let tls = (scheme == "rediss").then(|| "--tls".to_owned());
+    Ok(flags.chain(tls).map(OsString::from).collect())
+}
+
+/// The argument of a verb that a word such as `--at` or `-n` names.
+fn flag_of<'a>(verb: &'a Command, word: &str) -> Option<&'a Arg> {
+    verb.get_arguments().find(|arg| match word.strip_prefix("--") {
+        Some(long) => {
+            arg.get_long() == Some(long)
+                || arg.get_all_aliases().is_some_and(|it| it.contains(&long))
+        }
+        None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
+    })
+}
+
+/// Whether the word after this one is its value.
+fn takes_value(verb: &Command, word: &str) -> bool {
+    let needs_value = |arg: &Arg| {
+        arg.get_action().takes_values() && arg.get_num_args().is_none_or(|it| it.min_values() > 0)
+    };
+    flag_of(verb, word).map_or(NODE_FLAGS.contains(&word) && asks_nodes(verb), needs_value)
+}
+
+/// `--at` of `--at=db1:7000`.
+fn name_of(word: &str) -> &str {
+    word.split_once('=').map_or(word, |(name, _)| name)
+}
+
+/// Whether a word is written as flags are. `-1` and `-inf` are not.
+fn is_like_flag(word: &str) -> bool {
+    let letters = word.trim_start_matches('-');
+    word.starts_with('-')
+        && letters.starts_with(char::is_alphabetic)
+        && word.parse::<f64>().is_err()
+}
+
+fn is_like_address(word: &str) -> bool {
+    word.contains("://") || word.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u16>().is_ok())
+}
+
+/// A word that is no UTF-8 is no flag, and counts as empty.
+fn text(word: &OsString) -> &str {
+    word.to_str().unwrap_or_default()
+}
+
+fn refusal(text: &str) -> Error {
+    Error::raw(ErrorKind::ValueValidation, format!("{text}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::arguments::{Arguments, Verb};
+    use crate::settings::arguments;
+
+    fn parsed(line: &str) -> Result<Arguments, String> {
+        let words = ["flotilla"].into_iter().chain(line.split(' ')).map(Into::into);
+        arguments(words, |_| None).map_err(|error| error.to_string())
+    }
+
+    /// The node, the database and the command of a line.
+    fn sent(line: &str) -> Result<String, String> {
+        let Verb::Shell(shell) = parsed(line)?.verb else { panic!("{line} is no shell") };
+        let command = shell.command.join(" ".as_ref());
+        Ok(format!("{}/{} {}", shell.at, shell.database.unwrap_or(0), command.display()))
+    }
+
+    #[test]
+    fn the_node_is_named_anywhere_and_as_for_redis_cli() {
+        for (line, expected) in [
+            ("shell DEL k --at other:7999", "other:7999/0 DEL k"),
+            ("shell DEL --at=other:7999 k", "other:7999/0 DEL k"),
+            ("shell --user u DEL k --at other:7999 --password-file p", "other:7999/0 DEL k"),
+            ("--at other:7999 shell DEL k", "other:7999/0 DEL k"),
+            ("--user shell -p 7002 shell GET k", "127.0.0.1:7002/0 GET k"),
+            ("shell -h other -p 7999 -n 3 -a -secret GET k", "other:7999/3 GET k"),
+            ("shell -h ::1 GET k", "[::1]:7001/0 GET k"),
+            ("shell -u redis://u:p%40ss@other:7999/2 GET k", "other:7999/2 GET k"),
+            ("shell GET k --at redis://other", "other:6379/0 GET k"),
+        ] {
+            assert_eq!(sent(line).as_deref(), Ok(expected), "{line}");
+        }
+        let Ok(Arguments { verb: Verb::Status(status) }) = parsed("--wait status -p 7002") else {
+            panic!("it is status");
+        };
+        assert_eq!((status.at.as_str(), status.wait), ("127.0.0.1:7002", Some(60)));
+    }
+
+    #[test]
+    fn arguments_may_look_like_flags() {
+        for (flags, command) in [
+            ("", "INCRBY k -1"),
+            ("", "ZADD k -inf user:1"),
+            ("", "SET k --at"),
+            ("", "SET k --verbose EX 5"),
+            ("", "RPUSH k -- --help"),
+            ("-- ", "RPUSH k --at other:7999 --user u -p 7002"),
+            ("--at 127.0.0.1:7001 ", "RPUSH k -p 7002 -n 3 --at noon"),
+        ] {
+            let line = format!("shell {flags}{command}");
+            assert_eq!(sent(&line), Ok(format!("127.0.0.1:7001/0 {command}")));
+        }
+    }
+
+    #[test]
+    fn a_doubtful_line_sends_nothing() {
+        for (line, expected) in [
+            ("shell DEL k -p 7002", "'-p' behind the command"),
+            ("shell -p 7002 DEL k -n 3", "'-n' behind the command"),
+            ("shell DEL k --att other:7999", "'--att' behind the command"),
+            ("shell --at one:7999 DEL k --at other:7999", "'--at' behind the command"),
+            ("shell --att other:7999 DEL k", "a similar argument exists: '--at'"),
+            ("shell --at one:7999 -p 7002 DEL k", "cannot be used multiple times"),
+            ("shell -p DEL k", "'DEL' is none"),
+            ("shell -u other:7999 DEL k", "-u takes a URL"),
+            ("shell -h", "Usage:"),
+        ] {
+            let told = sent(line).expect_err(line);
+            assert!(told.contains(expected), "{line}: {told}");
+        }
+    }
+}
