@@ -17,6 +17,7 @@ mod mutants;
 mod replay;
 mod sectors;
 mod sim_many;
+mod soak;
 mod spec;
 
 use std::env;
@@ -75,6 +76,12 @@ usage: cargo xtask <verb>
            [--sample N]         only so many, which change from day to day
            [--turn K]           those of another day
            [--base N]           with the seeds of an earlier hunt
+  soak                        all features at once on real, secured nodes that fail, join and leave
+           [--minutes N]        in all [default: 2]
+           [--shards N]         of one cluster [default: half of the time with 1, half with 4]
+           [--seed N]           of the faults and the clients' choices [default: a new one]
+           [--rate N]           steps per second of each of about 20 clients [default: 5]
+           [--program FILE]     this binary, instead of one that is built
   spec                        the TLA+ specification under TLC: every model of CI
            [--long [MODEL]...]  far more states, of all models or of these
            [--mutants [WORDS]]  break it in each way that is listed, and see TLC notice
@@ -129,6 +136,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         ("memory", options) => gates::memory(options),
         ("mutants", options) => mutants::run(&mutants::Options::parse(options)?),
         ("mutants-worker", arguments) => mutants::worker(arguments),
+        ("soak", options) => soak::run(options),
         ("threads", []) => threads(),
         ("update", []) => update(),
         ("spec", options) => spec::run(&spec::Task::parse(options)?),

@@ -113,7 +113,8 @@ impl Client {
         self.stream
     }
 
-    fn reply(&mut self) -> anyhow::Result<Value> {
+    /// The next reply or message, if it comes in time.
+    pub fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
             let parsed = parse_value(&self.unread)
                 .map_err(|error| anyhow!("the reply is not of the Redis protocol: {error}"))?;

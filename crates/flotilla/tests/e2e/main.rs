@@ -27,6 +27,7 @@ mod placing;
 mod released;
 mod resending;
 mod serving;
+mod soak;
 mod stopping;
 mod support;
 mod text;

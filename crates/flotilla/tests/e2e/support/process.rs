@@ -78,7 +78,8 @@ impl Process {
         self.signal(Signal::TERM);
     }
 
-    fn signal(&self, signal: Signal) {
+    /// Sends it a signal.
+    pub(crate) fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.id()).ok().and_then(Pid::from_raw).expect("it has an id");
         kill_process(pid, signal).expect("it is ours");
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
-use flotilla_server::Status;
+use flotilla_cli::login::Login;
+use flotilla_server::{Authority, Status, TlsClient};
 use tempfile::TempDir;
 
 use super::{PortRange, Process, SEGMENT_BYTES, flotilla, status, wait_for};
@@ -23,11 +24,16 @@ pub(crate) struct Seeded {
     pub(crate) secrets: &'static str,
     /// Further flags for them.
     pub(crate) flags: Vec<&'static str>,
+    /// The flags by which verbs log in.
+    login: Vec<&'static str>,
     ports: PortRange,
     directory: TempDir,
 }
 
 impl Seeded {
+    /// The password of a secured cluster.
+    pub(crate) const PASSWORD: &str = "the-first-password";
+
     /// Three seeds with four shards, none of them started.
     pub(crate) fn blank() -> Self {
         Self {
@@ -35,6 +41,7 @@ impl Seeded {
             seeds: vec![1, 2, 3],
             secrets: "a secret\n",
             flags: vec!["--shards=4", "--founding-delay-ms=100", "--stop-wait=0"],
+            login: Vec::new(),
             ports: PortRange::claim(PLACES),
             directory: tempfile::tempdir().expect("a directory for the test"),
         }
@@ -46,6 +53,24 @@ impl Seeded {
         (1..=3).for_each(|place| cluster.serve(place, place));
         cluster.wait_until_well();
         cluster
+    }
+
+    /// Has later nodes ask for a password and take TLS only, also from each other. Verbs read
+    /// the file `client-password`. Returns the way to connect, without the password.
+    pub(crate) fn secure(&mut self) -> Login {
+        let authority = Authority::create(&self.file("ca.pem")).expect("there is room");
+        authority.issue(&self.file("node.pem"), &self.file("key.pem")).expect("there is room");
+        for name in ["password", "client-password"] {
+            std::fs::write(self.file(name), Self::PASSWORD).expect("there is room");
+        }
+        let flag = |flag, name| &*format!("--{flag}={}", self.file(name).display()).leak();
+        let (ca, password) = (flag("tls-ca", "ca.pem"), flag("password-file", "password"));
+        let own = [flag("tls-cert", "node.pem"), flag("tls-key", "key.pem"), "--tls-only"];
+        self.login = vec![ca, flag("password-file", "client-password")];
+        self.flags.extend([ca, password].into_iter().chain(own));
+        let mut login = Login::default();
+        login.tls = Some(TlsClient::read(&self.file("ca.pem"), None).expect("it was written"));
+        login
     }
 
     /// Starts a node at a place with a disk. Its address is a host name.
@@ -91,7 +116,7 @@ impl Seeded {
     pub(crate) fn verb(&self, words: &[&str]) -> Command {
         let at: Vec<String> = self.processes.keys().map(|place| self.address(*place)).collect();
         let mut command = flotilla();
-        command.args(words).args(["--at", &at.join(",")]);
+        command.args(words).args(["--at", &at.join(",")]).args(&self.login);
         command
     }
 
@@ -115,6 +140,16 @@ impl Seeded {
 
     pub(crate) fn address(&self, place: usize) -> String {
         format!("localhost:{}", self.port(place))
+    }
+
+    /// The places at which nodes were started and not ended.
+    pub(crate) fn places(&self) -> Vec<usize> {
+        self.processes.keys().copied().collect()
+    }
+
+    /// A file in the test's directory.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
     }
 
     pub(crate) fn disk(&self, disk: usize) -> PathBuf {

@@ -1,0 +1,67 @@
+//! Reads the shared keys at one moment, and checks the sums that every workload keeps.
+
+use std::collections::BTreeMap;
+
+use super::ledger::{Counts, Ledger};
+use super::session::{Outcome, Session, claim, elements, number, text};
+use super::workloads::TOKENS;
+
+/// Each sum: its name, the commands whose replies are added, and what they come to.
+const SUMS: [(&str, &[&str], Total); 7] = [
+    (
+        "the balances",
+        &[
+            "GET account:string",
+            "HGET account:hash balance",
+            "ZSCORE account:zset balance",
+            "BITFIELD_RO account:bits GET i64 0",
+        ],
+        Total::Constant(0),
+    ),
+    (
+        "the delayed, queued, taken and finished jobs",
+        &["ZCARD jobs:delayed", "LLEN jobs:queued", "LLEN jobs:taken", "BITCOUNT jobs:done"],
+        Total::Count("jobs"),
+    ),
+    (
+        "the open and finished events",
+        &["XLEN events", "BITCOUNT events:done"],
+        Total::Count("events"),
+    ),
+    ("the bytes of the trail", &["STRLEN trail"], Total::Count("types")),
+    ("the tokens", &["SCARD tokens:left", "SCARD tokens:right"], Total::Constant(TOKENS)),
+    ("the keys that only strangers write", &["EXISTS forbidden"], Total::Constant(0)),
+    ("the keys of other types", &["EXISTS places", "PFCOUNT visitors"], Total::Constant(2)),
+];
+
+enum Total {
+    Constant(i64),
+    /// A field of the hash `counts`.
+    Count(&'static str),
+}
+
+/// Checks data that has everything that was acknowledged when the ledger had the counts `before`.
+pub(super) fn check(session: &mut Session, ledger: &Ledger, before: &Counts) -> Outcome {
+    let terms = SUMS.iter().flat_map(|(_, commands, _)| commands.iter().copied());
+    let replies = session.transaction(&terms.chain(["HGETALL counts"]).collect::<Vec<_>>())?;
+    let mut counts = BTreeMap::new();
+    for pair in elements(replies.last().expect("each command has a reply")).chunks(2) {
+        counts.insert(text(&pair[0]), number(&pair[1])?);
+    }
+    let count = |field: &str| counts.get(field).copied().unwrap_or(0);
+    for (field, after) in ledger.counts() {
+        let allowed = before.get(field).map_or(0, |it| it.least)..=after.most;
+        claim!(allowed.contains(&count(field)), "{field} counts {}, not {allowed:?}", count(field));
+    }
+    let mut replies = replies.iter();
+    for (name, commands, total) in SUMS {
+        let terms: Vec<i64> =
+            replies.by_ref().take(commands.len()).map(number).collect::<Outcome<_>>()?;
+        let total = match total {
+            Total::Constant(total) => total,
+            Total::Count(field) => count(field),
+        };
+        claim!(terms.iter().sum::<i64>() == total, "{name} are {terms:?}, in all not {total}");
+    }
+    Ok(())
+}

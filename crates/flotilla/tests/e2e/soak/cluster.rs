@@ -1,0 +1,121 @@
+//! The nodes of a soak: `serve` with a secret, a password and TLS, watched for ends and panics.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use flotilla_cli::login::Login;
+use serde_json::Value;
+
+use super::session::Session;
+use crate::support::{PATIENCE, Process, Seeded, is_running};
+
+/// The places that nodes take: the three seeds, and one more.
+pub(super) const PLACES: [usize; 4] = [1, 2, 3, 4];
+/// The password that replaces the one of the nodes' file.
+const LATER_PASSWORD: &str = "the-later-password";
+/// The time between two looks at the processes.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The time between two runs of `flotilla status`.
+const STATUS_EVERY: Duration = Duration::from_millis(400);
+/// A verb such as `leave` or `backup` ends within this time.
+const VERB_WITHIN: Duration = Duration::from_secs(90);
+
+/// A cluster in which the node at each place has the disk of the same number.
+pub(super) struct Cluster {
+    pub(super) nodes: Seeded,
+    /// The place of a node that is told to leave, and so may end.
+    pub(super) leaving: Option<usize>,
+    tls: Login,
+    password: &'static str,
+}
+
+impl Cluster {
+    /// Starts so many seeds, and waits until they serve.
+    pub(super) fn found(seeds: usize, shards: u64) -> Self {
+        let mut nodes = Seeded::blank();
+        nodes.seeds.truncate(seeds);
+        // Small logs have snapshots made and sent.
+        nodes.flags = vec![format!("--shards={shards}").leak(), "--snapshot-log-bytes=1000000"];
+        let tls = nodes.secure();
+        nodes.flags.push("--founding-delay-ms=100");
+        (1..=seeds).for_each(|place| nodes.serve(place, place));
+        nodes.flags.pop();
+        let mut cluster = Self { nodes, leaving: None, tls, password: Seeded::PASSWORD };
+        cluster.wait_until_well();
+        cluster
+    }
+
+    /// Replaces the password of the user `default`. Nodes still start with the former one.
+    pub(super) fn change_password(&mut self, session: &mut Session) {
+        let mut later = session.anonymous().logged_in("default", LATER_PASSWORD);
+        session.insist("a second password is added", |session| {
+            session.run(&format!("ACL SETUSER default >{LATER_PASSWORD}")).map(drop)
+        });
+        later.insist("the first password is removed", |session| {
+            session.run(&format!("CONFIG SET requirepass {LATER_PASSWORD}")).map(drop)
+        });
+        self.password = LATER_PASSWORD;
+        std::fs::write(self.nodes.file("client-password"), LATER_PASSWORD).expect("there is room");
+    }
+
+    /// A session of the user `default` with any node that runs or will run.
+    pub(super) fn session(&self, seed: u64) -> Session {
+        let places = if self.nodes.seeds.len() > 1 { &PLACES[..] } else { &self.nodes.seeds };
+        self.stranger(places, seed).logged_in("default", self.password)
+    }
+
+    /// A session without a login.
+    pub(super) fn stranger(&self, places: &[usize], seed: u64) -> Session {
+        let addresses = places.iter().map(|place| self.nodes.address(*place));
+        Session::new(addresses.collect(), self.tls.clone(), seed)
+    }
+
+    /// Lets time pass, and watches the nodes meanwhile.
+    pub(super) fn watch_for(&mut self, span: Duration) {
+        let until = Instant::now() + span;
+        while Instant::now() < until {
+            std::thread::sleep(LOOK_EVERY);
+            for place in self.nodes.places() {
+                let is_there = is_running(self.nodes.process(place).id());
+                assert!(
+                    is_there || self.leaving == Some(place),
+                    "node {place} has ended by itself"
+                );
+            }
+        }
+    }
+
+    /// Waits until `flotilla status` ends with 0 and lists the running nodes, and no others.
+    pub(super) fn wait_until_well(&mut self) {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            self.watch_for(STATUS_EVERY);
+            let output = self.nodes.verb(&["status", "--json"]).output().expect("it starts");
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let listed = status["nodes"].as_array().map_or(0, Vec::len);
+            if output.status.success() && listed == self.nodes.places().len() {
+                break;
+            }
+            assert!(Instant::now() < until, "the cluster is not well {PATIENCE:?} after a fault");
+        }
+        self.nodes.places().into_iter().for_each(|place| self.check_log(place));
+    }
+
+    /// Fails if the node at a place has logged a panic, which may have halted only one replica.
+    pub(super) fn check_log(&mut self, place: usize) {
+        let log = self.nodes.process(place).printed();
+        assert!(!log.contains("panicked"), "node {place} has logged a panic");
+    }
+
+    /// Runs a verb that must succeed, and watches the nodes meanwhile.
+    pub(super) fn operate(&mut self, verb: Command) {
+        let (shown, log) = (format!("{verb:?}"), self.nodes.file("log-of-verb"));
+        std::fs::write(&log, "").expect("there is room");
+        let (mut process, until) = (Process::start(verb, &log), Instant::now() + VERB_WITHIN);
+        while is_running(process.id()) {
+            assert!(Instant::now() < until, "{shown} has not ended in {VERB_WITHIN:?}");
+            self.watch_for(LOOK_EVERY);
+        }
+        assert!(process.wait().success(), "{shown} has failed");
+    }
+}

@@ -1,0 +1,178 @@
+//! The operator of a soak, and the accidents: rounds in which each kind strikes once.
+
+use std::thread::{self, Scope};
+use std::time::{Duration, Instant};
+
+use flotilla_sim::Random;
+use rustix::process::Signal;
+
+use super::cluster::{Cluster, PLACES};
+use super::ledger::Ledger;
+use super::{audit, strangers};
+
+/// So many values of 16 KiB are written while a node is away, which then has to catch up.
+const BALLAST_KEYS: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    /// `kill -9`, and a start a little later.
+    Kill,
+    /// The same for all nodes.
+    KillAll,
+    /// `SIGSTOP`, for up to a few election time-outs.
+    Pause,
+    /// `SIGTERM`, and a start.
+    Restart,
+    /// A node starts with an empty disk.
+    Wipe,
+    /// A node joins.
+    Add,
+    /// The node that has joined last starts with an empty disk.
+    WipeAdded,
+    /// Any node leaves.
+    Remove,
+    /// A backup is restored into a second cluster, and audited there.
+    Backup,
+}
+
+/// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
+pub(super) fn strike_until(
+    until: Instant,
+    cluster: &mut Cluster,
+    ledger: &Ledger,
+    random: &mut Random,
+) {
+    thread::scope(|scope| {
+        let mut operator = Operator { cluster, ledger, random, scope, added: 0 };
+        round(operator.random).into_iter().for_each(|fault| operator.strike(fault));
+        while Instant::now() < until {
+            let faults = round(operator.random).into_iter();
+            faults.take_while(|_| Instant::now() < until).for_each(|fault| operator.strike(fault));
+        }
+        operator.cluster.wait_until_well();
+    });
+    assert!(ledger.times_seen("strangers at starting nodes") > 0, "no starting node was tried");
+}
+
+/// Each kind of fault once. A node is added before that node is wiped and before any is removed.
+fn round(random: &mut Random) -> Vec<Fault> {
+    let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
+    let others =
+        [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
+    for fault in others {
+        faults.insert(random.position(faults.len() + 1), fault);
+    }
+    faults
+}
+
+struct Operator<'scope, 'env> {
+    cluster: &'env mut Cluster,
+    ledger: &'env Ledger,
+    random: &'env mut Random,
+    /// For the strangers that await starting nodes.
+    scope: &'scope Scope<'scope, 'env>,
+    /// The place of the node that has joined last.
+    added: usize,
+}
+
+impl Operator<'_, '_> {
+    fn strike(&mut self, fault: Fault) {
+        // A fault that destroys nothing may strike a cluster that still recovers.
+        let is_harmless = matches!(fault, Fault::Kill | Fault::KillAll | Fault::Pause);
+        if !is_harmless || self.random.chance(50) {
+            self.cluster.wait_until_well();
+        }
+        let running = self.cluster.nodes.places();
+        let place = match fault {
+            Fault::Add => *PLACES.iter().find(|it| !running.contains(it)).expect("one is free"),
+            Fault::WipeAdded => self.added,
+            _ => *self.random.pick(&running),
+        };
+        self.ledger.say(&match fault {
+            Fault::KillAll | Fault::Backup => format!("{fault:?}"),
+            _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
+        });
+        match fault {
+            Fault::Kill | Fault::Wipe | Fault::WipeAdded => {
+                self.cluster.nodes.kill(place);
+                if fault != Fault::Kill {
+                    std::fs::remove_dir_all(self.cluster.nodes.disk(place)).expect("it is ours");
+                }
+                self.go_on_without_a_node();
+                self.start(place);
+            }
+            Fault::KillAll => {
+                running.iter().for_each(|place| self.cluster.nodes.kill(*place));
+                running.iter().for_each(|place| self.start(*place));
+            }
+            Fault::Pause => {
+                self.cluster.nodes.process(place).signal(Signal::STOP);
+                self.watch(500, 3_000);
+                self.cluster.nodes.process(place).signal(Signal::CONT);
+            }
+            Fault::Restart => {
+                self.cluster.nodes.process(place).terminate();
+                let status = self.cluster.nodes.process(place).wait();
+                assert!(status.success(), "node {place} has not stopped in good order: {status}");
+                self.cluster.nodes.kill(place);
+                self.go_on_without_a_node();
+                self.start(place);
+            }
+            Fault::Add => {
+                self.added = place;
+                self.start(place);
+            }
+            Fault::Remove => self.remove(place),
+            Fault::Backup => self.back_up_and_restore(),
+        }
+        self.ledger.saw(&format!("{fault:?}"));
+        self.watch(500, 2_000);
+    }
+
+    fn watch(&mut self, least_ms: u64, most_ms: u64) {
+        self.cluster.watch_for(Duration::from_millis(self.random.between(least_ms, most_ms)));
+    }
+
+    fn start(&mut self, place: usize) {
+        let (stranger, ledger) = (self.cluster.stranger(&[place], self.random.word()), self.ledger);
+        self.scope.spawn(move || strangers::await_node(stranger, ledger));
+        self.cluster.nodes.serve(place, place);
+    }
+
+    /// Lets the others get ahead of a node that is down. They may lack a majority meanwhile.
+    fn go_on_without_a_node(&mut self) {
+        self.watch(200, 2_000);
+        let mut session = self.cluster.session(self.random.word());
+        let value: String = (0..1_024).map(|_| self.random.word().to_string()).collect();
+        let commands: Vec<String> =
+            (0..BALLAST_KEYS).map(|key| format!("SET ballast:{key} {value:.16384}")).collect();
+        if PLACES.iter().any(|_| session.connect().is_ok()) {
+            let commands: Vec<Vec<_>> = commands.iter().map(|it| it.split(' ').collect()).collect();
+            // Nothing reads these keys.
+            let _ = session.exchange(&commands);
+        }
+    }
+
+    /// Has a node leave. Its disk stays, so that a later node at this place starts with that disk.
+    fn remove(&mut self, place: usize) {
+        self.cluster.leaving = Some(place);
+        let leave = self.cluster.nodes.verb(&["leave", &self.cluster.nodes.address(place)]);
+        self.cluster.operate(leave);
+        self.cluster.check_log(place);
+        self.cluster.nodes.kill(place);
+        self.cluster.leaving = None;
+    }
+
+    fn back_up_and_restore(&mut self) {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().to_str().expect("a plain path");
+        let before = self.ledger.counts();
+        self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
+        let second = Cluster::found(1, self.random.between(1, 3));
+        self.cluster.operate(second.nodes.verb(&["restore", "--from", path]));
+        second.session(self.random.word()).insist("the audit of a restored backup", |session| {
+            session.run("FCALL version 0")?;
+            audit::check(session, self.ledger, &before)
+        });
+    }
+}

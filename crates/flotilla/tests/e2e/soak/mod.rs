@@ -1,0 +1,113 @@
+//! All features at once, on the production line of `serve`, while nodes fail, join and leave.
+//!
+//! [`workloads`] share keys and count what they do in a [`ledger`]; [`strangers`] knock; [`faults`]
+//! strike; an [`audit`] compares the data with the ledger, also in restored backups.
+//!
+//! The soak fails if a node ends by itself or panics, a stranger gets an answer, a reply or a count
+//! is wrong, the cluster is not well 30 s after a fault, or a workload has hardly run.
+//! `cargo xtask soak` sets the variables `FLOTILLA_SOAK_*`. The seed repeats the choices of a run,
+//! and not its timing.
+
+mod audit;
+mod cluster;
+mod faults;
+mod ledger;
+mod session;
+mod strangers;
+mod workloads;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use flotilla_sim::Random;
+
+use self::cluster::Cluster;
+use self::ledger::Ledger;
+use self::session::{Session, Setback};
+use self::workloads::Workload;
+
+/// Each workload must succeed so often for each minute of the soak.
+const SUCCESSES_PER_MINUTE_MIN: u64 = 5;
+
+#[test]
+#[ignore = "takes a minute and needs a release build"]
+fn one_shard() {
+    soak(1);
+}
+
+#[test]
+#[ignore = "takes a minute and needs a release build"]
+fn several_shards() {
+    soak(setting("SHARDS", 4));
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    let text = std::env::var(format!("FLOTILLA_SOAK_{name}"));
+    text.map_or(default, |text| text.parse().expect("a whole number"))
+}
+
+fn soak(shards: u64) {
+    let (seconds, seed) = (setting("SECONDS", 60), setting("SEED", 1));
+    let pause = Duration::from_secs(1) / setting("RATE", 5) as u32;
+    eprintln!("soak: {shards} shards, {seconds} s, seed {seed}");
+    let mut random = Random::new(seed ^ shards << 32);
+    let mut cluster = Cluster::found(3, shards);
+    let (ledger, stop) = (&Ledger::new(), &AtomicBool::new(false));
+    let mut session = cluster.session(random.word());
+    session.insist("the first keys are written", workloads::prepare);
+    cluster.change_password(&mut session);
+
+    let mut workloads = workloads::all();
+    workloads.extend(strangers::all());
+    let names: Vec<&str> = workloads.iter().map(|workload| workload.name).collect();
+    thread::scope(|scope| {
+        let _stops_workloads = StopOnDrop(stop);
+        for workload in workloads {
+            let session = cluster.session(random.word());
+            scope.spawn(move || repeat(workload, session, ledger, pause, stop));
+        }
+        let until = Instant::now() + Duration::from_secs(seconds);
+        faults::strike_until(until, &mut cluster, ledger, &mut random);
+    });
+
+    let mut session = cluster.session(random.word());
+    session.insist("all jobs are done", workloads::drain);
+    session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
+    cluster.wait_until_well();
+    eprintln!("{}", ledger.summary());
+    let least = SUCCESSES_PER_MINUTE_MIN * seconds.div_ceil(60);
+    for name in names.into_iter().filter(|name| ledger.times_seen(name) < least) {
+        ledger.report(name, &format!("fewer than {least} successes"));
+    }
+    assert!(ledger.findings().is_empty(), "seed {seed}:\n{}", ledger.findings().join("\n"));
+}
+
+/// Runs the steps of a workload at its pace until the soak ends.
+fn repeat(
+    mut workload: Workload,
+    mut session: Session,
+    ledger: &Ledger,
+    pause: Duration,
+    stop: &AtomicBool,
+) {
+    while !stop.load(Ordering::Relaxed) {
+        session.begin_step();
+        match (workload.step)(&mut session, ledger) {
+            Ok(()) => ledger.saw(workload.name),
+            Err(Setback::Idle | Setback::NotApplied(_) | Setback::Unknown(_)) => {}
+            Err(Setback::Wrong(text)) => ledger.report(workload.name, &text),
+        }
+        let percent = session.random.between(50, 150) as u32;
+        thread::sleep(pause * workload.pauses * percent / 100);
+    }
+}
+
+/// Ends the workloads also when a fault panics.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,122 @@
+//! Transfers between four accounts of different types, in every way that is atomic.
+
+use std::collections::BTreeSet;
+
+use super::Workload;
+use crate::soak::ledger::Ledger;
+use crate::soak::session::{Outcome, Session, Setback, claim, number, text};
+
+/// Moves an amount from the first three accounts to the fourth, and counts that in a field.
+const TRANSFER: &str = "\
+    redis.call('INCRBY', KEYS[1], -ARGV[1]) \
+    redis.call('HINCRBY', KEYS[2], 'balance', -ARGV[1]) \
+    redis.call('ZINCRBY', KEYS[3], -ARGV[1], 'balance') \
+    redis.call('BITFIELD', KEYS[4], 'INCRBY', 'i64', 0, 3 * ARGV[1]) \
+    return redis.call('HINCRBY', KEYS[5], ARGV[2], 1)";
+const KEYS: &str = "5 account:string account:hash account:zset account:bits counts";
+
+pub(super) fn workloads() -> Vec<Workload> {
+    vec![
+        Workload::new("transactions", 1, by_transaction),
+        Workload::new("watched transactions", 1, by_watching),
+        Workload::new("loaded scripts", 1, by_loaded_script()),
+        Workload::new("scripts of a restricted user", 1, by_teller()),
+        Workload::new("functions", 1, |session, ledger| {
+            let arguments = arguments(session, "function");
+            ledger.count("function", || session.run(&format!("FCALL transfer {arguments}")))
+        }),
+        Workload::new("replaced functions", 4, replace_library()),
+    ]
+}
+
+pub(super) fn prepare(session: &mut Session) -> Outcome {
+    session.run("ACL SETUSER teller on >counter ~account:* ~counts +@read +@write +@scripting")?;
+    load_library(session, 0)
+}
+
+fn load_library(session: &mut Session, version: u64) -> Outcome {
+    let library = format!(
+        "#!lua name=bank\n\
+         redis.register_function('transfer', function(KEYS, ARGV) {TRANSFER} end)\n\
+         redis.register_function('version', function() return {version} end)"
+    );
+    session.run_with("FUNCTION LOAD REPLACE", &library, "").map(drop)
+}
+
+/// The keys and arguments of [`TRANSFER`].
+fn arguments(session: &mut Session, field: &str) -> String {
+    format!("{KEYS} {} {field}", session.random.between(1, 99))
+}
+
+fn by_transaction(session: &mut Session, ledger: &Ledger) -> Outcome {
+    let amount = session.random.between(1, 99);
+    let commands = [
+        "HINCRBY counts transaction 1",
+        &format!("BITFIELD account:bits INCRBY i64 0 -{}", 2 * amount),
+        &format!("ZINCRBY account:zset {amount} balance"),
+        &format!("INCRBY account:string {amount}"),
+    ];
+    ledger.count("transaction", || Ok(session.transaction(&commands)?.remove(0)))
+}
+
+/// Overwrites an account with a value that it has read: a missed conflict changes the sum.
+fn by_watching(session: &mut Session, ledger: &Ledger) -> Outcome {
+    session.run("WATCH account:string")?;
+    let balance = number(&session.run("GET account:string")?)?;
+    let commands = [
+        "HINCRBY counts watching 1",
+        &format!("SET account:string {} EX 86400", balance - 7),
+        "HINCRBY account:hash balance 7",
+    ];
+    ledger.count("watching", || Ok(session.transaction(&commands)?.remove(0)))
+}
+
+/// Loads a new script now and then; every node must know the latest one.
+fn by_loaded_script() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
+    let mut digest = String::new();
+    move |session, ledger| {
+        if digest.is_empty() || session.random.chance(5) {
+            let script = format!("{TRANSFER} -- {}", session.step);
+            text(&session.run_with("SCRIPT LOAD", &script, "")?).clone_into(&mut digest);
+            session.close();
+        }
+        let arguments = arguments(session, "loaded");
+        ledger.count("loaded", || session.run(&format!("EVALSHA {digest} {arguments}")))
+    }
+}
+
+/// A user with rights to the accounts only, whose script also tries another key.
+fn by_teller() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
+    let mut teller = None;
+    move |session, ledger| {
+        let teller =
+            teller.get_or_insert_with(|| session.anonymous().logged_in("teller", "counter"));
+        teller.begin_step();
+        let attempt =
+            if teller.random.chance(20) { "redis.pcall('SET', 'forbidden', 1)" } else { "" };
+        let (script, arguments) = (format!("{attempt} {TRANSFER}"), arguments(teller, "teller"));
+        ledger.count("teller", || teller.run_with("EVAL", &script, &arguments))
+    }
+}
+
+/// Replaces the library; the new version counts at once, on this node and on another.
+fn replace_library() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
+    // A load with an unknown outcome may take effect after a later one.
+    let mut unknown = BTreeSet::new();
+    move |session, _| {
+        let version = session.step;
+        let loaded = load_library(session, version);
+        if matches!(loaded, Err(Setback::Unknown(_))) {
+            unknown.insert(version);
+        }
+        loaded?;
+        for _ in 0..2 {
+            let (found, node) =
+                (number(&session.run("FCALL version 0")?)? as u64, &session.address);
+            let is_right = found == version || unknown.contains(&found);
+            claim!(is_right, "{node} runs version {found} after version {version} was loaded");
+            session.close();
+        }
+        Ok(())
+    }
+}
