@@ -232,6 +232,12 @@ impl Machine {
         _ = self.keyspace.prefetch_keys(reads);
     }
 
+    /// Sets the feature level for the reads that follow. Each entry names its own level, and an
+    /// idle shard has no entry of the cluster's present level.
+    pub fn set_read_level(&mut self, level: u8) {
+        self.keyspace.level = level;
+    }
+
     /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the
     /// leader's reading of the shard's clock and affects only the remaining TTLs (P9); the applied
     /// clock decides which keys have expired.

@@ -4,7 +4,9 @@
 //! order of the parts is the whole reply, so the result is deterministic.
 
 use crate::hashing::hash_words;
-use flotilla_resp::encode;
+use crate::keyspace::{SHORT_CURSOR_LEVEL, ScanPosition};
+use flotilla_resp::{Value, encode, parse_value};
+use flotilla_shard::slot_of;
 
 /// The rule for merging the replies of a command's parts into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,11 @@ pub enum Merge {
     /// Entries by stream, one after the other; null if all parts are null: `XREAD`, `XREADGROUP`.
     /// The parts may also be in RESP2.
     Streams,
+    /// The pages that several shards gave for one cursor, as one page: `SCAN`.
+    Pages {
+        /// The number of keys after which the page ends with the slot.
+        count: u32,
+    },
 }
 
 /// The reply of one part.
@@ -66,6 +73,7 @@ impl Merge {
             Self::Combine(Combine::Concat) => concat(parts, out),
             Self::Choose => choose(parts, out),
             Self::Streams => streams(parts, out),
+            Self::Pages { count } => pages(parts, count as usize, out),
         };
         if combined.is_none() {
             out.truncate(start);
@@ -104,6 +112,37 @@ fn concat(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     for body in bodies {
         out.extend_from_slice(body);
     }
+    Some(())
+}
+
+/// The joint page ends where the shortest part ends: behind that slot, keys may be missing.
+fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()> {
+    let (mut keys, mut ends) = (Vec::new(), Vec::new());
+    for part in parts {
+        let (Value::Array(page), _) = parse_value(part.reply).ok()?? else { return None };
+        let [Value::Bulk(cursor), Value::Array(found)] = <[Value; 2]>::try_from(page).ok()? else {
+            return None;
+        };
+        if cursor != b"0" {
+            let cursor = crate::execute::cursor(&cursor)?;
+            ends.push(ScanPosition::of_cursor(cursor, SHORT_CURSOR_LEVEL)?);
+        }
+        for key in found {
+            let Value::Bulk(key) = key else { return None };
+            keys.push((slot_of(&key), key));
+        }
+    }
+    let mut end = ends.into_iter().min();
+    keys.retain(|(slot, _)| end.is_none_or(|end| *slot <= end.slot()));
+    keys.sort_by_key(|(slot, _)| *slot);
+    if let Some(cut) = (count.max(1)..keys.len()).find(|&at| keys[at].0 != keys[at - 1].0) {
+        end = Some(ScanPosition::start_of(keys[cut].0));
+        keys.truncate(cut);
+    }
+    encode::array_header(out, 2);
+    encode::bulk(out, end.map_or(0, |end| end.cursor(SHORT_CURSOR_LEVEL)).to_string());
+    encode::array_header(out, keys.len());
+    keys.iter().for_each(|(_, key)| encode::bulk(out, key));
     Some(())
 }
 

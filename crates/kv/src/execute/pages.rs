@@ -1,31 +1,68 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`: a collection page by page.
 //!
 //! A packed string is returned whole, with cursor 0. A tree's entries are ordered by the hashes of
-//! their keys, and the cursor is the first 53 bits of a hash, since JavaScript clients parse it as
-//! a number. A page ends between two such prefixes, so every member that exists during the whole
-//! scan is returned.
+//! their keys, and the cursor is a prefix of a hash. A page ends between two such prefixes, so every
+//! member that exists during the whole scan is returned.
+//!
+//! From feature level 2 on a cursor has 31 bits, since some clients keep only a signed 32-bit
+//! integer. Earlier cursors have 53 bits, and stay valid.
 
 use super::failure::Failure;
 use super::number::{integer, parse_i64};
 use super::options::Keyword;
 use super::whole::cursor;
-use super::{Glob, reply_max};
+use super::{Glob, MAX_REPLY_BYTES, check_lowered_limit, reply_max};
 use crate::args::ArgsIter;
 use crate::command::until_nul;
+use crate::keyspace::{COUNT_MAX, SHORT_CURSOR_LEVEL};
 use flotilla_resp::encode;
 
-/// The number of hash bits that a cursor does not hold.
-const TAIL_BITS: u32 = 64 - 53;
+/// The number of hash bits in the two forms of a cursor.
+const SHORT_BITS: u32 = 31;
+const LONG_BITS: u32 = 53;
 
-/// The default and the maximum number of entries per page.
+/// The default number of entries per page.
 const COUNT_DEFAULT: usize = 10;
-const COUNT_MAX: usize = 10_000;
+
+/// The most entries that a page examines from feature level 2 on.
+const LARGE_COUNT_MAX: usize = 1_000_000;
+
+/// The limits of a page of keys or members.
+#[derive(Clone, Copy)]
+pub(super) struct PageSize {
+    /// The number of entries to examine.
+    pub(super) count: usize,
+    /// The length of the reply at which the page ends early.
+    bytes: usize,
+}
+
+impl PageSize {
+    /// The limits for a `COUNT` at a feature level.
+    pub(super) fn of(count: usize, level: u8) -> Self {
+        if level >= SHORT_CURSOR_LEVEL {
+            Self { count: count.min(LARGE_COUNT_MAX), bytes: MAX_REPLY_BYTES / 4 }
+        } else {
+            Self { count: count.min(COUNT_MAX), bytes: usize::MAX }
+        }
+    }
+
+    /// Fails if a page of `len` entries in all is too much for a lowered limit.
+    pub(super) fn check(self, len: usize) -> Result<(), Failure> {
+        if self.count > COUNT_MAX { check_lowered_limit(self.count.min(len)) } else { Ok(()) }
+    }
+
+    /// Whether a reply of this length may grow further.
+    pub(super) fn has_room(self, bytes: usize) -> bool {
+        bytes < self.bytes
+    }
+}
 
 /// The parsed request for a page of a collection.
 pub(super) struct MemberPage {
     cursor: u64,
     pattern: Option<Glob>,
-    count: usize,
+    size: PageSize,
+    level: u8,
     /// Whether the reply includes the fields' values; `NOVALUES` turns this off.
     pub(super) has_values: bool,
     /// An error in the options; reported only if the key exists.
@@ -34,10 +71,14 @@ pub(super) struct MemberPage {
 
 impl MemberPage {
     /// Parses the cursor and the options after it. Only `HSCAN` accepts `NOVALUES`.
-    pub(super) fn parse(mut words: ArgsIter<'_>, may_omit_values: bool) -> Result<Self, Failure> {
+    pub(super) fn parse(
+        mut words: ArgsIter<'_>,
+        may_omit_values: bool,
+        level: u8,
+    ) -> Result<Self, Failure> {
         let cursor = words.next().and_then(member_cursor).ok_or(Failure::InvalidCursor)?;
-        let (pattern, count) = (None, COUNT_DEFAULT);
-        let mut page = Self { cursor, pattern, count, has_values: true, option_error: None };
+        let (pattern, size) = (None, PageSize::of(COUNT_DEFAULT, level));
+        let mut page = Self { cursor, pattern, size, level, has_values: true, option_error: None };
         page.option_error = page.parse_options(words, may_omit_values).err();
         Ok(page)
     }
@@ -59,7 +100,7 @@ impl MemberPage {
                     if count < 1 {
                         return Err(Failure::Syntax);
                     }
-                    self.count = (count as usize).min(COUNT_MAX);
+                    self.size = PageSize::of(count as usize, self.level);
                 }
                 b"novalues" if may_omit_values => self.has_values = false,
                 b"novalues" => {
@@ -73,7 +114,13 @@ impl MemberPage {
 
     /// The hash of the first entry of the page.
     pub(super) fn first_hash(&self) -> u64 {
-        self.cursor << TAIL_BITS
+        let bits = if self.cursor < 1 << SHORT_BITS { self.cursor_bits() } else { LONG_BITS };
+        self.cursor << (64 - bits)
+    }
+
+    /// The number of hash bits in the next cursor.
+    fn cursor_bits(&self) -> u32 {
+        if self.level >= SHORT_CURSOR_LEVEL { SHORT_BITS } else { LONG_BITS }
     }
 
     /// Appends the reply. `hashed` yields a tree's entries with their hashes, from
@@ -97,24 +144,24 @@ impl MemberPage {
             if self.pattern.as_ref().is_none_or(|pattern| key_matches(entry, pattern)) {
                 elements += write(entry, &mut encoded);
             }
-            encoded.len() <= reply_max()
+            encoded.len()
         };
-        let mut fits = true;
         if let Some(hashed) = hashed {
-            let mut last = None;
+            let (mut last, mut bytes) = (None, 0);
             for (number, (hash, entry)) in hashed.enumerate() {
-                let prefix = hash >> TAIL_BITS;
-                if number >= self.count && last != Some(prefix) {
+                let prefix = hash >> (64 - self.cursor_bits());
+                let is_full = number >= self.size.count || !self.size.has_room(bytes);
+                if is_full && last != Some(prefix) {
                     next = prefix;
                     break;
                 }
-                last = Some(prefix);
-                fits = fits && visitor(entry);
+                self.size.check(number)?;
+                (last, bytes) = (Some(prefix), visitor(entry));
+                if bytes > reply_max() {
+                    return Err(Failure::ReplyTooLong);
+                }
             }
-        } else {
-            fits = all.all(visitor);
-        }
-        if !fits {
+        } else if all.any(|entry| visitor(entry) > reply_max()) {
             return Err(Failure::ReplyTooLong);
         }
         encode::array_header(out, 2);

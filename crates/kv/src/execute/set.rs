@@ -307,7 +307,7 @@ impl<'a> Sets<'a> {
 pub(crate) fn sscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
-    let page = MemberPage::parse(words, false)?;
+    let page = MemberPage::parse(words, false, call.keyspace.level)?;
     let set = call.set(call.arg(1))?;
     page.reply(
         set.and_then(|set| set.starting_at(page.first_hash())),

@@ -3,11 +3,13 @@
 use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
+use super::pages::PageSize;
 use super::{Glob, ReadCall, WriteCall, check_lowered_limit, reply_max};
 use crate::command::until_nul;
+use crate::keyspace::{KeyPage, SHORT_CURSOR_LEVEL};
 use flotilla_resp::encode;
 
-/// The default number of keys that a SCAN page examines; the keyspace caps a larger count.
+/// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
 
 /// Maximum number of keys that KEYS scans at once. More would take longer than an election timeout,
@@ -66,20 +68,27 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+///
+/// A page ends at the first slot of another shard. A node that asks all shards at once adds
+/// `SLOTS all`: the page then skips such slots, and
+/// [`Merge::Pages`](crate::command::Merge::Pages) joins the replies.
 pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let page = Page::parse(call)?;
+    let (database, level) = (call.args.database(), call.keyspace.level);
+    let size = PageSize::of(page.count, level);
+    size.check(call.keyspace.database_len(database).0 as usize)?;
     let mut listed = KeyList::default();
-    let owned = |slot| call.scope.owned.contains(slot);
-    let (database, from) = (call.args.database(), (page.cursor, page.count));
-    let next =
-        call.keyspace.scan_database(database, from, call.scope.now_ms, owned, &mut |key, value| {
-            if page.kind.is_none_or(|kind| value.type_name().as_bytes().eq_ignore_ascii_case(kind))
-                && !listed.is_too_long()
-                && page.pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
-            {
-                listed.push(key);
-            }
-        });
+    let owned = |slot| page.skips_other_shards || call.scope.owned.contains(slot);
+    let asked = KeyPage { database, cursor: page.cursor, count: size.count, level };
+    let next = call.keyspace.scan_page(asked, call.scope.now_ms, owned, &mut |key, value| {
+        if page.kind.is_none_or(|kind| value.type_name().as_bytes().eq_ignore_ascii_case(kind))
+            && !listed.is_too_long()
+            && page.pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
+        {
+            listed.push(key);
+        }
+        size.has_room(listed.encoded.len())
+    });
     if listed.is_too_long() {
         return Err(Failure::ReplyTooLong);
     }
@@ -119,12 +128,15 @@ struct Page<'a> {
     count: usize,
     /// The requested value type.
     kind: Option<&'a [u8]>,
+    /// Whether the page goes on behind slots of other shards.
+    skips_other_shards: bool,
 }
 
 impl<'a> Page<'a> {
     fn parse(call: &ReadCall<'a>) -> Result<Self, Failure> {
         let cursor = cursor(call.arg(1)).ok_or(Failure::InvalidCursor)?;
-        let mut page = Self { cursor, pattern: None, count: SCAN_COUNT_DEFAULT, kind: None };
+        let count = SCAN_COUNT_DEFAULT;
+        let mut page = Self { cursor, pattern: None, count, kind: None, skips_other_shards: false };
         let mut pattern = None;
         let mut words = call.args.iter().skip(2);
         while let Some(word) = words.next() {
@@ -139,6 +151,9 @@ impl<'a> Page<'a> {
                     page.count = count as usize;
                 }
                 b"type" => page.kind = Some(value),
+                b"slots" if value == b"all" && call.keyspace.level >= SHORT_CURSOR_LEVEL => {
+                    page.skips_other_shards = true;
+                }
                 _ => return Err(Failure::Syntax),
             }
         }

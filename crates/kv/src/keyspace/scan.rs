@@ -1,13 +1,16 @@
 //! SCAN and KEYS: the keys in the order of slot, hash, key.
 //!
-//! A cursor is (slot, first 39 bits of a hash), and a page ends between two such prefixes. So a
-//! cursor stays valid on every replica, however tables are split, merged and restored. A key that
-//! exists during the whole scan is visited, since its position in the order never changes.
+//! A cursor is (slot, prefix of a hash), and a page ends between two such prefixes. So a cursor
+//! stays valid on every replica, however tables are split, merged and restored. A key that exists
+//! during the whole scan is visited, since its position in the order never changes.
 //!
-//! | bits | field |
-//! |---|---|
-//! | 52–39 | slot |
-//! | 38–0 | prefix of the hash at which to continue |
+//! | form | slot | prefix of the hash | always 1 |
+//! |---|---|---|---|
+//! | short, from feature level 2 on | bits 30–17 | bits 16–1 | bit 0 |
+//! | long | bits 52–39 | bits 38–0 | |
+//!
+//! Some clients keep only a signed 32-bit integer of a cursor, and the short form fits into one.
+//! Long cursors stay valid, so that a scan can outlast an upgrade.
 //!
 //! Cursor 0 starts a scan, and a returned 0 means that the last slot is done. The slot is in the
 //! high bits so that a cursor may also name the first slot that this shard does not own.
@@ -24,21 +27,87 @@ use crate::values::Value;
 /// Upper limit on the `count` of one call of [`Keyspace::scan`].
 pub const COUNT_MAX: usize = 10_000;
 
-/// The slot at which a cursor continues; `None` if the cursor is invalid.
+/// The first feature level with short cursors.
+pub const SHORT_CURSOR_LEVEL: u8 = 2;
+
+/// The number of hash bits in a short cursor.
+const SHORT_PREFIX_BITS: u32 = 16;
+
+/// The slot at which a long cursor continues; `None` if the cursor is invalid.
 pub fn cursor_slot(cursor: u64) -> Option<Slot> {
-    let slot = cursor >> PREFIX_BITS;
-    (slot < u64::from(SLOTS)).then_some(Slot(slot as u16))
+    ScanPosition::of_cursor(cursor, 0).map(ScanPosition::slot)
 }
 
-/// The cursor that begins at a slot.
+/// The long cursor that begins at a slot.
 pub fn cursor_at(slot: Slot) -> u64 {
-    u64::from(slot.0) << PREFIX_BITS
+    ScanPosition::start_of(slot).cursor(0)
+}
+
+/// The place in the order of keys at which a scan continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ScanPosition {
+    slot: Slot,
+    hash: u64,
+}
+
+impl ScanPosition {
+    /// The position before all keys of a slot.
+    pub fn start_of(slot: Slot) -> Self {
+        Self { slot, hash: 0 }
+    }
+
+    /// Decodes a cursor at a feature level; `None` if the cursor names no slot.
+    pub fn of_cursor(cursor: u64, level: u8) -> Option<Self> {
+        let is_short = level >= SHORT_CURSOR_LEVEL && cursor < 1 << 31 && cursor & 1 == 1;
+        let (number, bits) =
+            if is_short { (cursor >> 1, SHORT_PREFIX_BITS) } else { (cursor, PREFIX_BITS) };
+        let slot = u16::try_from(number >> bits).ok().filter(|slot| *slot < SLOTS)?;
+        Some(Self { slot: Slot(slot), hash: number << (64 - bits) })
+    }
+
+    /// The slot.
+    pub fn slot(self) -> Slot {
+        self.slot
+    }
+
+    /// Encodes the position as the cursor of a feature level.
+    pub fn cursor(self, level: u8) -> u64 {
+        let number = |bits: u32| u64::from(self.slot.0) << bits | self.hash >> (64 - bits);
+        if level >= SHORT_CURSOR_LEVEL {
+            number(SHORT_PREFIX_BITS) << 1 | 1
+        } else {
+            number(PREFIX_BITS)
+        }
+    }
+}
+
+/// A request for a page of keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyPage {
+    pub(crate) database: u8,
+    pub(crate) cursor: u64,
+    /// The number of keys to examine, at least 1.
+    pub(crate) count: usize,
+    /// The feature level, which selects the form of cursors.
+    pub(crate) level: u8,
+}
+
+/// The state of a walk over keys.
+struct Walk<'a> {
+    hasher: &'a KeyHasher,
+    /// The number of keys that are still to be examined.
+    left: usize,
+    /// The hash bits that a cursor does not hold.
+    tail: u64,
+    now_ms: u64,
+    /// Takes a key, and returns whether the page has room for more.
+    visit: &'a mut dyn FnMut(&[u8], Value<'_>) -> bool,
 }
 
 impl Keyspace {
     /// Visits about `count` keys of database 0 that are not expired at `now_ms`, and returns the
-    /// next cursor: 0 after the last slot, or the start of the first slot reached for which `owned`
-    /// is false. A cursor with an invalid slot returns 0.
+    /// next long cursor: 0 after the last slot, or the start of the first slot reached for which
+    /// `owned` is false. A cursor with an invalid slot returns 0.
     pub fn scan(
         &self,
         cursor: u64,
@@ -47,33 +116,38 @@ impl Keyspace {
         owned: impl Fn(Slot) -> bool,
         visit: &mut dyn FnMut(&[u8]),
     ) -> u64 {
-        self.scan_database(0, (cursor, count), now_ms, owned, &mut |key, _| visit(key))
+        let page = KeyPage { database: 0, cursor, count: count.clamp(1, COUNT_MAX), level: 0 };
+        self.scan_page(page, now_ms, owned, &mut |key, _| {
+            visit(key);
+            true
+        })
     }
 
-    /// Like `scan`, for any database; also passes each value to `visit`.
-    pub(crate) fn scan_database(
+    /// Like `scan`, for any database and form of cursor. `visit` also gets each value, and returns
+    /// whether the page has room for more keys.
+    pub(crate) fn scan_page(
         &self,
-        database: u8,
-        (cursor, count): (u64, usize),
+        KeyPage { database, cursor, count, level }: KeyPage,
         now_ms: u64,
         owned: impl Fn(Slot) -> bool,
-        visit: &mut dyn FnMut(&[u8], Value<'_>),
+        visit: &mut dyn FnMut(&[u8], Value<'_>) -> bool,
     ) -> u64 {
-        let Some(first) = cursor_slot(cursor) else { return 0 };
-        let mut from = cursor << (64 - PREFIX_BITS);
-        let mut left = count.clamp(1, COUNT_MAX);
-        for slot in (first.0..SLOTS).map(Slot) {
-            if !owned(slot) || left == 0 {
-                return cursor_at(slot) | (from >> (64 - PREFIX_BITS));
-            }
+        let Some(first) = ScanPosition::of_cursor(cursor, level) else { return 0 };
+        let is_short = level >= SHORT_CURSOR_LEVEL;
+        let tail = if is_short { u64::MAX >> SHORT_PREFIX_BITS } else { PREFIX_TAIL };
+        let mut walk = Walk { hasher: &self.hasher, left: count, tail, now_ms, visit };
+        for slot in (first.slot.0..SLOTS).map(Slot) {
+            let hash = if slot == first.slot { first.hash } else { 0 };
             let table = self.slots.get(self.table(slot, database));
             let table = table.filter(|table| table.len() > 0);
-            let next = table
-                .and_then(|table| scan_slot(table, &self.hasher, from, &mut left, now_ms, visit));
-            if let Some(next) = next {
-                return cursor_at(slot) | (next >> (64 - PREFIX_BITS));
+            // A full page goes on over empty slots, so that the last keys come with cursor 0.
+            let is_full = walk.left == 0 && (table.is_some() || !is_short);
+            if !owned(slot) || is_full {
+                return ScanPosition { slot, hash }.cursor(level);
             }
-            from = 0;
+            if let Some(hash) = table.and_then(|table| walk.slot(table, hash)) {
+                return ScanPosition { slot, hash }.cursor(level);
+            }
         }
         0
     }
@@ -85,13 +159,17 @@ impl Keyspace {
 
     /// Like `keys`, for any database.
     pub(crate) fn keys_of_database(&self, database: u8, now_ms: u64, visit: &mut dyn FnMut(&[u8])) {
-        let (mut from, mut unlimited) = (Slot(0).into(), usize::MAX);
+        let visit = &mut |key: &[u8], _: Value<'_>| {
+            visit(key);
+            true
+        };
+        let mut walk = Walk { hasher: &self.hasher, left: usize::MAX, tail: 0, now_ms, visit };
+        let mut from = Slot(0).into();
         while let Some(at) = self.slots.next_used(from) {
             if let Some(table) =
                 self.slots.get(at).filter(|_| at == self.table(at.slot(), database))
             {
-                let visit = &mut |key: &[u8], _: Value<'_>| visit(key);
-                scan_slot(table, &self.hasher, 0, &mut unlimited, now_ms, visit);
+                walk.slot(table, 0);
             }
             from = at.next();
         }
@@ -131,36 +209,35 @@ impl Keyspace {
     }
 }
 
-/// Visits about `left` keys of a slot from the hash `from` on. Returns the hash at which to
-/// continue, or `None` if the slot is done.
-fn scan_slot(
-    table: &SlotTable,
-    hasher: &KeyHasher,
-    mut from: u64,
-    left: &mut usize,
-    now_ms: u64,
-    visit: &mut dyn FnMut(&[u8], Value<'_>),
-) -> Option<u64> {
-    loop {
-        let (items, end) = table.sub_table(from);
-        let hashed = items.map(|item| (hasher.hash(item.key()), item));
-        let mut page: Vec<(u64, ItemView<'_>)> = hashed.filter(|item| item.0 >= from).collect();
-        let mut last = end;
-        if page.len() > *left {
-            let (_, nth, _) = page.select_nth_unstable_by_key(*left - 1, |item| item.0);
-            last = nth.0 | PREFIX_TAIL;
-            page.retain(|item| item.0 <= last);
-        }
-        page.sort_unstable_by_key(|&(hash, item)| (hash, item.key()));
-        *left = left.saturating_sub(page.len());
-        for (_, item) in page {
-            if !item.is_expired(now_ms) {
-                visit(item.key(), item.content());
+impl Walk<'_> {
+    /// Visits keys of a slot from the hash `from` on, until the page is full. Returns the hash at
+    /// which to continue, or `None` if the slot is done.
+    fn slot(&mut self, table: &SlotTable, mut from: u64) -> Option<u64> {
+        // The last hash of the page, once the page is full.
+        let mut last = None;
+        loop {
+            let (items, end) = table.sub_table(from);
+            let hashed = items.map(|item| (self.hasher.hash(item.key()), item));
+            let mut page: Vec<(u64, ItemView<'_>)> = hashed.filter(|item| item.0 >= from).collect();
+            if last.is_none() && page.len() > self.left {
+                let (_, nth, _) = page.select_nth_unstable_by_key(self.left - 1, |item| item.0);
+                last = Some(nth.0 | self.tail);
             }
-        }
-        from = last.checked_add(1)?;
-        if *left == 0 {
-            return Some(from);
+            page.retain(|item| last.is_none_or(|last| item.0 <= last));
+            page.sort_unstable_by_key(|&(hash, item)| (hash, item.key()));
+            self.left = self.left.saturating_sub(page.len());
+            for (_, item) in page {
+                if !item.is_expired(self.now_ms) && !(self.visit)(item.key(), item.content()) {
+                    self.left = 0;
+                }
+            }
+            if self.left == 0 {
+                let last = *last.get_or_insert(end | self.tail);
+                if last <= end {
+                    return last.checked_add(1);
+                }
+            }
+            from = end.checked_add(1)?;
         }
     }
 }

@@ -146,13 +146,8 @@ impl Clients {
                 if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
                     return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
                 }
-                let is_plain = |caller: &Caller| caller.client.port_kind() == PortKind::Plain;
-                if spec.reach == Reach::Scan
-                    && cx.level > 0
-                    && cx.data_shards.len() > 1
-                    && self.callers.get(conn).is_some_and(is_plain)
-                {
-                    return (!self.start_scan(cx, conn, requests)).then_some(spec);
+                if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
+                    return (!self.start_scan(cx, conn, spec, requests)).then_some(spec);
                 }
                 self.send_requests(cx, conn, spec, requests, combine, now);
                 None

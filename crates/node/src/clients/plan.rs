@@ -9,7 +9,7 @@ use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::{Merge, Part, Reach, Spec, split};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
-use flotilla_kv::keyspace::{cursor_at, cursor_slot};
+use flotilla_kv::keyspace::ScanPosition;
 use flotilla_shard::{META, SLOTS, ShardId, Slot, SlotMap, slot_of};
 use smallvec::{SmallVec, smallvec};
 
@@ -126,15 +126,30 @@ impl<'a> Planner<'a> {
         Plan::Requests(requests.collect(), spec.merge_of_shards())
     }
 
-    /// Plans the next `SCAN` page for a client of the plain port.
-    pub(crate) fn plan_next_page(self, args: Args<'_>) -> Option<Plan> {
-        Some(self.plan_scan(args, PortKind::Plain, self.cx.map.as_ref()?))
+    /// Plans a `SCAN` that asks all shards of the port for `share` keys each, for a page of `count`
+    /// keys. Needs feature level 2.
+    pub(crate) fn plan_wide_scan(
+        self,
+        (spec, args): (&Spec, Args<'_>),
+        port_kind: PortKind,
+        (share, count): (usize, usize),
+    ) -> Plan {
+        let share = share.to_string();
+        let mut words: Vec<&[u8]> = args.iter().collect();
+        words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
+        let args = ArgsBuf::from_slices(&words).with_context_of(args);
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        match self.plan_every_shard(spec, args.as_args(), port_kind) {
+            Plan::Requests(requests, _) => Plan::Requests(requests, Some(Merge::Pages { count })),
+            reply @ Plan::Reply(_) => reply,
+        }
     }
 
     /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
-    fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
+    pub(crate) fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
         let cursor = args.get(1).and_then(parse_cursor);
-        let from = cursor.and_then(cursor_slot).unwrap_or(Slot(0));
+        let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
+        let from = position.map_or(Slot(0), ScanPosition::slot);
         let led = self.shards.shards_led_here();
         let owner = |slot: u16| {
             let shard = map.owner(Slot(slot))?;
@@ -146,7 +161,7 @@ impl<'a> Planner<'a> {
         let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
         // The shard rejects an invalid cursor.
         if slot != from && cursor.is_some() {
-            let first = cursor_at(slot).to_string();
+            let first = ScanPosition::start_of(slot).cursor(self.cx.level).to_string();
             let mut words: Vec<&[u8]> = args.iter().collect();
             words[1] = first.as_bytes();
             request.args = ArgsBuf::from_slices(&words).with_context_of(args);

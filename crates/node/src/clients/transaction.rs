@@ -11,8 +11,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_kv::command::{Combine, Merge, Spec};
+use flotilla_kv::command::{Combine, Merge, Reach, Spec};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
+use flotilla_kv::keyspace::SHORT_CURSOR_LEVEL;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_resp::encode;
 use flotilla_shard::{ShardId, slot_of};
@@ -20,7 +21,8 @@ use flotilla_shard::{ShardId, slot_of};
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
-use crate::clients::connection::Queued;
+use crate::clients::connection::{Client, Queued};
+use crate::clients::cross_shard::scan::count_of;
 use crate::clients::cross_shard::{WaitingClient, shards_of};
 use crate::clients::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
@@ -236,7 +238,15 @@ impl Clients {
             } else if spec.is_of_node() {
                 Member::Answered(Vec::new())
             } else {
-                match Planner::of(cx, shards).plan(client, spec, args.as_args(), pool) {
+                let (planner, args) = (Planner::of(cx, shards), args.as_args());
+                let is_wide = spec.reach == Reach::Scan && may_scan_all_shards(cx, client);
+                let plan = match is_wide.then(|| count_of(args)).flatten() {
+                    Some(count) => {
+                        planner.plan_wide_scan((spec, args), PortKind::Plain, (count, count))
+                    }
+                    None => planner.plan(client, spec, args, pool),
+                };
+                match plan {
                     Plan::Reply(reply) if fails_transaction(&reply) => return Err(reply),
                     Plan::Reply(reply) => Member::Answered(reply),
                     Plan::Requests(requests, combine) => {
@@ -379,6 +389,20 @@ impl Context {
     fn watcher(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
+}
+
+/// Whether a `SCAN` in the client's transaction can ask all shards. The transaction then locks
+/// whole shards, which rules out flushes and commands whose keys may be in several shards.
+fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
+    let fits = |Queued { spec, .. }: &Queued| {
+        let is_listing = !spec.has_keys() && !spec.is_write();
+        !is_script(spec)
+            && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
+    };
+    cx.level >= SHORT_CURSOR_LEVEL
+        && cx.data_shards.len() > 1
+        && client.port_kind() == PortKind::Plain
+        && client.queued().unwrap_or_default().iter().all(fits)
 }
 
 fn is_publish(spec: &Spec) -> bool {

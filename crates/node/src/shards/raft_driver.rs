@@ -287,7 +287,8 @@ impl Shards {
             }
             let clock_ms = self.shard_clock(cx, shard, now).map(|clock| clock.clock_ms);
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            let State::Serving(machine) = &replica.state else { continue };
+            let State::Serving(machine) = &mut replica.state else { continue };
+            machine.set_read_level(cx.level);
             let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
             if let Some(lead) = &mut replica.lead {
                 let limits = (clock_ms, elements_max);

@@ -338,8 +338,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         group: "generic",
         complexity: "O(1) a call, O(N) in the number of keys for all pages",
         difference: "A cursor is a place among the slots (slot and hash), valid on every node and \
-                     after every failover. A page ends where the slots of a shard do, and may \
-                     have few keys or none; COUNT is at most 10,000.",
+                     after every failover. COUNT is at most 1,000,000.",
         cost: Cost::Page,
         run: Run::Read(whole::scan),
         ..NODE

@@ -14,7 +14,7 @@ mod element;
 mod optimistic_read;
 mod query;
 mod recovery;
-mod scan;
+pub(crate) mod scan;
 mod script;
 mod second_phase;
 pub(crate) mod start;
