@@ -1,7 +1,8 @@
 //! Keys on their way from a backup to a cluster, many at a time.
 
 use flotilla_kv::SnapshotItem;
-use flotilla_resp::encode_command;
+
+use super::parts::Parts;
 
 /// A batch is closed when it has so many bytes; one large value can make it larger.
 const BYTES: usize = 256 << 10;
@@ -41,8 +42,8 @@ pub(crate) enum Wanted {
         digest: String,
         /// When the first field of a hash expires, in Unix milliseconds.
         changes_at_ms: Option<u64>,
-        /// Commands that make it, as they are sent, and how many.
-        commands: (Vec<u8>, usize),
+        /// The commands that make it.
+        commands: Parts,
     },
 }
 
@@ -54,22 +55,24 @@ impl Default for Wanted {
 
 impl Item {
     fn new(item: &SnapshotItem<'_>) -> Self {
-        let (mut commands, mut count, mut string) = (Vec::new(), 0, None);
+        let (mut commands, mut string) = (Parts::default(), None);
         let is_string = item.kind() == "string";
         item.commands(&mut |words| {
             if is_string {
                 string = words.last().map(|value| value.to_vec());
             } else {
-                encode_command(words, &mut commands);
-                count += 1;
+                commands.push(words);
             }
         });
+        if let Some(at) = item.expires_at_ms().filter(|_| !is_string) {
+            commands.push(&[b"PEXPIREAT", item.key(), at.to_string().as_bytes()]);
+        }
         let value = match string {
             Some(value) => Wanted::String(value),
             None => Wanted::Collection {
                 digest: format!("{:016x}", item.contents_digest()),
                 changes_at_ms: item.first_field_expires_at_ms(),
-                commands: (commands, count),
+                commands,
             },
         };
         Self {
@@ -94,7 +97,7 @@ impl Batch {
         self.bytes += item.key.len();
         self.bytes += match &item.value {
             Wanted::String(value) => value.len(),
-            Wanted::Collection { commands, .. } => commands.0.len(),
+            Wanted::Collection { commands, .. } => commands.bytes(),
         };
         self.items.push(item);
         self.bytes >= BYTES || self.items.len() >= KEYS

@@ -6,6 +6,7 @@
 
 mod batch;
 mod mark;
+mod parts;
 mod pipe;
 mod write;
 

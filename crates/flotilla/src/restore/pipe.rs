@@ -67,12 +67,22 @@ impl Pipe {
 
     /// Sends one command until it is answered by what is no passing trouble.
     pub(crate) fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
-        let mut answer = None;
-        self.settle(1, &mut |_, requests| requests.push(words), &mut |_, replies| {
-            answer = replies.first().cloned();
+        self.ask_all(&mut |requests| requests.push(words))?
+            .pop()
+            .context("a reply for each command")
+    }
+
+    /// Sends the commands of one request until none is answered by passing trouble.
+    pub(crate) fn ask_all(
+        &mut self,
+        build: &mut dyn FnMut(&mut Requests),
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut answers = Vec::new();
+        self.settle(1, &mut |_, requests| build(requests), &mut |_, replies| {
+            answers = replies.to_vec();
             Ok(())
         })?;
-        answer.context("a reply for each command")
+        Ok(answers)
     }
 
     /// Sends `count` requests, built by `build`, until each has replies without passing trouble in

@@ -44,7 +44,7 @@ impl Tally {
 }
 
 /// Asks in the database of a key, and goes back to the first one.
-fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce(&mut Requests)) {
+pub(super) fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce(&mut Requests)) {
     if item.database > 0 {
         requests.push(&[b"SELECT", item.database.to_string().as_bytes()]);
     }
@@ -69,18 +69,26 @@ pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
             let item = wanted[at];
             in_database(item, requests, |requests| write_item(item, requests));
         },
-        &mut |at, replies| {
-            let item = wanted[at];
-            if let Some(error) = replies.iter().find(|reply| reply.as_error().is_some()) {
-                bail!("the cluster refuses the key {}: {}", shown(&item.key), text(error));
-            }
-            tally.add(item);
-            Ok(())
-        },
+        &mut |at, replies| check_replies(wanted[at], replies),
     )?;
+    for item in wanted {
+        if let Wanted::Collection { commands, .. } = &item.value {
+            commands.write_rest(pipe, item)?;
+        }
+        tally.add(item);
+    }
     Ok(tally)
 }
 
+/// Fails if a command for a key was refused.
+pub(super) fn check_replies(item: &Item, replies: &[Value]) -> anyhow::Result<()> {
+    match replies.iter().find(|reply| reply.as_error().is_some()) {
+        Some(error) => bail!("the cluster refuses the key {}: {}", shown(&item.key), text(error)),
+        None => Ok(()),
+    }
+}
+
+/// Adds the commands that write a key, or begin a large one.
 fn write_item(item: &Item, requests: &mut Requests) {
     let expiry = item.expires_at_ms.map(|at| at.to_string());
     match (&item.value, &expiry) {
@@ -88,13 +96,10 @@ fn write_item(item: &Item, requests: &mut Requests) {
         (Wanted::String(value), Some(at)) => {
             requests.push(&[b"SET", &item.key, value, b"PXAT", at.as_bytes()]);
         }
-        (Wanted::Collection { commands, .. }, expiry) => {
+        (Wanted::Collection { commands, .. }, _) => {
             // An attempt before this one may have made a part of it.
             requests.push(&[b"DEL", &item.key]);
-            requests.extend(commands);
-            if let Some(at) = expiry {
-                requests.push(&[b"PEXPIREAT", &item.key, at.as_bytes()]);
-            }
+            commands.first(requests);
         }
     }
 }
@@ -187,6 +192,7 @@ fn shown(key: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::restore::parts::Parts;
 
     fn item(value: &str, expires_at_ms: Option<u64>) -> Item {
         let value = Wanted::String(value.into());
@@ -201,7 +207,7 @@ mod tests {
         let plain = item("x", None);
         assert!(is_there(&plain, &[bulk("x"), there.clone()]).expect("it is as it should be"));
         let collection = |digest: &str| {
-            let (digest, commands) = (digest.into(), Default::default());
+            let (digest, commands) = (digest.into(), Parts::default());
             let value = Wanted::Collection { digest, changes_at_ms: None, commands };
             Item { value, ..item("", None) }
         };

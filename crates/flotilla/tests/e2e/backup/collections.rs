@@ -84,3 +84,39 @@ fn collections_are_restored_as_they_were() {
     assert!(output.contains("9 keys, each read back and compared"), "{output}");
     assert_eq!(read(&mut client(target.port(3))), written);
 }
+
+#[test]
+fn a_lost_connection_repeats_only_a_part_of_a_large_key() {
+    const ELEMENTS: usize = 3_000;
+    let (source, target, directory) = (Nodes::start(1), Nodes::start(1), temporary());
+    let pipe = &mut redis::pipe();
+    for element in (0..ELEMENTS).map(|n| format!("{n:01000}")) {
+        pipe.rpush("list", &element).sadd("set", &element);
+        pipe.cmd("XADD").arg(&["stream", "*", "field", &element]);
+    }
+    pipe.expire("list", 3_600).exec(&mut client(source.port(1))).expect("writes are answered");
+    let to = directory.path().join("backup");
+    succeeded(backup(source.port(1), &to, &[]));
+
+    let (port, mut operator) = (target.port(1), client(target.port(1)));
+    let (mut losses, mut written_at_loss) = (0, 0);
+    let restoring = std::thread::spawn(move || restore(port, &to, &["--connections", "1"]));
+    while !restoring.is_finished() {
+        let lengths = redis::pipe().llen("list").scard("set").cmd("XLEN").arg("stream").clone();
+        let lengths: Vec<usize> = lengths.query(&mut operator).expect("reads are answered");
+        let written: usize = lengths.iter().sum();
+        if written > written_at_loss + ELEMENTS / 5 {
+            let closed = redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]).query(&mut operator);
+            losses += usize::min(closed.expect("other clients can be closed"), 1);
+            written_at_loss = written;
+        }
+    }
+    let output = succeeded(restoring.join().expect("it does not panic"));
+    assert!(output.contains("3 keys, each read back and compared"), "{output}");
+    let info: String = redis::cmd("INFO").arg("commandstats").query(&mut operator).expect("text");
+    let calls = info.split("cmdstat_del:calls=").nth(1).and_then(|rest| rest.split(',').next());
+    let beginnings: usize = calls.and_then(|calls| calls.parse().ok()).expect("DEL is counted");
+    // Three keys and the mark are deleted once. A loss seldom hits the first part of a key.
+    let is_resumed = losses > 0 && beginnings <= 4 + losses.div_ceil(2);
+    assert!(is_resumed, "{beginnings} calls of DEL, with {losses} lost connections");
+}
