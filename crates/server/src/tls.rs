@@ -10,6 +10,7 @@
 //! Invariant: new connections get a complete and consistent set of certificates and keys;
 //! inconsistent files are reported and change nothing.
 
+mod advice;
 mod certificates;
 mod client;
 mod session;

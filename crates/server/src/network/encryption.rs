@@ -141,6 +141,15 @@ impl Network {
         stage != Stage::Ended
     }
 
+    /// Refuses a link without a node's certificate, and tells a node without TLS why.
+    pub(super) fn refuse_uncertified_node(&mut self, at: usize) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        if matches!(connection.encryption, Encryption::None) {
+            let _ = connection.socket.write(b"-ERR links between nodes need TLS here\r\n");
+        }
+        self.refuse(at, "nodes must present a certificate; see --tls-ca");
+    }
+
     /// Closes a connection that violates TLS or is not authorized. The remote side can still read
     /// the reason; the node is notified of the close.
     pub(super) fn refuse(&mut self, at: usize, reason: &str) {

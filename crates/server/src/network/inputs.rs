@@ -126,7 +126,7 @@ impl Network {
             if connection.kind == Kind::Peer {
                 let must_show = self.tls.as_ref().is_some_and(|tls| tls.encrypts_links());
                 if must_show && !connection.is_certified_node() {
-                    self.refuse(at, "nodes must present a certificate; see --tls-ca");
+                    self.refuse_uncertified_node(at);
                     return false;
                 }
                 if std::mem::take(&mut connection.over_limit) {

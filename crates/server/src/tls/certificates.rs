@@ -10,9 +10,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 use super::TlsConfig;
+use super::advice::{VERSION_1, explain};
 use crate::clock::wall_ms;
 
 /// The TLS configurations for new connections.
@@ -58,6 +59,7 @@ impl Certificates {
         };
         read().map_err(|error| {
             let (certificate, key) = (config.certificate.display(), config.key.display());
+            let error = explain(&error);
             format!("the certificate {certificate} and the key {key} can't be used: {error}")
         })
     }
@@ -89,9 +91,12 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn read(chain: &Path, key: &Path) -> Result<Self, String> {
-        let private = PrivateKeyDer::from_pem_file(key);
-        let private = private.map_err(|error| describe_error(key, "private key", &error))?;
-        Ok(Self { chain: read_certificates(chain)?, key: private })
+        let (private, certificates) = (read_key(key)?, read_certificates(chain)?);
+        let own = X509Certificate::from_der(&certificates[0]);
+        if own.is_ok_and(|(_, own)| own.version() == X509Version::V1) {
+            return Err(format!("the certificate {} {VERSION_1}", chain.display()));
+        }
+        Ok(Self { chain: certificates, key: private })
     }
 
     /// Returns the earliest expiry in the chain.
@@ -157,9 +162,32 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
+/// Reads a file, without the byte order mark that some editors put first.
+fn read_pem(file: &Path, what: &str) -> Result<Vec<u8>, String> {
+    let bytes = std::fs::read(file)
+        .map_err(|error| format!("can't read the {what} {}: {error}", file.display()))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+}
+
+fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let pem = read_pem(file, "private key")?;
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
+        // PKCS #8 says so in its first line, the older formats in a header.
+        if !String::from_utf8_lossy(&pem).contains("ENCRYPTED") {
+            return describe_error(file, "private key", &error);
+        }
+        let file = file.display();
+        format!(
+            "the private key {file} is encrypted, and a node asks for no passphrase: give it the \
+             file that `openssl pkey -in {file} -out plain-key.pem` writes"
+        )
+    })
+}
+
+/// Reads the certificates of a file, at least one.
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match read {
+    let pem = read_pem(file, "certificate")?;
+    match CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
         Ok(chain) if chain.is_empty() => {
             Err(describe_error(file, "certificate", &pem::Error::NoItemsFound))
         }
@@ -179,10 +207,11 @@ pub(super) fn read_authorities(file: &Path) -> Result<RootCertStore, String> {
 
 fn describe_error(file: &Path, what: &str, error: &pem::Error) -> String {
     match error {
-        pem::Error::Io(error) => format!("can't read the {what} {}: {error}", file.display()),
-        pem::Error::NoItemsFound => {
-            format!("{} has no {what} in the PEM format", file.display())
-        }
+        pem::Error::NoItemsFound => format!(
+            "{} has no {what} in the PEM format, which begins with -----BEGIN: check that \
+             certificate and key are not swapped, and convert DER or PKCS #12 with openssl",
+            file.display()
+        ),
         error => format!("{} is not a valid {what} in the PEM format: {error}", file.display()),
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
+use super::advice::explain;
 use super::certificates::{Identity, client_config, read_authorities};
 use crate::config::ServerError;
 
@@ -28,7 +29,7 @@ impl TlsClient {
         let read = || {
             let roots = Arc::new(read_authorities(authorities)?);
             let own = own.map(|(chain, key)| Identity::read(chain, key)).transpose()?;
-            client_config(roots, own.as_ref()).map_err(|error| error.to_string())
+            client_config(roots, own.as_ref()).map_err(|error| explain(&error))
         };
         Ok(Self(Arc::new(read().map_err(ServerError::Tls)?)))
     }
@@ -37,9 +38,24 @@ impl TlsClient {
     pub fn handshake(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream> {
         let mut stream = self.over(socket, address)?;
         while stream.conn.is_handshaking() {
-            stream.conn.complete_io(&mut stream.sock)?;
+            stream.conn.complete_io(&mut stream.sock).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the handshake is not answered: the node hangs, or does not use TLS, and then \
+                     takes no --tls-ca",
+                ),
+                _ => Self::explained(error),
+            })?;
         }
         Ok(stream)
+    }
+
+    /// Adds cause and cure to an error of a [`TlsStream`], if TLS has caused that error.
+    pub fn explained(error: io::Error) -> io::Error {
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(cause) => io::Error::new(error.kind(), explain(cause)),
+            None => error,
+        }
     }
 
     /// Wraps a socket without a handshake; the first read or write then runs the handshake.

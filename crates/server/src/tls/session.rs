@@ -10,6 +10,7 @@ use rustls::server::Acceptor;
 use rustls::{ClientConnection, Connection};
 
 use super::Certificates;
+use super::advice::explain;
 use super::certificates::LINK;
 
 /// The first byte of a handshake: the type of its record [RFC 8446 §5.1].
@@ -98,7 +99,7 @@ impl Session {
                         // Send the alert, if the socket has space.
                         let _ = tls.write_tls(answer);
                         self.state = State::Failed;
-                        return Err(error.to_string());
+                        return Err(explain(&error));
                     }
                 },
                 State::Failed => return Err("the TLS session has already failed".to_owned()),

@@ -88,6 +88,40 @@ fn a_file_that_can_not_be_used_is_named() {
     assert!(swapped.contains("node-key.pem has no certificate"), "{swapped}");
 }
 
+/// As `openssl x509 -req` of OpenSSL 3.0 writes it without `-extfile`.
+const OF_VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBFjCBvgIUZAtZlkZhjhREXuNthqU3P/VIljMwCgYIKoZIzj0EAwIwDTELMAkG
+A1UEAwwCY2EwIBcNMjYxMjI2MTYwOTAwWhgPMjEwOTAyMTQxNjA5MDBaMA4xDDAK
+BgNVBAMMA2RiMTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABJfsyhmM64fw6ChR
+we0ypJeklcfs5JG9x1e9OyxV7KajhHWxPmN6dw7uRcoen+Q2+kY/ijyfqj/gbPFl
+IWTCfRswCgYIKoZIzj0EAwIDRwAwRAIgNG5Bapb5gAv6gmaw191yI4ZuiG+CfdgL
+yxC3z8JyWtYCIAFLFvdBmbt/Gcn/Vx9Sh6gDzQOKPCgOt6FUONKZekPt
+-----END CERTIFICATE-----
+";
+
+#[test]
+fn files_as_people_make_them_work_or_get_a_cure() {
+    let files = Files::new();
+    let told = |file: PathBuf, change: &dyn Fn(&str) -> String| {
+        let before = std::fs::read_to_string(&file).expect("it was written");
+        std::fs::write(&file, change(&before)).expect("the disk has space");
+        let told = Tls::read(files.config()).err().map(|error| error.to_string());
+        std::fs::write(&file, before).expect("the disk has space");
+        told.unwrap_or_default()
+    };
+    let of_windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    assert_eq!(told(files.path("node"), &of_windows), "");
+    assert_eq!(told(files.key("node"), &of_windows), "");
+    let old = told(files.path("node"), &|_| OF_VERSION_1.to_owned());
+    assert!(old.contains("version 1") && old.contains("-extfile"), "{old}");
+    let pkcs_8 = |text: &str| text.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+    let with_header = |text: &str| text.replacen('\n', "\nProc-Type: 4,ENCRYPTED\n\n", 1);
+    for locked in [told(files.key("node"), &pkcs_8), told(files.key("node"), &with_header)] {
+        assert!(locked.contains("is encrypted") && locked.contains("openssl pkey"), "{locked}");
+    }
+}
+
 #[test]
 fn it_is_known_when_a_certificate_expires() {
     let files = Files::new();

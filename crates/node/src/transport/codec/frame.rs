@@ -276,7 +276,8 @@ impl FrameReader {
     /// number.
     fn check_header(&mut self) -> Result<(), LinkError> {
         if self.header[..2] != MAGIC.to_le_bytes() {
-            return Err(LinkError::Magic);
+            let is_reply = self.header.starts_with(b"-ERR ");
+            return Err(if is_reply { LinkError::ErrorReply } else { LinkError::Magic });
         }
         let mut head = [0; 4];
         head.copy_from_slice(&self.header[CHECKED..BODY_CHECKED]);

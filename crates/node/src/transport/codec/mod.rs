@@ -102,6 +102,12 @@ pub(crate) enum LinkError {
     /// A frame does not begin with the magic number.
     #[error("a frame of a link has a wrong magic number")]
     Magic,
+    /// The peer has answered as to a client, which a node does if the link lacks TLS.
+    #[error(
+        "the peer takes links by TLS only, or is no node of Flotilla. If the other nodes use TLS, \
+         start this node with --tls-cert, --tls-key and --tls-ca too"
+    )]
+    ErrorReply,
     /// The checksum of a frame is wrong.
     #[error("the checksum of a frame of a link is wrong")]
     Checksum,
