@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use flotilla_resp::{Value, encode_command, parse_value};
-use flotilla_server::{NodeStatus, TlsStream};
+use flotilla_server::{NodeStatus, TlsClient, TlsStream};
 
 /// Bytes read at once, at least. Of a long reply it is half of what is there already: each time it
 /// is looked at from the front.
@@ -47,7 +47,7 @@ impl io::Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(socket) => socket.read(buffer),
-            Self::Tls(stream) => stream.read(buffer),
+            Self::Tls(stream) => stream.read(buffer).map_err(TlsClient::explained),
         }
     }
 }
@@ -158,7 +158,7 @@ pub fn is_late(error: &anyhow::Error) -> bool {
 pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = address
         .to_socket_addrs()
-        .with_context(|| format!("'{address}' is no address: give ip:port"))?
+        .with_context(|| format!("'{address}' is no address: give HOST:PORT, such as db1:7000"))?
         .collect();
     let stream = connect_to_one(&addresses, timeout)
         .ok_or_else(|| anyhow!("'{address}' stands for no address"))?

@@ -13,7 +13,7 @@ use clap::Args;
 use flotilla_resp::Value;
 use flotilla_server::{PasswordHash, TlsClient};
 
-use crate::client::{Client, Stream, connect};
+use crate::client::{Client, Stream, connect, first_success};
 
 /// Where a password is looked for if no file is named.
 const VARIABLE: &str = "FLOTILLA_PASSWORD";
@@ -27,6 +27,18 @@ const DEFAULT_USER: &str = "default";
 /// A password. It is not in any message.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
+
+impl Password {
+    /// Describes characters that belong to the password although people don't see them.
+    fn invisible_part(&self) -> Option<&'static str> {
+        match &self.0 {
+            text if text.starts_with('\u{feff}') => Some("begins with a byte order mark"),
+            text if text.starts_with(char::is_whitespace) => Some("begins with white space"),
+            text if text.ends_with(char::is_whitespace) => Some("ends with white space"),
+            _ => None,
+        }
+    }
+}
 
 impl From<&str> for Password {
     fn from(text: &str) -> Self {
@@ -54,6 +66,14 @@ impl FirstPassword {
     /// What nodes keep of it; `None` if the cluster is open.
     pub fn hash(&self) -> anyhow::Result<Option<PasswordHash>> {
         let password = read(self.password_file.as_deref())?;
+        if let Some(part) = password.as_ref().and_then(Password::invisible_part) {
+            let file = self.password_file.as_ref().map(|file| file.display().to_string());
+            flotilla_server::warn(format_args!(
+                "the password in {} {part}, which clients must send too: remove that, unless it \
+                 is meant",
+                file.as_deref().unwrap_or(VARIABLE)
+            ));
+        }
         Ok(password.map(|Password(text)| PasswordHash::of(text.as_bytes())))
     }
 
@@ -115,7 +135,7 @@ pub struct NodeLogin {
     #[arg(long, alias = "cacert", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// A PEM file with a certificate to show, where nodes ask for one
-    #[arg(long, alias = "cert", value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    #[arg(long, alias = "cert", value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// A PEM file with the private key of --tls-cert
     #[arg(long, alias = "key", value_name = "FILE", requires = "tls_cert")]
@@ -129,7 +149,7 @@ impl NodeLogin {
     /// With what is in the files or the environment.
     pub fn read(&self) -> anyhow::Result<Login> {
         ensure!(
-            !self.tls || self.tls_ca.is_some(),
+            self.tls_ca.is_some() || !(self.tls || self.tls_cert.is_some()),
             "TLS needs --tls-ca FILE, the authority of the nodes' certificates"
         );
         let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
@@ -144,6 +164,23 @@ impl NodeLogin {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refused(pub String);
+
+impl Refused {
+    /// The refusal in a node's error reply, with its cure, if the reply asks for TLS or a login.
+    pub fn in_reply(address: &str, error: &str) -> Option<Self> {
+        Some(Self(match error {
+            "ERR this port takes TLS connections only" => format!(
+                "{address} takes TLS connections only: give the authority of its certificate with \
+                 --tls-ca FILE"
+            ),
+            _ if error.starts_with("NOAUTH") => format!(
+                "{address} wants a password: give it by --password-file or in the environment's \
+                 {VARIABLE}"
+            ),
+            _ => return None,
+        }))
+    }
+}
 
 /// Who a verb is, if it has to say so.
 #[derive(Clone, Debug, Default)]
@@ -161,11 +198,15 @@ impl Login {
         Self { password, ..self }
     }
 
-    /// Connects to the node at `ip:port` and logs in; connecting and each reply may take `timeout`.
-    pub fn connect(&self, address: &str, timeout: Duration) -> anyhow::Result<Client> {
-        let mut client = Client::over(self.reach(address, timeout)?);
-        self.tell(&mut client)?;
-        Ok(client)
+    /// Connects to a node and logs in: to the first that answers, of `host:port,host:port,…`.
+    /// Connecting and each reply may take `timeout`.
+    pub fn connect(&self, addresses: &str, timeout: Duration) -> anyhow::Result<Client> {
+        let connect = |address: &str| {
+            let mut client = Client::over(self.reach(address, timeout)?);
+            self.tell(&mut client, address)?;
+            Ok(client)
+        };
+        first_success(addresses.split(',').map(str::trim).map(connect)).context("no address")?
     }
 
     /// Connects to any port of a node, and says nothing yet.
@@ -192,15 +233,21 @@ impl Login {
     }
 
     /// Logs in on a new connection, if there is anything to say.
-    fn tell(&self, client: &mut Client) -> anyhow::Result<()> {
+    fn tell(&self, client: &mut Client, node: &str) -> anyhow::Result<()> {
         let Some((user, password)) = self.words() else { return Ok(()) };
-        match client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])? {
-            Value::Error(text) => {
-                let text = format!("the password of user '{user}' is another one: {text}");
-                Err(Refused(text).into())
-            }
-            _ => Ok(()),
+        let reply = client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])?;
+        let Some(error) = reply.as_error() else { return Ok(()) };
+        if let Some(refused) = Refused::in_reply(node, error) {
+            return Err(refused.into());
         }
+        ensure!(error.starts_with("WRONGPASS"), "{node} takes no login now: {error}");
+        let cause = match self.password.as_ref().map(Password::invisible_part) {
+            None => format!("none is given: use --password-file or {VARIABLE}"),
+            Some(Some(part)) => format!("the given one {part}, which counts as a part of it"),
+            Some(None) => "check the user's name and the password".to_owned(),
+        };
+        Err(Refused(format!("{node} refuses the password of user '{user}': {cause} ({error})"))
+            .into())
     }
 
     /// The same on a connection to a server of any kind: older ones know no users, and some take
@@ -216,7 +263,7 @@ impl Login {
                 }
                 _ => Ok(()),
             },
-            _ => self.tell(client),
+            _ => self.tell(client, "the server"),
         }
     }
 
@@ -232,8 +279,11 @@ impl Login {
 /// The password in a file, or else that of the environment.
 fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
     let Some(file) = file else { return Ok(of_environment(VARIABLE)) };
-    let text = std::fs::read_to_string(file)
+    let bytes = std::fs::read(file)
         .with_context(|| format!("can't read the password in {}", file.display()))?;
+    let Ok(text) = String::from_utf8(bytes) else {
+        bail!("{} is no text in UTF-8, and perhaps in UTF-16: save it as UTF-8", file.display());
+    };
     let line = text.lines().next().unwrap_or_default();
     ensure!(!line.is_empty(), "the first line of {} is empty: it is the password", file.display());
     Ok(Some(Password(line.to_owned())))
@@ -273,6 +323,10 @@ mod tests {
         assert_eq!(password("my secret "), Ok(secret.clone()));
         assert_eq!(password("my secret \r\nmore\n"), Ok(secret.clone()));
         assert!(password("\nmore").is_err_and(|text| text.contains("is empty")));
+        let invisible = |text| Password::from(text).invisible_part().is_some();
+        assert!(
+            invisible("pw ") && invisible("\tpw") && invisible("\u{feff}pw") && !invisible("p w")
+        );
         assert!(!format!("{secret:?}").contains("secret"));
     }
 

@@ -9,9 +9,11 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueEnum};
 use flotilla_bench::Bench;
 use flotilla_cli::login::FirstPassword;
 use flotilla_cli::login::NodeLogin;
-use flotilla_server::memory_bytes;
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Rejected, resolve};
 
 use crate::tls::TlsFlags;
+use crate::units;
 
 /// No machine has more cores than this.
 const LANES_MAX: u16 = 1_024;
@@ -113,12 +115,12 @@ pub(crate) struct Serve {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
     /// Number of shards of a new cluster; one shard behaves as one Redis. The number never changes
-    #[arg(long, default_value_t = 1, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub(crate) shards: u16,
-    /// On how many nodes each shard of a new cluster is: 1, 3 or 5
-    #[arg(long, default_value_t = 3, value_name = "N", value_parser = replicas)]
-    pub(crate) replicas: u8,
+    /// [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) shards: Option<u16>,
+    /// On how many nodes each shard of a new cluster is: 1, 3 or 5 [default: 3]
+    #[arg(long, value_name = "N", value_parser = replicas)]
+    pub(crate) replicas: Option<u8>,
     /// How long blank seeds wait for members of an earlier cluster, for tests
     #[arg(long, hide = true)]
     pub(crate) founding_delay_ms: Option<u64>,
@@ -183,8 +185,8 @@ pub(crate) struct NodeFlags {
     pub(crate) zone: Option<String>,
     /// After SIGTERM, wait at most so long while a shard would lose its majority without this node
     /// [default: 20 for serve, 0 for run]
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) stop_wait: Option<u64>,
+    #[arg(long, value_name = "SECONDS", value_parser = units::seconds)]
+    pub(crate) stop_wait: Option<u32>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]
@@ -224,10 +226,10 @@ pub(crate) struct NodeOfUp {
 /// What nodes may use
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Limits {
-    /// How much memory all nodes that this command starts may use together, such as 2gb or 500mb;
+    /// How much memory all nodes that this command starts may use together, such as 1.5gb or 500mb;
     /// beyond it, writes that need memory are refused [default: a share of what the machine or the
     /// container has]
-    #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
+    #[arg(long, value_name = "BYTES", value_parser = units::memory)]
     pub(crate) max_memory: Option<u64>,
 }
 
@@ -251,8 +253,8 @@ const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 /// `flotilla shell`
 #[derive(Debug, Args)]
 pub(crate) struct Shell {
-    /// The node to talk to
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
+    /// The node to talk to; of several the first that answers
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -273,6 +275,7 @@ pub(crate) struct Status {
     pub(crate) login: NodeLogin,
     /// Wait until all is well, that is for exit code 0, at most so long [default: 60]
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
+    #[arg(value_parser = units::seconds)]
     pub(crate) wait: Option<u32>,
     /// Show the cluster again whenever its nodes or moves change, until Ctrl-C
     #[arg(long, conflicts_with = "wait")]
@@ -377,7 +380,7 @@ pub(crate) struct Where {
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
     /// The node to ask first; it names the others
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -403,7 +406,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
     /// A node of the new cluster; it names the others
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT")]
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
@@ -442,8 +445,18 @@ pub(crate) enum Thing {
     Dir,
 }
 
-/// An error of the command line, without the advice to use a verb that is not for people.
+/// An error of the command line, with the advice to use `shell` for a Redis command, and without
+/// the advice to use a verb that is not for people.
 pub(crate) fn explained(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
+        && !matches!(
+            resolve(ArgsBuf::from_slices(&[word.as_bytes()]).as_args()),
+            Err(Rejected::UnknownCommand(_))
+        )
+    {
+        let tip = format!("Redis commands go behind 'shell': flotilla shell {word} …");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     let hidden: Vec<String> = Arguments::command()
         .get_subcommands()
         .filter(|verb| verb.is_hide_set())
@@ -479,5 +492,6 @@ mod tests {
         };
         assert!(!told("node").contains("node-of-up"), "{}", told("node"));
         assert!(told("statu").contains("'status'"), "{}", told("statu"));
+        assert!(told("GET").contains("flotilla shell GET"), "{}", told("GET"));
     }
 }

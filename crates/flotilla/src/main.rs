@@ -19,6 +19,7 @@ mod settings;
 mod shell;
 mod status;
 mod tls;
+mod units;
 mod up;
 mod upgrade;
 mod view;

@@ -12,7 +12,9 @@ use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
 
 use crate::arguments::{Leave, Nodes, Set};
+use crate::node::host_and_port;
 use crate::status::{ANSWER_TIMEOUT, look_at_founded, progress};
+use crate::units;
 use crate::view::ClusterView;
 
 /// A request is repeated this long while meta has no leader that can judge it.
@@ -33,6 +35,8 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
         writeln!(out, "{}", if moves.is_empty() { "no data would move" } else { &moves })?;
         return Ok(ExitCode::SUCCESS);
     }
+    let farewells: Vec<String> =
+        nodes.iter().map(|it| farewell(&cluster.view, *it, &nodes)).collect();
     let is_active = |view: &ClusterView| nodes.iter().any(|node| view.is_active(*node));
     let moves = cluster.request_until(&words, |view| !is_active(view))?;
     for node in &nodes {
@@ -51,10 +55,30 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
         told = lines;
         cluster.look();
     }
-    for node in &nodes {
-        writeln!(out, "node {node} has left and can be switched off")?;
-    }
+    writeln!(out, "{}", farewells.join("\n"))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The line for a node that has left. Its process may run further nodes (`--lanes`) that stay.
+fn farewell(view: &ClusterView, node: u32, leaving: &[u32]) -> String {
+    let process = |node: u32| {
+        let known = view.nodes.iter().find(|it| it.id == node && it.up)?;
+        Some((host_and_port(&known.address).0, known.process))
+    };
+    let others = view.nodes.iter().map(|it| it.id).filter(|it| !leaving.contains(it));
+    let staying: Vec<String> = others
+        .filter(|other| process(node).is_some() && process(*other) == process(node))
+        .map(|other| other.to_string())
+        .collect();
+    if staying.is_empty() {
+        return format!("node {node} has left and can be switched off");
+    }
+    format!(
+        "node {node} has left, but its process still runs node {}: keep the process running, or \
+         first `flotilla leave {}`",
+        staying.join(" and node "),
+        staying.join(" ")
+    )
 }
 
 /// Takes a leave back.
@@ -74,18 +98,35 @@ pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
 
 /// Changes a setting.
 pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
+    let name = set.name.to_lowercase().replace('_', "-");
+    let plain = plain_value(&name, &set.value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
+    let wanted = flotilla_server::setting(&name, &plain).map_err(refusal)?;
     let mut cluster = Cluster::new(&set.at, set.login.read()?)?;
-    let words = ["SET".to_owned(), set.name.clone(), set.value.clone()];
-    let wanted = flotilla_server::setting(&set.name, &set.value).map_err(refusal)?;
+    let words = ["SET".to_owned(), name.clone(), plain];
     let moves = cluster.request_until(&words, |view| wanted.is_in(&view.settings))?;
-    let (name, value, count) = (&set.name, &set.value, moves.lines().count());
+    let (value, count) = (&set.value, moves.lines().count());
+    let unit = match name.as_str() {
+        _ if value.contains(char::is_alphabetic) => String::new(),
+        "replace-after" => format!(" seconds (minutes are written {value}m)"),
+        "copy-rate" => " bytes per second".to_owned(),
+        _ => String::new(),
+    };
     let watch = if count > 0 {
         format!("; {count} shards change: flotilla status --watch")
     } else {
         String::new()
     };
-    writeln!(std::io::stdout(), "{name}: {value}{watch}")?;
+    writeln!(std::io::stdout(), "{name}: {value}{unit}{watch}")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The value of a setting as nodes of every version read it: in seconds, bytes or lower case.
+fn plain_value(name: &str, value: &str) -> Result<String, String> {
+    Ok(match name {
+        "replace-after" => units::seconds(value)?.to_string(),
+        "copy-rate" => units::bytes(value.strip_suffix("/s").unwrap_or(value))?.to_string(),
+        _ => value.to_lowercase(),
+    })
 }
 
 fn refusal(text: String) -> anyhow::Error {

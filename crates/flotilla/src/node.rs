@@ -71,7 +71,7 @@ impl NodeFlags {
             layout: layout.clone(),
             me,
             bind: self.bind,
-            stop_wait: Duration::from_secs(self.stop_wait.unwrap_or(0)),
+            stop_wait: Duration::from_secs(self.stop_wait.unwrap_or(0).into()),
             cluster_port: wish(self.cluster_port, lane)?,
             http_port: wish(self.http_port, lane)?,
             tls: self.tls.config(lane)?,

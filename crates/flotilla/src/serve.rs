@@ -12,7 +12,10 @@ use flotilla_shard::{Layout, partitions};
 
 use crate::arguments::Serve;
 use crate::node::{host_and_port, port_of_lane, start};
+use crate::settings::items;
 
+const DEFAULT_SHARDS: u16 = 1;
+const DEFAULT_REPLICAS: u8 = 3;
 /// Blank seeds found a cluster when no member of an earlier one has called for this long.
 const FOUNDING_DELAY_MS: u64 = 5_000;
 /// A node waits this long for the names of seeds, any of which may be its own.
@@ -38,30 +41,37 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
     let founders = if is_seed { seeds.clone() } else { vec![own.clone()] };
     let layout = layout_of(&founders, serve)?;
     let (host, first_port) = host_and_port(&own);
+    if let Some(port) = serve.port.filter(|port| *port != first_port) {
+        flotilla_server::warn(format_args!(
+            "--port {port} has no effect: a node listens on the port of --advertise, {first_port}"
+        ));
+    }
     let data = PathBuf::from(format!("flotilla-data/serve-{first_port}"));
     let node = |lane| {
         let address = format!("{host}:{}", port_of_lane(first_port, lane)?);
         let mut config: Config = flags.config(&layout, &address, lane, &data)?;
         let is_foreign = address.parse().is_ok_and(|it: SocketAddr| !is_local(it.ip()));
         config.bind = flags.bind.or(is_foreign.then(|| IpAddr::from([0, 0, 0, 0])));
-        config.stop_wait = Duration::from_secs(flags.stop_wait.unwrap_or(20));
+        config.stop_wait = Duration::from_secs(flags.stop_wait.unwrap_or(20).into());
         config.options.serve = Some(flotilla_server::Serve {
             seeds: seeds.clone(),
             may_found: is_seed,
             founding_delay_ms: serve.founding_delay_ms.unwrap_or(FOUNDING_DELAY_MS),
-            replicas: Some(serve.replicas),
+            replicas: Some(serve.replicas.unwrap_or(DEFAULT_REPLICAS)),
         });
+        if lane == 0 {
+            config.options.asked_shards = serve.shards.map(usize::from);
+            config.options.asked_replicas = serve.replicas;
+        }
         Ok(config)
     };
     start((0..flags.lanes).map(node).collect::<anyhow::Result<_>>()?)
 }
 
-/// The addresses in `a:7000,b:7000`, or in a list of the configuration file.
+/// The addresses of `--seeds`.
 fn seeds_in(text: &str) -> anyhow::Result<Vec<String>> {
-    let words = text.trim().strip_prefix("[\"").map_or(text, |list| list.trim_end_matches(']'));
-    let words = words.split(',').map(|word| word.trim().trim_matches('"'));
     let mut seeds = Vec::new();
-    for word in words.filter(|word| !word.is_empty()) {
+    for word in items(text) {
         let seed = address_of(word, "--seeds")?;
         ensure!(!seeds.contains(&seed), "--seeds: {seed} is named twice");
         seeds.push(seed);
@@ -83,8 +93,9 @@ fn layout_of(processes: &[String], serve: &Serve) -> anyhow::Result<Layout> {
             nodes.push(format!("{host}:{}", port_of_lane(port, lane)?));
         }
     }
-    let replicas = usize::from(serve.replicas).min(processes.len());
-    Ok(Layout::in_processes(&nodes, serve.node.lanes.into(), serve.shards.into(), replicas)?)
+    let replicas = usize::from(serve.replicas.unwrap_or(DEFAULT_REPLICAS)).min(processes.len());
+    let shards = serve.shards.unwrap_or(DEFAULT_SHARDS);
+    Ok(Layout::in_processes(&nodes, serve.node.lanes.into(), shards.into(), replicas)?)
 }
 
 /// The seed that this machine is, or else the address by which it reaches the seeds.

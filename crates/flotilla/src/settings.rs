@@ -4,21 +4,26 @@
 //! Each of their arguments has a key, `http-port` for `--http-port`, and a variable,
 //! `FLOTILLA_HTTP_PORT`. No list of them is kept: what file and environment say becomes the default
 //! of the argument, so that new flags have theirs, and all values are checked alike.
+//!
+//! The verbs that ask a cluster take their address and login from the same places, also from the
+//! settings of a node ([`client`]).
+
+mod client;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 use toml::de::{DeTable, DeValue};
 
 use crate::arguments::Arguments;
-use crate::command_line::normalized;
+use crate::command_line::{asks_nodes, normalized};
 
-/// The verbs that have settings.
+/// The verbs that start nodes, and have a setting for each argument.
 const VERBS: [&str; 2] = ["run", "serve"];
 /// The flag that names the file, which is no setting itself.
 const CONFIG: &str = "config";
@@ -37,42 +42,38 @@ struct Setting {
 /// The settings, by the ids of their arguments.
 type Settings = BTreeMap<String, Setting>;
 
-/// Reads a command line, and for `serve` and `run` the rest of its settings; `variable` looks into
-/// the environment.
+/// Reads a command line and the rest of its settings; `variable` looks into the environment.
 pub(crate) fn arguments(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Arguments, Error> {
     // Where a variable can't be left out it is empty.
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-    let mut command = Arguments::command();
+    let mut command = Arguments::command().mut_subcommands(client::with_config_flag);
     let words = normalized(&command, words.into_iter().collect())?;
+    let verb = words.get(1).and_then(|word| command.find_subcommand(word)).cloned();
     // Whatever is wrong with the words is said below, by the command as people know it.
-    let lenient =
-        VERBS.iter().fold(command.clone(), |it, verb| it.mut_subcommand(verb, all_optional));
-    if let Ok(asked) = lenient.try_get_matches_from(&words)
-        && let Some((verb, run)) = asked.subcommand().filter(|(verb, _)| VERBS.contains(verb))
+    if let Some(verb) = verb.filter(|verb| VERBS.contains(&verb.get_name()) || asks_nodes(verb))
+        && let Ok(given) = all_optional(verb.clone()).try_get_matches_from(&words[1..])
     {
-        let file = run.get_one::<PathBuf>(CONFIG).cloned();
+        let file = given.get_one::<PathBuf>(CONFIG).cloned();
         let file = file.or_else(|| variable(&variable_of(CONFIG)).map(PathBuf::from));
-        let described = command.find_subcommand(verb).expect("it is a verb").clone();
-        let mut settings = Settings::new();
-        if let Some(file) = &file {
-            settings = of_file(&described, file)?;
-        }
-        settings.extend(of_environment(&described, variable));
-        if !settings.is_empty() {
-            check(&described, &settings)?;
-            let is_given = |arg: &Arg| {
-                run.contains_id(arg.get_id().as_str())
-                    || settings.contains_key(arg.get_id().as_str())
-            };
-            if let Some(arg) =
-                described.get_arguments().find(|it| it.is_required_set() && !is_given(it))
-            {
+        let known = if asks_nodes(&verb) { client::known_keys(&command) } else { verb.clone() };
+        let in_file = file.as_deref().map(|file| of_file(&known, file)).transpose()?;
+        let layers = [in_file.unwrap_or_default(), of_environment(&known, variable)];
+        let name = verb.get_name().to_owned();
+        if asks_nodes(&verb) {
+            let settings = client::settings(layers, &given, variable);
+            command = command.mut_subcommand(name, |verb| with_defaults(verb, &settings));
+        } else if layers.iter().any(|layer| !layer.is_empty()) {
+            let settings: Settings = layers.into_iter().flatten().collect();
+            check(&verb, &settings)?;
+            let is_given = |id: &str| given.contains_id(id) || settings.contains_key(id);
+            let mut required = verb.get_arguments().filter(|arg| arg.is_required_set());
+            if let Some(arg) = required.find(|arg| !is_given(arg.get_id().as_str())) {
                 return Err(missing(arg, file.as_deref()));
             }
-            command = command.mut_subcommand(verb, |run| with_defaults(run, &settings));
+            command = command.mut_subcommand(name, |it| with_defaults(all_optional(it), &settings));
         }
     }
     let mut matches = command.try_get_matches_from(words)?;
@@ -100,8 +101,8 @@ fn all_optional(run: Command) -> Command {
 /// All together: to change one argument alone would move it behind the others.
 fn with_defaults(run: Command, settings: &Settings) -> Command {
     run.mut_args(|arg| match settings.get(arg.get_id().as_str()) {
-        Some(setting) => arg.required(false).default_value(setting.value.clone()),
-        None => arg.required(false),
+        Some(setting) => arg.default_value(setting.value.clone()),
+        None => arg,
     })
 }
 
@@ -131,7 +132,10 @@ fn of_environment(run: &Command, variable: impl Fn(&str) -> Option<OsString>) ->
 
 fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
     let name = path.display();
-    let text = fs::read_to_string(path).map_err(|error| wrong(format_args!("{name}: {error}")))?;
+    let text = fs::read_to_string(path).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => wrong(format_args!("{name} is not in UTF-8: save it so")),
+        _ => wrong(format_args!("{name}: {error}")),
+    })?;
     let place = |at: usize| format!("{name}, line {}", text[..at].matches('\n').count() + 1);
     let table = DeTable::parse(&text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start.min(text.len()));
@@ -177,6 +181,12 @@ fn text_of(value: &DeValue<'_>, is_quoted: bool) -> Option<String> {
         }
         DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => return None,
     })
+}
+
+/// The items of `a:7000,b:7000`, or of a list as [`text_of`] writes it.
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
+    let list = text.trim().strip_prefix("[\"").map_or(text, |list| list.trim_end_matches(']'));
+    list.split(',').map(|item| item.trim().trim_matches('"')).filter(|item| !item.is_empty())
 }
 
 fn missing(arg: &Arg, file: Option<&Path>) -> Error {

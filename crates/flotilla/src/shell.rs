@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use flotilla_cli::client::Client;
-use flotilla_cli::login::Login;
+use flotilla_cli::login::{Login, Refused};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{blocking_timeout, resolve};
 use flotilla_resp::{Limits, RequestDecoder, Value};
@@ -31,12 +31,13 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the verb. It exits with 1 if a reply is an error, unless the commands are typed.
 pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
-    let door = Door { address: &shell.at, login: shell.login.read()?, database: shell.database };
+    let mut door =
+        Door { address: &shell.at, login: shell.login.read()?, database: shell.database };
     if !shell.command.is_empty() {
         let args: Vec<&[u8]> = shell.command.iter().map(|arg| arg.as_bytes()).collect();
         return told(&execute(&mut door.connect()?, &args)?);
     }
-    if std::io::stdin().is_terminal() { type_commands(&door) } else { read_commands(&door) }
+    if std::io::stdin().is_terminal() { type_commands(&mut door) } else { read_commands(&door) }
 }
 
 /// Where the commands go, and as whose.
@@ -53,7 +54,8 @@ impl Door<'_> {
         let said = client.command(&[b"HELLO", b"3"])?;
         // Who has no password yet may type it.
         if let Some(error) = said.as_error().filter(|error| error.starts_with("ERR ")) {
-            bail!("{} refuses: {error}", self.address);
+            let refused = || Refused(format!("{} refuses: {error}", self.address));
+            return Err(Refused::in_reply(self.address, error).unwrap_or_else(refused).into());
         }
         if let Some(database) = self.database
             && let Value::Error(error) =
@@ -120,7 +122,7 @@ fn read_commands(door: &Door<'_>) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-fn type_commands(door: &Door<'_>) -> anyhow::Result<ExitCode> {
+fn type_commands(door: &mut Door<'_>) -> anyhow::Result<ExitCode> {
     let mut client = Some(door.connect()?);
     let config = Config::builder().max_history_size(history::LINES_MAX)?.build();
     let mut editor: Editor<Assistant, DefaultHistory> = Editor::with_config(config)?;
@@ -168,21 +170,32 @@ fn ends(args: &[Vec<u8>]) -> bool {
     })
 }
 
-/// Sends a command; a connection that breaks is made anew for the next one. The command itself is
-/// not sent twice, since it may have been done.
-fn ask(client: &mut Option<Client>, door: &Door<'_>, args: &[Vec<u8>]) -> anyhow::Result<Value> {
+/// Sends a command; a connection that breaks is made anew for the next one, with the database that
+/// was selected. The command itself is not sent twice, since it may have been done.
+fn ask(
+    client: &mut Option<Client>,
+    door: &mut Door<'_>,
+    args: &[Vec<u8>],
+) -> anyhow::Result<Value> {
     let mut connected = match client.take() {
         Some(client) => client,
         None => door.connect()?,
     };
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     let reply = execute(&mut connected, &args)?;
+    if let [name, database] = args[..]
+        && name.eq_ignore_ascii_case(b"select")
+        && reply.as_bytes() == Some(b"OK")
+    {
+        door.database = String::from_utf8_lossy(database).parse().ok();
+    }
     *client = Some(connected);
     Ok(reply)
 }
 
 /// Splits a line into arguments with the quoting rules of inline commands.
 fn split(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     // A blank in front keeps a line that begins with `*` from being taken for an array.
     let bytes = [b" ", line.trim_ascii(), b"\n"].concat();
     let mut decoder = RequestDecoder::new(Limits::default());
@@ -203,6 +216,7 @@ mod tests {
         let args = split(br#" SET "a b" 'c\'d' \n *1 "#).expect("it is right");
         assert_eq!(args, [&b"SET"[..], b"a b", b"c'd", b"\\n", b"*1"]);
         assert_eq!(split(b"*2").expect("it is right"), [b"*2"]);
+        assert_eq!(split("\u{feff}PING\r".as_bytes()).expect("it is right"), [b"PING"]);
         assert!(split(b"  ").expect("it is right").is_empty());
         assert!(split(b"GET \"a").is_err());
     }

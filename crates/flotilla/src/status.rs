@@ -110,10 +110,14 @@ fn risks(view: &ClusterView) -> String {
     }
     let group = |(nodes, shards): (&Vec<u32>, &Vec<u32>)| {
         let nodes: Vec<String> = nodes.iter().map(u32::to_string).collect();
-        format!("shards {} (node {})", joined(shards.iter()), nodes.join(" or "))
+        let word = if shards.len() == 1 { "shard" } else { "shards" };
+        let shards = joined(shards.iter().map(|&shard| shard_name(shard)));
+        format!("at risk: {word} {shards} would stop without node {}", nodes.join(" or "))
     };
-    let groups: Vec<String> = groups.iter().map(group).collect();
-    if groups.is_empty() { "nothing".to_owned() } else { groups.join("; ") }
+    if groups.is_empty() {
+        return "any one node may fail: every shard keeps its majority".to_owned();
+    }
+    groups.iter().map(group).collect::<Vec<_>>().join("\n")
 }
 
 /// Looks until each replica has what was committed at the first look, or for a moment.
@@ -211,12 +215,8 @@ pub(crate) fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
     })?;
     let Some(json) = reply.as_bytes() else {
         let text = reply.as_error().unwrap_or("a reply of another kind");
-        if text.starts_with("NOAUTH") {
-            let text = format!(
-                "{address} wants a password: give it by --password-file or in the environment's \
-                 FLOTILLA_PASSWORD"
-            );
-            return Err(Refused(text).into());
+        if let Some(refused) = Refused::in_reply(address, text) {
+            return Err(refused.into());
         }
         if text.starts_with("NOPERM") {
             let text = format!("{address} refuses FLOTILLA STATUS: {text}; --user says who asks");
@@ -234,12 +234,13 @@ fn tables(view: &ClusterView) -> String {
     } else {
         format!("cluster {}, epoch {}\n", view.cluster, view.epoch)
     };
-    if view.nodes.iter().any(|node| node.up && node.known_level > view.level) {
+    let is_upgrading = view.nodes.iter().any(|node| node.up && node.known_level > view.level);
+    if is_upgrading && !view.cluster.is_empty() {
         let _ = writeln!(out, "{}", standing(view));
     }
     let _ = write!(out, "\n{}\n\n{}\n", nodes(view), shards(view));
     if !view.shards.is_empty() && view.shards.iter().all(|shard| shard.leader.is_some()) {
-        let _ = write!(out, "\none more loss stops: {}\n", risks(view));
+        let _ = write!(out, "\n{}\n", risks(view));
     }
     for line in progress(view) {
         let _ = writeln!(out, "{line}");

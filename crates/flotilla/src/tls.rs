@@ -12,23 +12,23 @@ use flotilla_server::{Authority, TlsConfig};
 pub(crate) struct TlsFlags {
     /// A PEM file with this node's certificate and those between it and its authority: clients may
     /// then use TLS on all ports. Files of TLS are read again when they change
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
     /// A PEM file with the private key of --tls-cert
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
     /// A PEM file with the authorities of the nodes' certificates: links between nodes use TLS, and
     /// each node has to show its certificate, which names its host. The same for all nodes
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// A PEM file with authorities: clients that use TLS need a certificate of one of them
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE")]
     tls_clients_ca: Option<PathBuf>,
     /// Refuse clients that don't use TLS, on all ports
-    #[arg(long, requires = "tls_cert")]
+    #[arg(long)]
     tls_only: bool,
     /// One more port for clients, which takes TLS only
-    #[arg(long, value_name = "PORT", requires = "tls_cert")]
+    #[arg(long, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     tls_port: Option<u16>,
 }
@@ -42,7 +42,7 @@ impl TlsFlags {
     /// What the node gets that is so many ports after the first of its process.
     pub(crate) fn config(&self, lane: u16) -> anyhow::Result<Option<TlsConfig>> {
         let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) else {
-            // Settings from a file or the environment are not held to `requires`.
+            // The parser can't check this: each of them may come from a file or the environment.
             let is_wanted = self.tls_cert.is_some()
                 || self.tls_key.is_some()
                 || self.tls_ca.is_some()

@@ -62,10 +62,31 @@ impl Node {
         cx.record = Some(record);
         cluster.begin_with_map(cx);
         self.follow_members(now);
+        self.warn_of_ignored_flags();
         let Self { cx, shards, cluster, .. } = self;
         cluster.begin_rollback_check(cx, now);
         cluster.check_earlier_hellos(cx, shards, now);
         cluster.start_if_confirmed(cx, shards, now);
+    }
+
+    /// Warns of flags that count only for a new cluster, if this cluster differs from them.
+    fn warn_of_ignored_flags(&mut self) {
+        let cx = &mut self.cx;
+        let shards = cx.data_shards.len();
+        if let Some(asked) = cx.options.asked_shards.filter(|asked| *asked != shards) {
+            cx.notice(Notice::Warning(format!(
+                "--shards {asked} has no effect: this cluster was founded with --shards {shards}. \
+                 For another number, restore a backup into a new cluster"
+            )));
+        }
+        if let Some((asked, replicas)) = cx.options.asked_replicas.zip(cx.members.settings.replicas)
+            && asked != replicas
+        {
+            cx.notice(Notice::Warning(format!(
+                "--replicas {asked} has no effect: this cluster's setting is {replicas}. \
+                 `flotilla set replicas {asked}` changes it"
+            )));
+        }
     }
 
     /// Adopts the founding record's layout. Peers linked under another layout say hello again.

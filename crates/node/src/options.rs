@@ -83,6 +83,10 @@ pub struct Options {
     pub site: Site,
     /// Set for a node that finds its cluster by seeds.
     pub serve: Option<Serve>,
+    /// The value of `--shards`, if given. The node warns if its cluster has another number.
+    pub asked_shards: Option<usize>,
+    /// The same for `--replicas`.
+    pub asked_replicas: Option<u8>,
 }
 
 /// The settings with which a node finds, founds or joins its cluster through seeds.
@@ -137,6 +141,8 @@ impl Default for Options {
             accepts_remote_joins: false,
             site: Site::default(),
             serve: None,
+            asked_shards: None,
+            asked_replicas: None,
         }
     }
 }

@@ -81,7 +81,10 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
         if ended.is_err() {
             lanes.force_stop();
         }
-        if several && let Err(error) = &ended {
+        if several
+            && let Err(error) = &ended
+            && !matches!(error, ServerError::Restart)
+        {
             // Log the error now, because the other nodes may take a while to stop.
             log_line(Level::Error, error);
         }

@@ -63,7 +63,7 @@ fn replicas_go_to_five_and_back_and_a_dead_node_is_replaced() {
     assert_eq!(cluster.run(&["set", "replicas", "3"]).0, Some(0));
     assert_eq!(cluster.run(&["set", "replace-after", "1s"]).0, Some(0));
     cluster.wait_until_well();
-    assert!(cluster.run(&["status"]).1.contains("one more loss stops: nothing"));
+    assert!(cluster.run(&["status"]).1.contains("any one node may fail"));
 
     cluster.kill(3);
     for place in [1, 2, 4, 5] {

@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod chaos;
 mod clients;
+mod command_line;
 mod compare;
 mod deploying;
 mod disks;

@@ -3,7 +3,7 @@
 use flotilla_kv::Args;
 use flotilla_shard::{NodeId, Request, Setting};
 
-use crate::shards::max_memory::memory_bytes;
+use crate::shards::max_memory::size_bytes;
 
 const USAGE: &str = "ERR say FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY node… | SET name value";
 
@@ -35,7 +35,7 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
             (millis(value).map(Setting::ReplaceAfter), "a time such as 30s, 5m or 1h")
         }
         "copy-rate" => {
-            let rate = memory_bytes(value).ok().filter(|rate| *rate >= 1 << 20);
+            let rate = size_bytes(value).ok().filter(|rate| *rate >= 1 << 20);
             (rate.map(Setting::CopyRate), "bytes per second, at least 1mb")
         }
         "moves" => (either("on", "off").map(Setting::Moves), "on or off"),

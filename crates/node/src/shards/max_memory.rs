@@ -10,6 +10,12 @@ const LEAST_BYTES: u64 = 32 << 20;
 /// Parses a number of bytes with the units of Redis's `maxmemory`: `k` is 1000 and `kb` 1024. An
 /// error says why the value is invalid.
 pub fn memory_bytes(text: &str) -> Result<u64, String> {
+    let bytes = Some(size_bytes(text)?).filter(|bytes| *bytes >= LEAST_BYTES);
+    bytes.ok_or_else(|| format!("a node needs {} MiB at least", LEAST_BYTES >> 20))
+}
+
+/// The same without a lower limit.
+pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &lower[digits.len()..] {
@@ -23,11 +29,7 @@ pub fn memory_bytes(text: &str) -> Result<u64, String> {
         other => return Err(format!("'{other}' is not a unit: use kb, mb or gb")),
     };
     let number: u64 = digits.parse().map_err(|_| "not a number of bytes".to_owned())?;
-    match number.checked_mul(unit) {
-        Some(bytes) if bytes >= LEAST_BYTES => Ok(bytes),
-        Some(_) => Err(format!("a node needs {} MiB at least", LEAST_BYTES >> 20)),
-        None => Err("the number is too large".to_owned()),
-    }
+    number.checked_mul(unit).ok_or_else(|| "the number is too large".to_owned())
 }
 
 impl Shards {

@@ -125,10 +125,10 @@ fn leave(members: &mut Membership, survey: &Survey, nodes: &[NodeId]) -> Result<
     Err(if staying == 0 {
         format!("node {node} can't leave: no node would stay")
     } else if staying < needed && shard != META {
-        let fewer = (staying - 1) | 1;
+        let (fewer, places) = ((staying - 1) | 1, places_of(members));
         format!(
-            "node {node} can't leave: {needed} replicas need {needed} nodes and {staying} would \
-             stay; add one, or: flotilla set replicas {fewer}"
+            "node {node} can't leave: {needed} replicas need {needed} {places} and {staying} \
+             would stay; add one, or: flotilla set replicas {fewer}"
         )
     } else if !survey.shards.contains_key(&shard) {
         format!("node {node} can't leave now: shard {shard} has no leader")
@@ -144,8 +144,14 @@ fn leave(members: &mut Membership, survey: &Survey, nodes: &[NodeId]) -> Result<
     })
 }
 
+/// The word for the places of a shard's replicas: the nodes of one process are one place.
+fn places_of(members: &Membership) -> &'static str {
+    let active = members.nodes.iter().filter(|member| member.state == MemberState::Active);
+    if active.count() > processes(members) { "processes" } else { "nodes" }
+}
+
 fn set(members: &mut Membership, setting: Setting) -> Result<(), String> {
-    let places = processes(members);
+    let (places, kind) = (processes(members), places_of(members));
     let settings = &mut members.settings;
     match setting {
         Setting::Replicas(count) if ![1, 3, 5].contains(&count) => {
@@ -153,7 +159,8 @@ fn set(members: &mut Membership, setting: Setting) -> Result<(), String> {
         }
         Setting::Replicas(count) if usize::from(count) > places => {
             return Err(format!(
-                "{count} replicas need {count} nodes and the cluster has {places}: add nodes first"
+                "{count} replicas need {count} {kind} and the cluster has {places}: add {kind} \
+                 first"
             ));
         }
         Setting::Replicas(count) => (settings.replicas, settings.moves) = (Some(count), true),

@@ -1,0 +1,77 @@
+//! Sizes and times as people write them: `1.5G`, `512Mi`, `2 GiB`, `90s`, `5 min`.
+
+/// The units of sizes. Those that Redis knows mean the same here: `k` is 1,000 and `kb` 1,024.
+const BYTES: [(&[&str], u64); 9] = [
+    (&["", "b"], 1),
+    (&["k"], 1_000),
+    (&["m"], 1_000_000),
+    (&["g"], 1_000_000_000),
+    (&["t"], 1_000_000_000_000),
+    (&["kb", "ki", "kib"], 1 << 10),
+    (&["mb", "mi", "mib"], 1 << 20),
+    (&["gb", "gi", "gib"], 1 << 30),
+    (&["tb", "ti", "tib"], 1 << 40),
+];
+const SECONDS: [(&[&str], u64); 4] = [
+    (&["", "s", "sec", "second", "seconds"], 1),
+    (&["m", "min", "minute", "minutes"], 60),
+    (&["h", "hour", "hours"], 3_600),
+    (&["d", "day", "days"], 86_400),
+];
+
+/// Parses a size into bytes, rounded down.
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    let (bytes, _) = quantity(text, &BYTES).ok_or("give a size such as 500mb, 1.5gb or 2Gi")?;
+    Ok(bytes)
+}
+
+/// Parses a size that is enough for a node's memory.
+pub(crate) fn memory(text: &str) -> Result<u64, String> {
+    let bytes = bytes(text)?;
+    flotilla_server::memory_bytes(&bytes.to_string())
+        .map_err(|why| format!("these are {bytes} bytes, and {why}: give a size such as 500mb"))
+}
+
+/// Parses a time into whole seconds. A number without a unit means seconds.
+pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    let whole = quantity(text, &SECONDS).filter(|(_, is_whole)| *is_whole);
+    let seconds = whole.and_then(|(seconds, _)| seconds.try_into().ok());
+    Ok(seconds.ok_or("give a time of whole seconds, such as 30s, 5m or 1.5h")?)
+}
+
+/// Multiplies a decimal number by its unit. Returns the whole part, and whether that is all.
+fn quantity(text: &str, units: &[(&[&str], u64)]) -> Option<(u64, bool)> {
+    let text = text.trim().to_lowercase();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let (_, factor) = units.iter().find(|(names, _)| names.contains(&unit))?;
+    let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let product = digits.checked_mul((*factor).into())?;
+    Some(((product / divisor).try_into().ok()?, product % divisor == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_fractions_and_the_units_of_redis_and_kubernetes() {
+        let sizes = ["1.5G", "1.5gb", "512Mi", " 2 GiB", "33554432"].map(memory);
+        assert_eq!(sizes, [1_500_000_000, 3 << 29, 512 << 20, 2 << 30, 32 << 20].map(Ok));
+        for wrong in ["", "gb", "512", "1,5gb", "-1gb", "1.5.0gb", "50%", "1e9", "99999999999tb"] {
+            assert!(memory(wrong).is_err_and(|text| text.contains("such as 500mb")), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn times_are_whole_seconds() {
+        assert_eq!(
+            ["5", "5m", "5 Min", "1.5h", "1d"].map(seconds),
+            [5, 300, 300, 5_400, 86_400].map(Ok)
+        );
+        for wrong in ["", "0.5", "500ms", "1h30m", "5:00", "99999999d"] {
+            assert!(seconds(wrong).is_err(), "{wrong}");
+        }
+    }
+}
