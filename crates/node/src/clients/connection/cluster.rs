@@ -7,8 +7,8 @@
 //! and no reply waits for an election.
 //!
 //! All ports in the replies are cluster ports. The plain port gives the same replies, so a cluster
-//! client may connect to either. The exception is `CLUSTER NODES`: StackExchange.Redis uses it to
-//! detect a cluster, and would then reject the commands that the plain port exists for.
+//! client may connect to either. The exceptions are the commands with which a library *detects* a
+//! cluster: such a library would then reject the commands that the plain port exists for.
 //!
 //! Source: the shapes of Redis 7's replies, and the fields that its clients read.
 
@@ -19,7 +19,7 @@ use flotilla_resp::encode;
 use flotilla_shard::{META, SLOTS, Slot, slot_of};
 
 use super::local::{error_about, integer, text};
-use super::{Client, View};
+use super::{Client, Protocol, View};
 use crate::{NodeStatus, PortKind, ShardStatus, Status};
 
 /// `CLUSTER` and its subcommands, except `HELP`.
@@ -30,7 +30,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
             return encode::integer(out, slot_of(key).0.into());
         }
         "countkeysinslot" => return count_keys_in_slot(client, view, out),
-        "nodes" if client.port_kind() == PortKind::Plain => {
+        _ if client.port_kind() == PortKind::Plain && detects_cluster(client, verb) => {
             return encode::error(out, "ERR This instance has cluster support disabled");
         }
         _ => {}
@@ -47,6 +47,21 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
         "links" => topology.links(out),
         "replicas" | "slaves" => topology.replicas(client.args().get(2).unwrap_or_default(), out),
         _ => unreachable!("CLUSTER {verb} has no handler"),
+    }
+}
+
+/// Whether a client sends this subcommand to learn whether the server is a cluster. Sources:
+/// `NewClient` in rueidis and its fork valkey-go; `newRedisMeta` in JuiceFS, which uses go-redis.
+fn detects_cluster(client: &Client, verb: &str) -> bool {
+    let library = client.session.library_name.as_slice();
+    match verb {
+        // StackExchange.Redis
+        "nodes" => true,
+        "slots" | "shards" => library.starts_with(b"rueidis") || library == b"valkey",
+        // The first releases of go-redis 9 send `HELLO 3`, but no name.
+        "info" if library.is_empty() => client.protocol() == Protocol::Resp3,
+        "info" => library.starts_with(b"go-redis"),
+        _ => false,
     }
 }
 
