@@ -79,9 +79,10 @@ impl<'a> KillFilter<'a> {
                 b"laddr" => wanted.local = Some(value),
                 b"type" => wanted.kind = Some(kind_named(value)?),
                 b"maxage" => {
-                    let age = integer(value).and_then(|age| u64::try_from(age).ok());
-                    let error = b"ERR maxage is not an integer or out of range";
-                    wanted.age = Some(age.ok_or(error)?);
+                    let age =
+                        integer(value).ok_or(b"ERR maxage is not an integer or out of range")?;
+                    let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                    wanted.age = Some(age.ok_or(b"ERR maxage should be greater than 0")?);
                 }
                 b"user" if users.find(value).is_some() => wanted.user = Some(value),
                 b"user" => return Err(error_about("ERR No such user '", value, "'")),

@@ -23,6 +23,8 @@ pub struct Change {
     pub(super) session: Option<Session>,
     /// Whether to suppress this reply and the next one.
     pub(super) skips_reply: bool,
+    /// Whether to cancel an earlier `CLIENT REPLY SKIP`.
+    pub(super) ends_skipping: bool,
     /// Whether the connection closes after the reply.
     pub(super) closes: bool,
     /// Whether the command begins a transaction.
@@ -50,6 +52,7 @@ impl Change {
     const END_OF_TRANSACTION: Self = Self {
         session: None,
         skips_reply: false,
+        ends_skipping: false,
         closes: false,
         begins_transaction: false,
         ends_transaction: true,
@@ -90,7 +93,7 @@ pub fn answer(client: &Client, spec: &'static Spec, view: &dyn View, out: &mut V
         "hello" => return session_commands::hello(client, view, out),
         "reset" => {
             let session = Some(session_commands::reset(client, view, out));
-            return Change { session, ..Change::END_OF_TRANSACTION };
+            return Change { session, ends_skipping: true, ..Change::END_OF_TRANSACTION };
         }
         "auth" => return session_commands::auth(client, view, out),
         "multi" => {

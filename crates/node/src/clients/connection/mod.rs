@@ -413,6 +413,13 @@ impl Client {
         let skipped = u8::from(change.skips_reply && !self.session.is_silent);
         self.apply_change(change, resp3);
         self.skipped += skipped;
+        if self.encoding == Encoding::Silent
+            && self.last.is_some_and(|it| it.name.ends_with("subscribe"))
+            && resp3.starts_with(b">")
+        {
+            // `CLIENT REPLY` does not suppress the confirmations of subscriptions.
+            self.replies.push(self.session.protocol, resp3);
+        }
         self.reply(resp3);
         if closes {
             self.close();
@@ -421,6 +428,9 @@ impl Client {
 
     /// Applies a node-local command's change to the connection, without replying yet.
     pub(crate) fn apply_change(&mut self, change: Change, resp3: &[u8]) {
+        if change.ends_skipping {
+            self.skipped = 0;
+        }
         if let Some(session) = change.session {
             self.set_session(session);
         }

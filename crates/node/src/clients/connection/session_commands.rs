@@ -272,7 +272,8 @@ pub(super) fn set_replies(client: &Client, out: &mut Vec<u8>) -> Change {
         }
     };
     ok(out);
-    Some(Session { is_silent, ..client.session.clone() }).into()
+    let session = Some(Session { is_silent, ..client.session.clone() });
+    Change { session, ends_skipping: true, ..Change::default() }
 }
 
 /// Reads `ON` or `OFF` and answers; `None` after an error.
