@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use flotilla_access::Users;
-use flotilla_raft::Index;
+use flotilla_raft::{Index, Time};
 use flotilla_shard::{Request, ShardId};
 
+use crate::clients::documents::Freshness;
 use crate::clients::pause::Paused;
-use crate::event::Now;
+use crate::event::{Notice, Now};
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
 use crate::status::report::Overview;
@@ -80,6 +81,9 @@ impl Node {
         let Self { cx, clients, .. } = self;
         clients.activity.note_turn(now.time, clients.commands.total());
         clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.put_command(args));
+        if let Some(warning) = clients.timing.take_warning() {
+            cx.notice(Notice::Warning(warning));
+        }
     }
 
     /// Records the operating system's current statistics of the process.
@@ -97,6 +101,11 @@ impl Node {
     /// means the limit at startup. The driver's next memory report must use the new limit.
     pub fn take_max_memory(&mut self) -> Option<u64> {
         self.shards.growth.max_memory_asked.take()
+    }
+
+    /// The setting `loglevel`, by Redis's names: `debug`, `verbose`, `notice`, `warning`, `nothing`.
+    pub fn log_level(&self) -> &str {
+        self.clients.settings.text("loglevel")
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same

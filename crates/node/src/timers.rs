@@ -27,7 +27,8 @@ impl Node {
             .min(clients.next_recovery_at(shards))
             .min(clients.blocked.deadline())
             .min(clients.pause.deadline())
-            .min(clients.access.replication.deadline())
+            .min(clients.idle.deadline())
+            .min(clients.documents.deadline())
             .min(replicas.wakeups_at)
             .min(cx.next_dial_at())
             .min(shards.next_entry_at(cx))
@@ -62,6 +63,7 @@ impl Node {
         clients.retry_second_phases(cx, now);
         clients.recover_transactions(cx, shards, now);
         clients.expire_blocked(cx, shards, now.time);
+        clients.close_timed_out(cx, shards, now.time);
         if clients.pause.deadline() <= now.time {
             clients.end_pause();
         }

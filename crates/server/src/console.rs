@@ -16,7 +16,7 @@ use crate::clock::wall_ms;
 const WAITING_REPEAT: Duration = Duration::from_secs(2);
 
 /// The severity of a log line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     /// Normal operation.
     Info,
@@ -29,6 +29,18 @@ pub(crate) enum Level {
 thread_local! {
     /// The node that this thread belongs to, where the process runs several.
     static NODE: Cell<Option<NodeId>> = const { Cell::new(None) };
+    /// The lowest level that this thread prints.
+    static LEAST_LEVEL: Cell<Level> = const { Cell::new(Level::Info) };
+}
+
+/// Sets the lowest level that this thread prints, by a name of Redis's `loglevel`. The reason for a
+/// stop is always printed.
+pub(crate) fn set_log_level(name: &str) {
+    LEAST_LEVEL.set(match name {
+        "nothing" => Level::Error,
+        "warning" => Level::Warning,
+        _ => Level::Info,
+    });
 }
 
 /// Labels this thread's future log lines with a node.
@@ -47,6 +59,9 @@ pub(crate) fn inherit_node_label<T>(run: impl FnOnce() -> T) -> impl FnOnce() ->
 
 /// Prints one log line. Write errors are ignored.
 pub(crate) fn log_line(level: Level, text: impl fmt::Display) {
+    if level < LEAST_LEVEL.get() {
+        return;
+    }
     let level = match level {
         Level::Info => "info",
         Level::Warning => "warning",

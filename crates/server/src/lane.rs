@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Event, Node, Notice, Now, Output, Unchanged};
+use flotilla_node::{Event, Freshness, Node, Notice, Now, Output, Unchanged, Users};
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::ShardId;
 use flotilla_storage::{BuildOn, Chore, Damage};
@@ -19,7 +19,7 @@ use crate::allocator::release_empty_pages;
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
 use crate::config::ServerError;
-use crate::console::{Console, Level, log_line};
+use crate::console::{Console, Level, log_line, set_log_level};
 use crate::frames::Frames;
 use crate::helper::{Answer, Helper, Job};
 use crate::memory::Memory;
@@ -568,6 +568,7 @@ impl Lane {
         }
         self.published = Some(now);
         self.node.note_process(usage::process());
+        set_log_level(self.node.log_level());
         if self.publishes {
             self.shared.publish(Report {
                 status: self.node.status(self.clock.now()),

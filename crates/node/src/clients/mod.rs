@@ -10,7 +10,9 @@ pub(crate) mod callers;
 pub(crate) mod command_counts;
 pub(crate) mod cross_shard;
 pub(crate) mod dispatch;
+pub(crate) mod documents;
 pub(crate) mod gather;
+pub(crate) mod idle_clients;
 pub(crate) mod long_requests;
 pub(crate) mod monitors;
 pub(crate) mod node_actions;
@@ -40,7 +42,9 @@ use crate::clients::callers::{Caller, Callers};
 use crate::clients::command_counts::CommandCounts;
 use crate::clients::connection::{Client, Connected, Conversion, Settings};
 use crate::clients::cross_shard::Transactions;
+use crate::clients::documents::DocumentState;
 use crate::clients::gather::Gather;
+use crate::clients::idle_clients::IdleClients;
 use crate::clients::long_requests::LongRequests;
 use crate::clients::monitors::Monitors;
 use crate::clients::node_actions::NodeAction;
@@ -90,8 +94,10 @@ pub(crate) struct Clients {
     pub(crate) scripts: Scripts,
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
+    pub(crate) idle: IdleClients,
 
     pub(crate) access: Access,
+    pub(crate) documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
     pub(crate) settings: Settings,
     /// Connections accepted since this boot.
@@ -131,7 +137,9 @@ impl Clients {
             scripts: Scripts::default(),
             monitors: Monitors::default(),
             pause: Pause::default(),
+            idle: IdleClients::default(),
             access,
+            documents: DocumentState::new(cx),
             settings: Settings::default(),
             accepted: 0,
             commands: CommandCounts::default(),

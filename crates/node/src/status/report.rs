@@ -123,6 +123,7 @@ impl Clients {
         if !settings.is_empty() {
             self.settings.change(settings);
             self.timing.configure(&self.settings);
+            self.idle.start(now.time);
         }
         change.users = change.users.or(default_user);
         if let Some(action) = change.action.take() {

@@ -6,7 +6,7 @@ use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
 
 use super::local::{error_about, ok};
-use super::settings::{Changed, Settings};
+use super::settings::Changed;
 use super::{Client, View};
 use crate::clients::access::replication::UserChange;
 use crate::{PortKind, memory_bytes};
@@ -83,7 +83,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
             let (name, rules) = (DEFAULT.to_vec(), vec![b"resetpass".to_vec(), rule]);
             changes.default_user = Some(UserChange::Set { name, rules });
             Ok(())
-        } else if let Some(read) = Settings::read(known, value) {
+        } else if let Some(read) = view.settings().read(known, value) {
             read.map(|changed| changes.settings.push(changed))
         } else if value.eq_ignore_ascii_case(present.as_bytes()) {
             Ok(())
@@ -119,7 +119,6 @@ fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String
         ("databases", databases),
         ("maxmemory-policy", "noeviction"),
         ("requirepass", password),
-        ("timeout", "0"),
     ];
     let limits = [
         ("cluster-node-timeout", options.election_timeout_ms),

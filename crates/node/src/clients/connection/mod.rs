@@ -401,6 +401,11 @@ impl Client {
         self.is_monitor = is_monitor;
     }
 
+    /// Whether the client is a subscriber or a monitor.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.is_subscribed || self.is_monitor
+    }
+
     /// The client's type for `CLIENT LIST TYPE`.
     fn kind(&self) -> Kind {
         if self.is_subscribed { Kind::Subscriber } else { Kind::Normal }

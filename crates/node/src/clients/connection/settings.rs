@@ -1,12 +1,18 @@
-//! The settings of the slow log and latency monitor, and Redis's settings for memory layout,
-//! defragmentation and dumps.
+//! The settings that `CONFIG SET` stores on a node.
 //!
-//! Applications and test suites set the latter at their start and restore them at the end. A node
-//! accepts and stores them, within Redis's limits, but ignores them: it has one layout for all
-//! sizes, frees memory incrementally and syncs every write. Sources: `redis.conf` and the replies
-//! of Redis 7.4.
+//! Applications and test suites also set Redis's settings for memory layout, defragmentation and
+//! dumps at their start, and restore them at the end. A node accepts and stores those, within
+//! Redis's limits, but ignores them: it has one layout for all sizes, frees memory incrementally and
+//! syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
+
+mod output_limits;
 
 use std::collections::BTreeMap;
+
+pub(crate) use output_limits::OutputLimit;
+use output_limits::OutputLimits;
+
+const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +21,8 @@ enum ValueType {
     Flag,
     /// An integer in this inclusive range.
     Integer(i64, i64),
+    /// One of these words.
+    Choice(&'static [&'static str]),
     /// Any text.
     Text,
     /// Letters for classes of keyspace events.
@@ -24,7 +32,7 @@ enum ValueType {
 const COUNT: ValueType = ValueType::Integer(0, i64::MAX);
 
 /// Each setting's name, default and type.
-const KNOWN: [(&str, &str, ValueType); 38] = [
+const KNOWN: &[(&str, &str, ValueType)] = &[
     ("active-defrag-cycle-max", "25", ValueType::Integer(1, 99)),
     ("active-defrag-cycle-min", "1", ValueType::Integer(1, 99)),
     ("active-defrag-ignore-bytes", "104857600", ValueType::Integer(1, i64::MAX)),
@@ -36,6 +44,7 @@ const KNOWN: [(&str, &str, ValueType); 38] = [
     ("aof-use-rdb-preamble", "yes", ValueType::Flag),
     ("auto-aof-rewrite-min-size", "67108864", COUNT),
     ("auto-aof-rewrite-percentage", "100", ValueType::Integer(0, i32::MAX as i64)),
+    ("busy-reply-threshold", "5000", COUNT),
     ("dynamic-hz", "yes", ValueType::Flag),
     ("hash-max-listpack-entries", "128", COUNT),
     ("hash-max-listpack-value", "64", COUNT),
@@ -49,6 +58,11 @@ const KNOWN: [(&str, &str, ValueType); 38] = [
     ("lazyfree-lazy-user-flush", "no", ValueType::Flag),
     ("list-compress-depth", "0", ValueType::Integer(0, i32::MAX as i64)),
     ("list-max-listpack-size", "-2", ValueType::Integer(i32::MIN as i64, i32::MAX as i64)),
+    (
+        "loglevel",
+        "notice",
+        ValueType::Choice(&["debug", "verbose", "notice", "warning", "nothing"]),
+    ),
     // Keyspace notifications go to all subscribers, regardless of this setting.
     ("notify-keyspace-events", "", ValueType::Events),
     ("rdb-save-incremental-fsync", "yes", ValueType::Flag),
@@ -62,15 +76,17 @@ const KNOWN: [(&str, &str, ValueType); 38] = [
     ("stop-writes-on-bgsave-error", "yes", ValueType::Flag),
     ("stream-node-max-bytes", "4096", COUNT),
     ("stream-node-max-entries", "100", COUNT),
+    ("timeout", "0", ValueType::Integer(0, i32::MAX as i64)),
     ("zset-max-listpack-entries", "128", COUNT),
     ("zset-max-listpack-value", "64", COUNT),
 ];
 
 /// Names from before Redis 7, each with its current name.
-const OLD_NAMES: [(&str, &str); 5] = [
+const OLD_NAMES: [(&str, &str); 6] = [
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
+    ("lua-time-limit", "busy-reply-threshold"),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
@@ -82,6 +98,7 @@ const TEXT_MAX: usize = 1_024;
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     changed: BTreeMap<&'static str, String>,
+    output_limits: OutputLimits,
 }
 
 /// A setting's name and new value.
@@ -92,22 +109,36 @@ impl Settings {
     pub(super) fn all(&self) -> impl Iterator<Item = Changed> {
         let value =
             |name, first: &str| self.changed.get(name).cloned().unwrap_or_else(|| first.to_owned());
-        KNOWN.iter().flat_map(move |(name, first, _)| {
+        let known = KNOWN.iter().flat_map(move |(name, first, _)| {
             let old = OLD_NAMES.iter().find(|(_, current)| current == name);
             let old = old.map(|(old, _)| (*old, value(name, first)));
             [Some((*name, value(name, first))), old].into_iter().flatten()
-        })
+        });
+        known.chain([(OUTPUT_LIMITS, self.output_limits.to_string())])
+    }
+
+    /// The value of a setting.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        let first = || KNOWN.iter().find(|(known, ..)| *known == name).map(|(_, first, _)| *first);
+        self.changed.get(name).map(String::as_str).or_else(first).expect("a known setting")
     }
 
     /// The value of an integer setting.
     pub(crate) fn number(&self, name: &str) -> i64 {
-        let first = || KNOWN.iter().find(|(known, ..)| *known == name).map(|(_, first, _)| *first);
-        let value = self.changed.get(name).map(String::as_str).or_else(first);
-        value.and_then(|value| value.parse().ok()).expect("a known integer setting")
+        self.text(name).parse().expect("an integer setting")
+    }
+
+    /// The limits on the unsent bytes of a subscriber, or of any other client.
+    pub(crate) fn output_limit(&self, is_subscriber: bool) -> OutputLimit {
+        self.output_limits.of(is_subscriber)
     }
 
     /// Parses and validates a new value. Returns `None` if there is no such setting.
-    pub(super) fn read(name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
+    pub(super) fn read(&self, name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
+        if name == OUTPUT_LIMITS {
+            let limits = self.output_limits.with(&String::from_utf8_lossy(value));
+            return Some(limits.map(|it| (OUTPUT_LIMITS, it.to_string())).map_err(str::to_owned));
+        }
         let old = OLD_NAMES.iter().find(|(old, _)| *old == name);
         let name = old.map_or(name, |(_, current)| current);
         let (name, _, value_type) = KNOWN.iter().find(|(known, ..)| *known == name)?;
@@ -117,6 +148,9 @@ impl Settings {
     /// Stores new values.
     pub(crate) fn change(&mut self, changed: Vec<Changed>) {
         self.changed.extend(changed);
+        if let Some(text) = self.changed.remove(OUTPUT_LIMITS) {
+            self.output_limits = self.output_limits.with(&text).expect("the text was checked");
+        }
     }
 }
 
@@ -153,6 +187,12 @@ impl ValueType {
                     return Ok(number.to_string());
                 }
                 Err(format!("argument must be between {least} and {most} inclusive"))
+            }
+            Self::Choice(words) => {
+                let word = words.iter().find(|word| word.eq_ignore_ascii_case(&text));
+                let error =
+                    || format!("argument(s) must be one of the following: {}", words.join(", "));
+                word.map(|word| (*word).to_owned()).ok_or_else(error)
             }
             Self::Text if text.len() > TEXT_MAX => {
                 Err(format!("argument has more than {TEXT_MAX} bytes"))

@@ -16,6 +16,7 @@ use flotilla_raft::Time;
 
 use crate::clients::callers::Callers;
 use crate::clients::connection::Settings;
+use crate::clients::scripts::is_script;
 use crate::durations::Durations;
 use crate::event::{ConnId, Now};
 
@@ -63,6 +64,10 @@ pub struct Timing {
     all: Durations,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: Spikes,
+    /// The setting `busy-reply-threshold`, microseconds; 0 for none.
+    slow_script_micros: u64,
+    /// The longest latency of a script above that threshold, until the node has warned of it.
+    slow_script: Option<(u64, &'static str)>,
 }
 
 /// Commands with the same name and the same latency.
@@ -95,6 +100,19 @@ impl Timing {
     pub(crate) fn configure(&mut self, settings: &Settings) {
         self.slow_log.configure(settings);
         self.spikes.configure(settings);
+        let threshold_ms = settings.number("busy-reply-threshold").unsigned_abs();
+        self.slow_script_micros = threshold_ms.saturating_mul(1_000);
+    }
+
+    /// Returns the warning about the slowest script since the last call, if one was too slow.
+    pub(crate) fn take_warning(&mut self) -> Option<String> {
+        let (micros, command) = self.slow_script.take()?;
+        Some(format!(
+            "slow script: {} took {} ms, more than busy-reply-threshold; the other commands of its \
+             shard have waited; see SLOWLOG GET",
+            command.to_ascii_uppercase(),
+            micros / 1_000
+        ))
     }
 
     /// Clears the per-command histograms.
@@ -177,6 +195,9 @@ impl Timing {
             self.histogram(spec).add(waited, count);
             self.all.add(waited, count);
             self.spikes.note_command(now, spec, waited);
+            if (1..waited).contains(&self.slow_script_micros) && is_script(spec) {
+                self.slow_script = self.slow_script.max(Some((waited, spec.name)));
+            }
             let Some(Example { conn, args, is_short }) = example else { continue };
             if self.slow_log.reaches_threshold(waited) {
                 let client = callers.get(conn).map(|caller| &caller.client);

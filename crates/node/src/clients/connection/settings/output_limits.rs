@@ -1,0 +1,72 @@
+//! The setting `client-output-buffer-limit`: how many unsent bytes a client may have.
+
+use std::fmt;
+
+use crate::shards::max_memory::size_bytes;
+
+/// The names of the client classes, as `CONFIG GET` shows them.
+const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
+
+/// The limits for one class of clients. A limit of 0 is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OutputLimit {
+    /// A client with this many unsent bytes is closed at once.
+    pub(crate) hard_bytes: u64,
+    /// A client that has this many unsent bytes for longer than `soft_seconds` is closed.
+    pub(crate) soft_bytes: u64,
+    pub(crate) soft_seconds: u64,
+}
+
+/// The limits of all classes. No client of Flotilla is of the class `slave`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OutputLimits([OutputLimit; 3]);
+
+impl Default for OutputLimits {
+    /// The defaults of `redis.conf`.
+    fn default() -> Self {
+        let limit = |hard_mib: u64, soft_mib: u64| OutputLimit {
+            hard_bytes: hard_mib << 20,
+            soft_bytes: soft_mib << 20,
+            soft_seconds: 60,
+        };
+        Self([OutputLimit::default(), limit(256, 64), limit(32, 8)])
+    }
+}
+
+impl OutputLimits {
+    /// These limits with the classes that `text` names: `class hard soft seconds`, once or more.
+    pub(super) fn with(mut self, text: &str) -> Result<Self, &'static str> {
+        let words: Vec<&str> = text.split_ascii_whitespace().collect();
+        let (classes, []) = words.as_chunks::<4>() else {
+            return Err("Wrong number of arguments in buffer limit configuration.");
+        };
+        for [class, hard, soft, seconds] in classes {
+            let class = class.to_ascii_lowercase().replace("replica", "slave");
+            let at = CLASSES.iter().position(|known| *known == class);
+            let at = at.ok_or("Invalid client class specified in buffer limit configuration.")?;
+            let (Ok(hard_bytes), Ok(soft_bytes), Ok(soft_seconds)) =
+                (size_bytes(hard), size_bytes(soft), seconds.parse())
+            else {
+                return Err(
+                    "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
+                );
+            };
+            self.0[at] = OutputLimit { hard_bytes, soft_bytes, soft_seconds };
+        }
+        Ok(self)
+    }
+
+    /// The limits of subscribers, or of all other clients.
+    pub(super) fn of(&self, is_subscriber: bool) -> OutputLimit {
+        self.0[if is_subscriber { 2 } else { 0 }]
+    }
+}
+
+impl fmt::Display for OutputLimits {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let classes = CLASSES.iter().zip(self.0).map(|(class, limit)| {
+            format!("{class} {} {} {}", limit.hard_bytes, limit.soft_bytes, limit.soft_seconds)
+        });
+        formatter.write_str(&classes.collect::<Vec<_>>().join(" "))
+    }
+}
