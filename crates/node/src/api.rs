@@ -25,6 +25,12 @@ impl Node {
         Arc::clone(&self.clients.access.users)
     }
 
+    /// Whether [`Node::users`] has every acknowledged change, and until when. A driver that checks
+    /// permissions itself asks after each turn, before it sends the turn's messages.
+    pub fn users_freshness(&self) -> (Freshness, Time) {
+        (self.clients.documents.freshness(), self.clients.documents.current_until())
+    }
+
     /// The cluster's feature level; 0 before the founding. Commands of a higher level are
     /// unavailable.
     pub fn level(&self) -> u8 {

@@ -131,11 +131,12 @@ impl Node {
         let start = Start::of(&boot.options, &address);
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Access::new(boot.options.password, boot.secrets.clone());
+        let cx = Context::new(&boot, (layout, me, address), origin, log_writes, now);
         let mut node = Self {
-            cx: Context::new(&boot, (layout, me, address), origin, log_writes, now),
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
             shards: Shards::new(boot, !unused, now),
-            clients: Clients::new(access, now.time),
+            clients: Clients::new(&cx, access),
+            cx,
         };
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);

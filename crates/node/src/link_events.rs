@@ -227,7 +227,7 @@ impl Node {
 
     /// Handles a control message; `sender` is its node if the link connects two members.
     fn on_control(&mut self, conn: ConnId, sender: Option<NodeId>, message: Control, now: Now) {
-        let Self { cx, shards, cluster, .. } = self;
+        let Self { cx, shards, cluster, clients } = self;
         match (message, sender) {
             (Control::Directory(directory), _) => {
                 let Some(link) = cx.links.get_mut(conn) else { return };
@@ -261,6 +261,9 @@ impl Node {
             }
             (Control::Removed(shard, id), Some(_)) => {
                 cluster.delete_replica(cx, shards, (shard, ReplicaId(id)));
+            }
+            (Control::Lease(message), Some(node)) => {
+                clients.documents.on_message(cx, node, message, now.time);
             }
             (_, None) => {}
         }

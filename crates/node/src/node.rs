@@ -92,7 +92,9 @@ impl Node {
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
             clients.release_idle_buffers(now);
-            clients.deliver_peer_messages();
+            if clients.may_deliver_messages() {
+                clients.deliver_peer_messages();
+            }
             clients.flush(cx);
             if cx.is_draining {
                 clients.close_idle(cx, shards);
@@ -120,6 +122,7 @@ impl Node {
         let mut served = 0;
         for _ in 0..PASSES_MAX {
             let Self { cx, shards, cluster, clients } = self;
+            clients.follow_documents(cx, shards, cluster, now.time);
             // Begin with the first client that found a request queue full last time.
             while let Some(conn) = clients.ready.next(clients.first_throttled) {
                 clients.drain(cx, shards, cluster, conn, now);
@@ -128,11 +131,11 @@ impl Node {
                 }
             }
             shards.wake_blocked_clients(cx, now.time);
-            clients.publish_key_events(cx);
+            if clients.may_deliver_messages() {
+                clients.publish_key_events(cx);
+            }
             clients.reregister_wakeups(cx, shards);
             clients.process_wakeups(cx, shards);
-            clients.wake_for_scripts(shards);
-            clients.apply_users(cx, shards, cluster, now.time);
             self.flush_queues(now);
             let Self { cx, shards, .. } = self;
             shards.propose(cx, now);
@@ -153,6 +156,7 @@ impl Node {
     pub(crate) fn has_work(&self) -> bool {
         !self.clients.ready.is_empty()
             || self.clients.blocked.has_replies()
+            || self.clients.documents.has_news()
             || !self.cx.notifications.woken.is_empty()
             || self.shards.has_local_work(&self.cx)
     }

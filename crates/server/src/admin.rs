@@ -3,7 +3,7 @@
 
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
@@ -11,7 +11,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flotilla_node::{Wanted, Withheld};
+use flotilla_node::{Freshness, Wanted, Withheld};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use hyper::server::conn::http1;
@@ -29,7 +29,7 @@ use crate::config::ServerError;
 use crate::console::{Level, log_line};
 use crate::metrics;
 use crate::tls::{Session, Tls};
-use crate::watch::SharedState;
+use crate::watch::{PublishedUsers, SharedState};
 use crate::worker::spawn;
 
 /// The header with an approximate upper bound on the size of a copy, bytes.
@@ -43,6 +43,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before retrying a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// A request waits this long for current users, and looks for them at this interval.
+const USERS_WAIT: Duration = Duration::from_millis(2_500);
+const USERS_POLL: Duration = Duration::from_millis(10);
+
+const STARTING: &str = "the node is starting\n";
 
 /// Serves the port until the process ends.
 pub(crate) fn start(
@@ -181,7 +187,7 @@ async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
 
 /// Responds with the node's status as JSON.
 async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status).await {
         return refusal;
     }
     let body = serde_json::to_string(&shared.status().unwrap_or_default())
@@ -194,11 +200,11 @@ async fn metrics_text(
     State((shared, tls)): State<(Arc<SharedState>, Option<Arc<Tls>>)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status).await {
         return refusal;
     }
     let Some(mut report) = shared.report() else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n").into_response();
+        return (StatusCode::SERVICE_UNAVAILABLE, STARTING).into_response();
     };
     report.certificate_expires_at = tls.and_then(|tls| tls.current().expires_at());
     let text = metrics::text(report, shared.is_responsive());
@@ -212,7 +218,7 @@ async fn backup(
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
         return refusal;
     }
     match backups.copy(ShardId(shard), Index(from), bytes_per_second).await {
@@ -233,7 +239,7 @@ async fn pause(
     Path(millis): Path<u64>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
         return refusal;
     }
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
@@ -245,7 +251,7 @@ async fn cut(
     Path(shards): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy) {
+    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
         return refusal;
     }
     let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
@@ -254,13 +260,28 @@ async fn cut(
     backups.cut(shards).await.map(Body::new).map_err(|it| refused(&it)).into_response()
 }
 
-/// Checks a request's credentials. Until the node has published its users, only the still empty
-/// status is served.
-#[expect(clippy::result_large_err, reason = "the error is the answer")]
-fn authorize(shared: &SharedState, headers: &HeaderMap, wanted: Wanted) -> Result<(), Response> {
-    let Some(users) = shared.users() else {
-        let starting = (StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n");
-        return if wanted == Wanted::Status { Ok(()) } else { Err(starting.into_response()) };
+/// Checks a request's credentials by current users (P19). A node that is cut off or stuck gives
+/// only its status, by the users that it knows. Until the node has any, the status is still empty.
+async fn authorize(
+    shared: &SharedState,
+    headers: &HeaderMap,
+    wanted: Wanted,
+) -> Result<(), Response> {
+    let deadline = Instant::now() + USERS_WAIT;
+    let unavailable = |text| Err((StatusCode::SERVICE_UNAVAILABLE, text).into_response());
+    let users = loop {
+        let Some(PublishedUsers { users, freshness, current_until }) = shared.users() else {
+            return if wanted == Wanted::Status { Ok(()) } else { unavailable(STARTING) };
+        };
+        let now = Instant::now();
+        let gives_up = freshness == Freshness::CutOff || now >= deadline;
+        if now < current_until || (gives_up && wanted == Wanted::Status) {
+            break users;
+        }
+        if gives_up {
+            return unavailable("this node can't confirm the cluster's users: ask another node\n");
+        }
+        tokio::time::sleep(USERS_POLL).await;
     };
     let login = headers.get(header::AUTHORIZATION).and_then(|it| credentials(it.as_bytes()));
     let login = login.as_ref().map(|(name, password)| (&name[..], &password[..]));

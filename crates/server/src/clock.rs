@@ -1,6 +1,6 @@
 //! The two clocks of a lane: monotonic and wall clock.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use flotilla_node::Now;
 use flotilla_raft::Time;
@@ -23,6 +23,11 @@ impl Clock {
     /// Reads both clocks.
     pub(crate) fn now(&self) -> Now {
         Now { time: self.time(Instant::now()), wall_ms: wall_ms() }
+    }
+
+    /// Converts monotonic time to an instant; the start of the process at the earliest.
+    pub(crate) fn instant(&self, time: Time) -> Instant {
+        self.start + Duration::from_micros(time.0.saturating_sub(START_MICROS))
     }
 
     /// Converts `instant`, which is not before the start of the process, to monotonic time.

@@ -26,7 +26,7 @@ use crate::memory::Memory;
 use crate::network::Network;
 use crate::space::Space;
 use crate::usage;
-use crate::watch::{Report, SharedState};
+use crate::watch::{PublishedUsers, Report, SharedState};
 use crate::worker::Worker;
 
 /// The lane runs a turn at least this often, so that the watchdog can detect a stuck lane.
@@ -74,6 +74,8 @@ pub(crate) struct Lane {
     /// Whether the HTTP port is open, so that the published status has readers.
     publishes: bool,
     published: Option<Instant>,
+    /// The users that the HTTP port has, with their lease.
+    published_users: Option<(Arc<Users>, (Freshness, Time))>,
     chores_asked: Instant,
     failed_chores: Vec<(Instant, Chore)>,
     /// Files to be removed.
@@ -161,6 +163,7 @@ impl Lane {
             outputs: Vec::new(),
             publishes,
             published: None,
+            published_users: None,
             chores_asked: Instant::now(),
             failed_chores: Vec::new(),
             removals: VecDeque::new(),
@@ -203,7 +206,8 @@ impl Lane {
         let node = &mut self.node;
         self.network.deliver(&mut |event| node.handle(now, event));
         self.wake_if_due(before, now);
-        self.finish_turn(now)?;
+        // The process may have been paused before it read the requests, and have lost its lease.
+        self.finish_turn(self.clock.now())?;
         self.note_turn(awake);
         Ok(())
     }
@@ -291,6 +295,7 @@ impl Lane {
         loop {
             let mut outputs = std::mem::take(&mut self.outputs);
             let write = self.node.end_turn(now, &mut outputs);
+            self.publish_users();
             let carried_out = outputs.drain(..).try_for_each(|output| self.execute(output));
             self.outputs = outputs;
             carried_out?;
@@ -316,6 +321,7 @@ impl Lane {
                 self.due = self.node.deadline();
                 return Ok(());
             }
+            now = self.clock.now();
         }
     }
 
@@ -561,6 +567,19 @@ impl Lane {
         }
     }
 
+    /// Publishes the users for the HTTP port, if they or their lease have changed.
+    fn publish_users(&mut self) {
+        let (users, (freshness, until)) = (self.node.users(), self.node.users_freshness());
+        let is_same = self.published_users.as_ref().is_some_and(|(known, lease)| {
+            Arc::ptr_eq(known, &users) && *lease == (freshness, until)
+        });
+        if self.publishes && !is_same {
+            self.published_users = Some((Arc::clone(&users), (freshness, until)));
+            let current_until = self.clock.instant(until);
+            self.shared.publish_users(PublishedUsers { users, freshness, current_until });
+        }
+    }
+
     fn publish_if_due(&mut self, now: Instant) {
         let due = self.published.is_none_or(|last| now.duration_since(last) >= PUBLISH_EVERY);
         if !due {
@@ -574,7 +593,6 @@ impl Lane {
                 status: self.node.status(self.clock.now()),
                 figures: self.node.figures(),
                 sync_times: self.frames.sync_times().clone(),
-                users: self.node.users(),
                 certificate_expires_at: None,
             });
         }

@@ -1,9 +1,9 @@
 //! The state that a lane shares with other threads: liveness, published status and stop requests.
 
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use flotilla_node::{Durations, Figures, Status, Users};
+use flotilla_node::{Durations, Figures, Freshness, Status, Users};
 
 use crate::allocator::return_freed_memory;
 use crate::config::ServerError;
@@ -29,10 +29,19 @@ pub(crate) struct Report {
     pub(crate) figures: Figures,
     /// The latencies of durable writes to the log.
     pub(crate) sync_times: Durations,
-    /// The users and their permissions.
-    pub(crate) users: Arc<Users>,
     /// The expiry of the node's TLS certificate, seconds since 1970; filled in by the reader.
     pub(crate) certificate_expires_at: Option<i64>,
+}
+
+/// The users that a lane publishes.
+#[derive(Clone, Debug)]
+pub(crate) struct PublishedUsers {
+    /// The users and their permissions.
+    pub(crate) users: Arc<Users>,
+    /// Whether the users had every acknowledged change when they were published.
+    pub(crate) freshness: Freshness,
+    /// The users have every acknowledged change until this time.
+    pub(crate) current_until: Instant,
 }
 
 /// The state shared by a lane and the threads that watch the lane.
@@ -46,6 +55,7 @@ pub(crate) struct SharedState {
     /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
     report: Mutex<Option<Report>>,
+    users: Mutex<Option<PublishedUsers>>,
 }
 
 impl SharedState {
@@ -116,10 +126,14 @@ impl SharedState {
         report.as_ref().map(|report| report.status.clone())
     }
 
+    /// Publishes the node's users.
+    pub(crate) fn publish_users(&self, users: PublishedUsers) {
+        *self.users.lock().unwrap_or_else(PoisonError::into_inner) = Some(users);
+    }
+
     /// Returns the last published users.
-    pub(crate) fn users(&self) -> Option<Arc<Users>> {
-        let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
-        report.as_ref().map(|report| Arc::clone(&report.users))
+    pub(crate) fn users(&self) -> Option<PublishedUsers> {
+        self.users.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 

@@ -11,6 +11,7 @@ mod command_line;
 mod compare;
 mod deploying;
 mod disks;
+mod documents;
 mod durability;
 mod elastic;
 mod examples;

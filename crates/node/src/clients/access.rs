@@ -1,8 +1,8 @@
 //! The cluster's ACL users, and how a change affects connected clients.
 //!
-//! A change applies at once to all clients of this node. The node closes the clients of a user that
-//! is deleted or `off`, and clients subscribed to a channel that their user may no longer access.
-//! Commands in flight are answered first.
+//! A change applies at once to all clients of this node, also to their commands that wait. The node
+//! closes the clients of a user that is deleted or `off`, and the subscribers and monitors that may
+//! no longer listen. Commands that the node has forwarded to a shard are answered first.
 
 pub(crate) mod replication;
 
@@ -12,10 +12,14 @@ use flotilla_access::{AccessLog, PasswordHash, Place, Reason, Secrets, User, Use
 
 use crate::clients::Clients;
 use crate::clients::access::replication::UserReplication;
+use crate::clients::callers::Caller;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::transport::codec::Topic;
+
+/// The reply to a blocked command whose client is closed.
+const CLOSED: &[u8] = b"-UNBLOCKED the user of this connection is deleted or disabled\r\n";
 
 /// A node's ACL state: users, their permissions and the log of denials.
 #[derive(Debug)]
@@ -40,17 +44,53 @@ impl Clients {
         let name = user.name().to_vec();
         Arc::make_mut(&mut self.access.users).set(user);
         let Some(user) = self.access.users.find(&name).cloned() else { return };
-        if !user.is_on() {
-            return self.close_clients_of(cx, shards, &name);
-        }
         for conn in self.clients_of(&name) {
             let Some(caller) = self.callers.get_mut(conn) else { continue };
+            let is_logged_out = !user.is_on() && caller.client.has_logged_in();
             caller.client.set_rules(&user);
-            let may_hear =
-                |(topic, name): &(Topic, Vec<u8>)| user.may_hear(name, *topic == Topic::Pattern);
-            if !caller.subscriptions.names().all(may_hear) {
+            if is_logged_out {
+                self.close_client(cx, shards, conn);
+            } else {
+                self.recheck_client(cx, shards, conn);
+            }
+        }
+    }
+
+    /// Checks the logins from the time when this node's users may have been stale.
+    pub(crate) fn confirm_logins(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for conn in self.clients_where(|caller| caller.client.has_unconfirmed_login()) {
+            let Some(caller) = self.callers.get_mut(conn) else { continue };
+            if caller.client.confirm_login(&self.access.users) {
+                self.recheck_client(cx, shards, conn);
+            } else {
                 self.close_client(cx, shards, conn);
             }
+        }
+    }
+
+    /// Closes all subscribers.
+    pub(crate) fn close_subscribers(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for conn in self.clients_where(|caller| caller.subscriptions.names().next().is_some()) {
+            self.close_client(cx, shards, conn);
+        }
+    }
+
+    /// Applies a client's present rights to everything that the client has begun and that waits.
+    fn recheck_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let user = caller.client.user();
+        let may_hear =
+            |(topic, name): &(Topic, Vec<u8>)| user.may_hear(name, *topic == Topic::Pattern);
+        if !caller.client.may_listen() || !caller.subscriptions.names().all(may_hear) {
+            return self.close_client(cx, shards, conn);
+        }
+        if let Some(number) = caller.blocked_id {
+            if let Err(error) = caller.client.recheck() {
+                self.interrupt_blocked(cx, shards, number, error);
+            }
+        } else if caller.parked.is_some_and(|spec| !caller.client.readmit(spec)) {
+            caller.parked = None;
+            self.ready.insert(conn);
         }
     }
 
@@ -75,14 +115,21 @@ impl Clients {
 
     /// The clients of this user.
     fn clients_of(&self, name: &[u8]) -> Vec<ConnId> {
+        self.clients_where(|caller| caller.client.is_user(name))
+    }
+
+    fn clients_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
         let all = self.callers.iter_with_ids();
-        all.filter(|(_, caller)| caller.client.is_user(name)).map(|(id, _)| id).collect()
+        all.filter(|(_, caller)| is_wanted(caller)).map(|(id, _)| id).collect()
     }
 
     /// Starts no more commands of a client, and closes the client after its outstanding replies.
     fn close_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if self.close_if_blocked(cx, shards, conn) {
             return;
+        }
+        if let Some(number) = self.callers.get(conn).and_then(|caller| caller.blocked_id) {
+            self.interrupt_blocked(cx, shards, number, CLOSED.to_vec());
         }
         if let Some(caller) = self.callers.get_mut(conn) {
             (caller.parked, caller.stalled) = (None, false);

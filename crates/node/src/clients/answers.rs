@@ -88,6 +88,10 @@ impl Clients {
     /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
+        if caller.changes_documents && !reply.starts_with(b"-") {
+            return self.documents.hold_reply(conn, place, reply);
+        }
+        caller.changes_documents = false;
         caller.client.resolve_session_change(place, reply);
         if self.timing.note(caller.fill(place, reply))
             && let Some(args) = caller.client.take_command(place)

@@ -271,7 +271,10 @@ impl Clients {
     }
 
     /// Executes a blocked client's command, unless an attempt is in flight. Supersedes a probe.
-    fn begin_attempt(&mut self, cx: &mut Context, number: u64) {
+    pub(crate) fn begin_attempt(&mut self, cx: &mut Context, number: u64) {
+        if self.documents.holds_attempt(number) {
+            return;
+        }
         let Some(blocked_client) = self.blocked.all.get_mut(&number) else { return };
         let map = cx.map.as_ref().filter(|_| !blocked_client.is_attempting);
         let request =
@@ -381,6 +384,20 @@ impl Clients {
             // The operator ends the wait, whatever the keys hold.
             blocked_client.needs_probe = false;
             self.wake(cx, shards, number, by_error);
+        }
+    }
+
+    /// Ends a client's wait with this error, unless the attempt in flight finds something.
+    pub(crate) fn interrupt_blocked(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        number: u64,
+        error: Vec<u8>,
+    ) {
+        match self.blocked.all.get_mut(&number).filter(|it| it.is_attempting) {
+            Some(it) => (it.end, it.needs_probe) = (Some(error), false),
+            None => self.finish_blocking(cx, shards, number, &error),
         }
     }
 

@@ -8,6 +8,7 @@ use flotilla_shard::ShardId;
 use hashbrown::HashMap;
 
 use crate::clients::connection::Client;
+use crate::clients::documents::gate::Hold;
 use crate::clients::long_requests::LongRequest;
 use crate::clients::pubsub::{Publication, Subscriptions};
 use crate::clients::requests::queue::RequestKind;
@@ -35,6 +36,10 @@ pub(crate) struct Caller {
     pub(crate) congested: bool,
     /// Whether a write was applied, or may have been, since the client was last idle.
     pub(crate) has_written: bool,
+    /// Whether the client waits for the reply to a change of users, functions or scripts.
+    pub(crate) changes_documents: bool,
+    /// The client's last wait for the node's lease.
+    pub(crate) hold: Option<Hold>,
     /// The state of the client's long request, if any.
     pub(crate) long_request: LongRequest,
     /// The client's number among the blocked clients, while blocked on a key.
@@ -57,6 +62,8 @@ impl Caller {
             ended: false,
             congested: false,
             has_written: false,
+            changes_documents: false,
+            hold: None,
             long_request: LongRequest::default(),
             blocked_id: None,
             subscriptions: Subscriptions::default(),

@@ -12,12 +12,13 @@ use flotilla_shard::{ShardId, slot_of};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
-use crate::clients::access::replication::{EarlyDecision, LOADING};
 use crate::clients::callers::{Caller, OpenRequests};
 use crate::clients::command_counts::CommandCounts;
 use crate::clients::connection::Next;
 use crate::clients::cross_shard::start::are_cross_shard;
-use crate::clients::gather::Gather;
+use crate::clients::documents::changes::changes_documents;
+use crate::clients::documents::gate::Decision;
+use crate::clients::gather::{Gather, Member};
 use crate::clients::monitors::Monitors;
 use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
 use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
@@ -37,7 +38,7 @@ const LEAVING: &[u8] =
 
 /// Whether a command needs other nodes than the client's own.
 #[cold]
-fn needs_cluster(spec: &Spec) -> bool {
+pub(crate) fn needs_cluster(spec: &Spec) -> bool {
     spec.reach != Reach::Node || !matches!(spec.group, "connection" | "server" | "cluster")
 }
 
@@ -53,7 +54,7 @@ impl Clients {
     ) {
         while let Some(spec) = self.dispatch_fast_path(cx, shards, conn, now) {
             self.answered.insert(conn);
-            if let Some(waits) = self.start_command(cx, shards, cluster, conn, spec, now) {
+            if let Some(waits) = self.start_in_order(cx, shards, cluster, conn, spec, now) {
                 if let Some(caller) = self.callers.get_mut(conn) {
                     caller.parked = Some(waits);
                     caller.stalled = true;
@@ -69,6 +70,31 @@ impl Clients {
                 return;
             }
         }
+    }
+
+    /// Like `start_command`. A change of functions or scripts runs alone, and its reply waits until
+    /// the change counts on every node.
+    fn start_in_order(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> Option<&'static Spec> {
+        let caller = self.callers.get_mut(conn)?;
+        if !changes_documents(&caller.client, spec) {
+            return self.start_command(cx, shards, cluster, conn, spec, now);
+        }
+        if caller.client.pending() > 0 {
+            return Some(spec);
+        }
+        caller.changes_documents = true;
+        let waits = self.start_command(cx, shards, cluster, conn, spec, now);
+        let caller = self.callers.get_mut(conn)?;
+        caller.changes_documents &= caller.client.pending() > 0;
+        waits
     }
 
     /// Starts one command. Returns the command that the client must wait with, if any: this one or
@@ -214,13 +240,16 @@ impl Clients {
         }
         let may_be_logged =
             spec.reach == Reach::Read && spec.has_keys() && caller.client.expects_short_replies();
-        let place = if combine.is_some() {
+        let place = if combine.is_some() || caller.changes_documents {
             caller.client.defer_with_command()
         } else {
             caller.client.defer()
         };
-        let gather = combine
-            .map(|combine| Gather::new(place, spec.is_write(), combine, positions_of(&requests)));
+        let gather = if caller.changes_documents {
+            Some(Gather::of_batch(place, true, vec![Member::Parts(1, None)], vec![Vec::new()]))
+        } else {
+            combine.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
+        };
         self.submit_to_shards(
             cx,
             conn,
@@ -285,7 +314,13 @@ impl Clients {
             (cx.options.max_pending_commands, cx.options.max_pending_bytes);
         let level = cx.level_for_clients();
         let caller = self.callers.get_mut(conn)?;
+        let is_current = self.documents.is_current();
         loop {
+            if !is_current && self.documents.holds_input(cx, conn, caller) {
+                caller.stalled = true;
+                self.answered.insert(conn);
+                return None;
+            }
             let news = (&mut self.commands, &mut self.monitors);
             let next = next_command(caller, &cx.options, level, news, now);
             let Some(spec) = next else {
@@ -299,27 +334,21 @@ impl Clients {
                 self.answered.insert(conn);
                 return None;
             }
-            if cx.is_draining && needs_cluster(spec) {
+            if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
                 caller.is_refused = true;
-                caller.client.reply(LEAVING);
+                caller.client.reject(spec, LEAVING);
                 continue;
             }
-            let replication = &mut self.access.replication;
-            if !replication.is_known() && cx.map.is_some() {
-                match replication.decide_early(
-                    conn,
-                    spec,
-                    caller.client.args(),
-                    (now.time, deadline),
-                ) {
-                    EarlyDecision::Run => return Some(spec),
-                    EarlyDecision::Wait => {
+            if !is_current {
+                match self.documents.decide(cx, conn, caller, spec) {
+                    Decision::Run => return Some(spec),
+                    Decision::Wait => {
                         (caller.parked, caller.stalled) = (Some(spec), true);
                         self.answered.insert(conn);
                         return None;
                     }
-                    EarlyDecision::Reject => {
-                        caller.client.reply(LOADING);
+                    Decision::Reject(error) => {
+                        caller.client.reject(spec, &error);
                         continue;
                     }
                 }
@@ -371,6 +400,7 @@ fn next_command(
     // Many libraries read no reply before they have sent their whole pipeline. Such a client must
     // be able to finish sending.
     caller.stalled = caller.congested && caller.client.unread() < options.max_unread_bytes;
+    caller.stalled |= caller.changes_documents;
     if caller.stalled {
         return None;
     }

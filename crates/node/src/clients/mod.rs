@@ -114,7 +114,7 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Creates the state of a node without clients.
-    pub(crate) fn new(access: Access, now: Time) -> Self {
+    pub(crate) fn new(cx: &Context, access: Access) -> Self {
         Self {
             callers: Callers::default(),
             ready: ReadyQueue::default(),
@@ -124,7 +124,7 @@ impl Clients {
             throttled: BTreeSet::new(),
             first_throttled: ConnId(0),
             last_trimmed: ConnId(0),
-            trimmed_at: now,
+            trimmed_at: cx.started.time,
             queues: RequestQueues::default(),
             last_seq: 0,
             window: Window::default(),
@@ -160,8 +160,11 @@ impl Clients {
     /// Registers a new client connection.
     pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
         self.accepted += 1;
-        let caller = Caller::new(Client::new(connected, &cx.options, &self.access.users, now));
-        self.callers.insert(conn, Box::new(caller));
+        let mut client = Client::new(connected, &cx.options, &self.access.users, now);
+        if now.time >= self.documents.current_until() {
+            client.distrust_default_login();
+        }
+        self.callers.insert(conn, Box::new(Caller::new(client)));
     }
 
     /// Buffers received bytes. Returns false if `conn` is not a client's connection.

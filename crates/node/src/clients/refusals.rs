@@ -49,9 +49,13 @@ impl Caller {
 
     /// Whether the client can safely repeat everything it has sent since it was last idle.
     fn may_retry(&self) -> bool {
-        let writes_open = self.open.values().any(|open| open.logged > open.logged_reads);
         // Undecoded requests will still be executed.
-        !self.has_written && !writes_open && self.client.unread() == 0
+        self.has_changed_nothing() && self.client.unread() == 0
+    }
+
+    /// Whether no write since the client was last idle was applied, or still may be.
+    pub(crate) fn has_changed_nothing(&self) -> bool {
+        !self.has_written && !self.open.values().any(|open| open.logged > open.logged_reads)
     }
 }
 

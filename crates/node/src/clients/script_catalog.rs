@@ -6,17 +6,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
 use flotilla_kv::scripts::ScriptCall;
-use flotilla_kv::{Args, ArgsBuf, DocumentKind, Documents};
+use flotilla_kv::{Args, Documents};
 use flotilla_lua::{Flags, sha1, sha1_hex};
 use flotilla_resp::encode;
-use flotilla_shard::META;
 
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+pub(crate) use crate::clients::documents::documents;
+use crate::clients::documents::{LEASE_LEVEL, version_in, version_of};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -40,17 +38,21 @@ pub(crate) struct ScriptCatalog {
     functions: Functions,
     /// Clients that called a script which this node lacks but the cluster may have.
     missing: BTreeMap<ConnId, ScriptLookup>,
-    /// The version requests sent to the meta shard for these clients, by number.
-    asked: BTreeMap<u64, ConnId>,
 }
 
 /// The state of the lookup of a script that this node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScriptLookup {
-    /// The node has asked the meta shard for the versions of functions and scripts.
-    Requested,
-    /// The meta shard's versions. A script still missing at these versions does not exist.
-    Known(u64, u64),
+    /// The node has asked the meta shard for the version of the documents, under this number.
+    Requested(u64),
+    /// The meta shard's version. A script still missing at this version does not exist.
+    Known(u64),
+}
+
+impl ScriptLookup {
+    fn is_done(self, shards: &Shards) -> bool {
+        matches!(self, Self::Known(version) if documents(shards).map_or(0, version_of) >= version)
+    }
 }
 
 /// Why a script cannot start.
@@ -180,94 +182,42 @@ impl ScriptPlanError {
     }
 }
 
-/// The documents in this node's replica of the meta shard.
-pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
-    shards.replicas.get(META)?.machine()?.documents()
-}
-
 impl Clients {
-    /// Whether the client must wait until this node has caught up with the meta shard, because the
-    /// missing script or function may still be replicating.
-    pub(crate) fn waits_for_meta(
-        &mut self,
-        cx: &mut Context,
-        shards: &Shards,
-        conn: ConnId,
-    ) -> bool {
-        let versions = versions(documents(shards));
+    /// Whether the client must wait until this node has caught up with the meta shard. Without
+    /// leases, a script or function that this node lacks may still be replicating.
+    pub(crate) fn waits_for_meta(&mut self, cx: &Context, shards: &Shards, conn: ConnId) -> bool {
         match self.catalog.missing.get(&conn) {
-            Some(ScriptLookup::Known(functions, scripts))
-                if versions.0 >= *functions && versions.1 >= *scripts =>
-            {
+            Some(lookup) if lookup.is_done(shards) => {
                 self.catalog.missing.remove(&conn);
-                return false;
+                false
             }
-            Some(_) => return true,
-            None => {}
+            None if cx.level >= LEASE_LEVEL => false,
+            None => {
+                let number = self.read_version(cx);
+                self.catalog.missing.insert(conn, ScriptLookup::Requested(number));
+                true
+            }
+            Some(_) => true,
         }
-        self.catalog.missing.insert(conn, ScriptLookup::Requested);
-        self.last_seq += 1;
-        let (number, shard) = (self.last_seq, META);
-        self.catalog.asked.insert(number, conn);
-        if let Some(queue) = self.queues.get_mut(META) {
-            let args = ArgsBuf::from_slices(&[b"FLOTILLA", b"VERSIONS"]);
-            let reply_to = ReplyTo::Transaction { number, shard, part: 0 };
-            let deadline = cx.request_deadline();
-            let submission =
-                Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
-        }
-        true
     }
 
-    /// Handles the meta shard's reply or error for a version request. Returns false if `number` is
-    /// no such request.
-    pub(crate) fn take_versions(&mut self, number: u64, reply: &[u8]) -> bool {
-        let Some(conn) = self.catalog.asked.remove(&number) else { return false };
-        let known = versions_in(reply)
-            .map(|[functions, scripts, _]| ScriptLookup::Known(functions, scripts));
+    /// Handles the meta shard's reply to a lookup. Returns false for any other reply.
+    pub(crate) fn on_lookup_reply(&mut self, number: u64, reply: &[u8]) -> bool {
+        let mut lookups = self.catalog.missing.values_mut();
+        let Some(lookup) = lookups.find(|it| **it == ScriptLookup::Requested(number)) else {
+            return false;
+        };
         // If the meta shard is unreachable, the node uses its local state.
-        let known = known.unwrap_or(ScriptLookup::Known(0, 0));
-        if let Some(missing) = self.catalog.missing.get_mut(&conn) {
-            *missing = known;
-        }
-        self.ready.insert(conn);
+        *lookup = ScriptLookup::Known(version_in(reply).unwrap_or(0));
         true
     }
 
     /// Resumes the clients for which this node has caught up with the meta shard.
     pub(crate) fn wake_for_scripts(&mut self, shards: &Shards) {
-        if self.catalog.missing.is_empty() {
-            return;
-        }
-        let (functions, scripts) = versions(documents(shards));
         let callers = &self.callers;
         self.catalog.missing.retain(|conn, _| callers.get(*conn).is_some());
-        for (conn, missing) in &self.catalog.missing {
-            if let ScriptLookup::Known(wanted, others) = missing
-                && functions >= *wanted
-                && scripts >= *others
-            {
-                self.ready.insert(*conn);
-            }
+        for (conn, _) in self.catalog.missing.iter().filter(|(_, it)| it.is_done(shards)) {
+            self.ready.insert(*conn);
         }
     }
-}
-
-/// The versions of functions and scripts in this node's replica.
-fn versions(documents: Option<&Documents>) -> (u64, u64) {
-    let version = |kind| documents.map_or(0, |documents| documents.version(kind));
-    (version(DocumentKind::Functions), version(DocumentKind::Scripts))
-}
-
-/// Parses the meta shard's versions of functions, scripts and users.
-pub(crate) fn versions_in(reply: &[u8]) -> Option<[u64; 3]> {
-    let text = str::from_utf8(reply).ok()?.strip_prefix('+')?;
-    let mut numbers = text.trim_end().split(' ').map(|number| number.parse().ok());
-    Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }

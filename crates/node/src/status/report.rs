@@ -485,6 +485,10 @@ impl View for Overview<'_> {
         &self.clients.access.users
     }
 
+    fn are_users_current(&self) -> bool {
+        self.clients.documents.is_current()
+    }
+
     fn access_log(&self) -> &AccessLog {
         &self.clients.access.log
     }

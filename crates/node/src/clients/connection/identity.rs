@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use flotilla_access::{Denial, Denied, Place, Reason, User, Users};
-use flotilla_kv::Args;
-use flotilla_kv::command::Spec;
-use flotilla_resp::Limits;
+use flotilla_access::{Denial, Denied, PasswordHash, Place, Reason, User, Users};
+use flotilla_kv::command::{Spec, find};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::{Limits, encode};
 
 use super::{Client, PendingSession};
 
@@ -23,10 +23,21 @@ const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
 pub(super) struct Identity {
     /// `default` until the client authenticates as another user.
     user: Arc<User>,
-    /// Whether the client has authenticated, or did not need to.
-    has_logged_in: bool,
+    login: Login,
     /// Whether permission checks can be skipped.
     may_everything: bool,
+}
+
+/// Whether a client has authenticated, or did not need to. An unconfirmed login happened while the
+/// node's users may have been stale, and is checked again once they are current (P19).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Login {
+    None,
+    Confirmed,
+    /// The user `default` seemed to need no password.
+    UnconfirmedDefault,
+    /// This password seemed to be right.
+    Unconfirmed(PasswordHash),
 }
 
 /// The reason for rejecting a request.
@@ -42,16 +53,28 @@ impl Identity {
     /// The identity of a client that has not authenticated.
     pub(super) fn anonymous(users: &Users) -> Self {
         let user = users.default_user();
-        Self::new(Arc::clone(user), user.is_on() && user.needs_no_password())
+        let is_open = user.is_on() && user.needs_no_password();
+        Self::new(Arc::clone(user), if is_open { Login::Confirmed } else { Login::None })
     }
 
     /// The identity of a client that has given the right password.
-    pub(super) fn logged_in(user: &Arc<User>) -> Self {
-        Self::new(Arc::clone(user), true)
+    pub(super) fn logged_in(user: &Arc<User>, password: &[u8], are_users_current: bool) -> Self {
+        let unconfirmed = || Login::Unconfirmed(PasswordHash::of(password));
+        Self::new(
+            Arc::clone(user),
+            if are_users_current { Login::Confirmed } else { unconfirmed() },
+        )
     }
 
-    fn new(user: Arc<User>, has_logged_in: bool) -> Self {
-        let mut identity = Self { user, has_logged_in, may_everything: false };
+    /// Marks the login of an anonymous identity as unconfirmed.
+    pub(super) fn distrust_default_login(&mut self) {
+        if self.login == Login::Confirmed {
+            self.login = Login::UnconfirmedDefault;
+        }
+    }
+
+    fn new(user: Arc<User>, login: Login) -> Self {
+        let mut identity = Self { user, login, may_everything: false };
         identity.may_everything = identity.is_authenticated() && identity.user.may_everything();
         identity
     }
@@ -62,12 +85,12 @@ impl Identity {
 
     /// Whether the client may send more than authentication commands.
     pub(super) fn is_authenticated(&self) -> bool {
-        self.has_logged_in || (self.user.is_on() && self.user.needs_no_password())
+        self.login != Login::None || (self.user.is_on() && self.user.needs_no_password())
     }
 
     /// This identity with its user's new rules.
     pub(super) fn with_rules_of(&self, user: &Arc<User>) -> Self {
-        Self::new(Arc::clone(user), self.has_logged_in)
+        Self::new(Arc::clone(user), self.login)
     }
 
     /// Whether the client may execute a request.
@@ -105,12 +128,60 @@ impl Client {
         sessions.any(|it| it.identity.user().name() == name)
     }
 
-    /// Revokes the client's authentication, if any.
-    pub(crate) fn revoke_login(&mut self, users: &Users) {
-        if self.session.identity.has_logged_in {
-            self.session.identity = Identity::anonymous(users);
-            self.limit_requests();
-        }
+    /// Whether the client has logged in by current users.
+    pub(crate) fn has_logged_in(&self) -> bool {
+        self.session.identity.login == Login::Confirmed
+    }
+
+    /// Whether the client has logged in by users that may have been stale.
+    pub(crate) fn has_unconfirmed_login(&self) -> bool {
+        !matches!(self.session.identity.login, Login::None | Login::Confirmed)
+    }
+
+    /// Records that a new client has connected while the users may have been stale.
+    pub(crate) fn distrust_default_login(&mut self) {
+        self.session.identity.distrust_default_login();
+    }
+
+    /// Checks an unconfirmed login by current users. Returns false if the client has got `OK` for a
+    /// password that is wrong.
+    pub(crate) fn confirm_login(&mut self, users: &Users) -> bool {
+        let identity = &mut self.session.identity;
+        let is_wrong = match identity.login {
+            Login::Unconfirmed(password) if identity.user.accepts(&password) => {
+                identity.login = Login::Confirmed;
+                return true;
+            }
+            login => login != Login::UnconfirmedDefault,
+        };
+        *identity = Identity::anonymous(users);
+        self.limit_requests();
+        !is_wrong
+    }
+
+    /// Whether the client may remain a monitor or a subscriber, apart from its channels.
+    pub(crate) fn may_listen(&self) -> bool {
+        let identity = &self.session.identity;
+        let request = ArgsBuf::from_slices(&[b"MONITOR"]);
+        let may_monitor = || find(b"monitor").is_some_and(|it| identity.may(it, request.as_args()));
+        (!self.is_subscribed || identity.is_authenticated()) && (!self.is_monitor || may_monitor())
+    }
+
+    /// Checks the rights to the last command again, which has begun and waits. Returns the error
+    /// reply if the client has lost them.
+    pub(crate) fn recheck(&mut self) -> Result<(), Vec<u8>> {
+        let refusal = self.last.and_then(|spec| self.session.identity.refusal(spec, self.args()));
+        let text = match refusal {
+            Some(Refusal { text, denied }) => {
+                self.note_denials(Place::TopLevel, denied.into_iter().collect());
+                text
+            }
+            None if self.closing => NOT_LOGGED_IN.to_owned(),
+            None => return Ok(()),
+        };
+        let mut error = Vec::new();
+        encode::error(&mut error, text);
+        Err(error)
     }
 
     /// Applies a user's new rules to the client's sessions of that user.

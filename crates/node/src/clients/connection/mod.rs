@@ -170,6 +170,7 @@ pub struct Client {
     connected: Connected,
     since: Time,
     last_input_at: Time,
+    received_bytes: u64,
     session: Session,
     limits: Limits,
     decoder: RequestDecoder,
@@ -267,6 +268,7 @@ impl Client {
             connected,
             since: now.time,
             last_input_at: now.time,
+            received_bytes: 0,
             session: Session::new(users),
             limits,
             decoder: RequestDecoder::new(limits),
@@ -298,6 +300,7 @@ impl Client {
     /// Buffers received bytes. After a protocol error or `QUIT` they are dropped.
     pub fn feed(&mut self, bytes: &[u8], now: Now) {
         self.last_input_at = now.time;
+        self.received_bytes += bytes.len() as u64;
         if self.closing {
             return;
         }
@@ -686,6 +689,11 @@ impl Client {
             args.shrink_to_fit();
         }
         args
+    }
+
+    /// All bytes that have arrived.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
     /// Bytes that arrived and are not decoded yet.

@@ -98,6 +98,29 @@ impl Client {
         executed
     }
 
+    /// Checks the rights to a decoded command again, which has waited to start. Returns false after
+    /// rejecting the command.
+    pub(crate) fn readmit(&mut self, spec: &'static Spec) -> bool {
+        let refusal = self.session.identity.refusal(spec, self.args());
+        let Some(refusal) = refusal.filter(|_| !self.has_started(spec)) else { return true };
+        let mut out = Vec::new();
+        self.deny(spec, refusal, &mut out);
+        self.reply(&out);
+        false
+    }
+
+    /// Rejects a decoded command with this reply. A rejected `EXEC` ends its transaction.
+    pub(crate) fn reject(&mut self, spec: &'static Spec, error: &[u8]) {
+        self.errors.add_rejected(spec);
+        self.transaction.on_refused(Some(spec));
+        self.reply(error);
+    }
+
+    /// Whether the command is an `EXEC` that has started, and only holds back the next command.
+    pub(crate) fn has_started(&self, spec: &Spec) -> bool {
+        spec.name == "exec" && self.pending_session.is_some()
+    }
+
     /// Rejects a command that the client's user may not execute.
     fn deny(&mut self, spec: &'static Spec, refusal: Refusal, out: &mut Vec<u8>) {
         let Refusal { text, denied } = refusal;

@@ -18,6 +18,8 @@ pub(super) const REDIS_VERSION: &str = "7.4.0";
 const NO_PASSWORD: &[u8] = b"ERR AUTH <password> called without any password configured for \
     the default user. Are you sure your configuration is correct?";
 const WRONG_PASSWORD: &[u8] = b"WRONGPASS invalid username-password pair or user is disabled.";
+const UNKNOWN_PASSWORD: &[u8] = b"LOADING this node can't check the password now: it has not \
+    received the cluster's newest users; try again, or use another node";
 const HELLO_NEEDS_PASSWORD: &[u8] = b"NOAUTH HELLO must be called with the client already \
     authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to authenticate the \
     client and select the RESP protocol version at the same time";
@@ -49,7 +51,10 @@ pub(super) fn auth(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chang
     let args: Vec<&[u8]> = client.args().iter().skip(1).collect();
     let (name, password) = match args[..] {
         [_] if view.users().default_user().needs_no_password() => {
-            encode::error(out, NO_PASSWORD);
+            encode::error(
+                out,
+                if view.are_users_current() { NO_PASSWORD } else { UNKNOWN_PASSWORD },
+            );
             return Change::default();
         }
         [password] => (DEFAULT, password),
@@ -60,16 +65,16 @@ pub(super) fn auth(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chang
         }
     };
     let Some(user) = view.users().authenticate(name, password) else {
-        encode::error(out, WRONG_PASSWORD);
-        return wrong_password(client, name);
+        return wrong_password(client, name, view, out);
     };
     ok(out);
-    let identity = Identity::logged_in(user);
+    let identity = Identity::logged_in(user, password, view.are_users_current());
     Some(Session { identity, ..client.session.clone() }).into()
 }
 
-/// Reports a failed authentication to the ACL log.
-fn wrong_password(client: &Client, name: &[u8]) -> Change {
+/// Rejects a failed authentication, and reports it to the ACL log.
+fn wrong_password(client: &Client, name: &[u8], view: &dyn View, out: &mut Vec<u8>) -> Change {
+    encode::error(out, if view.are_users_current() { WRONG_PASSWORD } else { UNKNOWN_PASSWORD });
     let command = client.args().name().unwrap_or_default().to_vec();
     Change { wrong_password: Some((name.to_vec(), command)), ..Change::default() }
 }
@@ -119,11 +124,15 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
 /// `RESET`: restores a new connection's session, but keeps the library name and version.
 pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Session {
     encode::simple(out, b"RESET");
-    Session {
+    let mut session = Session {
         library_name: client.session.library_name.clone(),
         library_version: client.session.library_version.clone(),
         ..Session::new(view.users())
+    };
+    if !view.are_users_current() {
+        session.identity.distrust_default_login();
     }
+    session
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`: applies all options or, on error, none.
@@ -133,10 +142,7 @@ pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
             hello_map(client, session.protocol, out);
             Some(session).into()
         }
-        Err(HelloError::WrongPassword(name)) => {
-            encode::error(out, WRONG_PASSWORD);
-            wrong_password(client, &name)
-        }
+        Err(HelloError::WrongPassword(name)) => wrong_password(client, &name, view, out),
         Err(HelloError::Error(error)) => {
             encode::error(out, &error);
             Change::default()
@@ -177,7 +183,7 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
             let password = args.next().expect("the argument count was checked");
             let user = view.users().authenticate(name, password);
             let user = user.ok_or_else(|| HelloError::WrongPassword(name.to_vec()))?;
-            session.identity = Identity::logged_in(user);
+            session.identity = Identity::logged_in(user, password, view.are_users_current());
         } else if option.eq_ignore_ascii_case(b"setname") && args.len() >= 1 {
             let value = args.next().expect("the argument count was checked");
             check_name(value)?;

@@ -27,6 +27,9 @@ pub trait View {
     /// The ACL users.
     fn users(&self) -> &Users;
 
+    /// Whether the users include every acknowledged change.
+    fn are_users_current(&self) -> bool;
+
     /// The log of recent ACL denials.
     fn access_log(&self) -> &AccessLog;
 

@@ -31,7 +31,7 @@ use flotilla_kv::scripts::Message;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
-use flotilla_shard::ShardId;
+use flotilla_shard::{META, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
@@ -339,8 +339,7 @@ impl Clients {
         reply: &[u8],
     ) {
         if self.blocked.take_shard_reply(number, part, reply)
-            || self.take_versions(number, reply)
-            || self.on_users_reply(cx, number, reply)
+            || (shard == META && self.on_documents_reply(cx, number, reply))
         {
             return;
         }

@@ -50,12 +50,6 @@ impl Founding {
         self.log();
     }
 
-    /// Whether the disk was added after the founding, and may lack state that the other nodes had
-    /// then.
-    pub(crate) fn has_other_disk(&self) -> bool {
-        self.state.disk > 0 || self.layout.address(self.state.me).is_none()
-    }
-
     /// Checks that the binaries at both ends of a link can be in one cluster. An error names the
     /// incompatible binary and the remedy.
     pub(crate) fn check_levels(&self, hello: &Hello) -> Result<(), String> {

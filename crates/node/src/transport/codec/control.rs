@@ -1,4 +1,4 @@
-//! Messages about the cluster's nodes: addresses, joins, stops, and reports for the planner.
+//! Messages about the cluster's nodes: addresses, joins, stops, leases, and reports for the planner.
 //!
 //! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
 
@@ -26,6 +26,21 @@ pub(crate) enum Control {
     Report(Report),
     /// This replica of the receiver is in no configuration of the shard any more, for good.
     Removed(ShardId, u64),
+    /// The sender's progress with the documents; only from feature level 2 on.
+    Lease(LeaseMessage),
+}
+
+/// A message of the lease on users, functions and scripts (P19).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeaseMessage {
+    /// The version of the documents that is in force on the sender.
+    pub(crate) version: u64,
+    /// The version that every node with a grant of the sender has applied.
+    pub(crate) settled: u64,
+    /// The sender asks for a grant, at this time of its own clock.
+    pub(crate) asks_at: Option<u64>,
+    /// The sender grants the receiver's request of this time.
+    pub(crate) grants: Option<u64>,
 }
 
 /// The cluster's nodes and their addresses.

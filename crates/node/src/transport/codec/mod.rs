@@ -56,7 +56,7 @@ pub(crate) mod laws;
 mod tests;
 
 pub(crate) use admission::{AssignmentRequest, ReplicaAssignment, ReplicaRequest};
-pub(crate) use control::{Announced, Control, Directory, Report};
+pub(crate) use control::{Announced, Control, Directory, LeaseMessage, Report};
 pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;
 pub(crate) use frame::{FrameNumber, FrameReader, FrameWriter, MAX_BODY, MAX_PACKET};

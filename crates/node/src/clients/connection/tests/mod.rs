@@ -59,6 +59,10 @@ impl View for World {
         &self.users
     }
 
+    fn are_users_current(&self) -> bool {
+        true
+    }
+
     fn access_log(&self) -> &AccessLog {
         &self.access_log
     }

@@ -56,6 +56,10 @@ fn one_shard_after_the_other_is_read_ahead_and_all_comes_back() {
 #[test]
 fn who_asks_is_held_for_a_moment_and_then_told() {
     let mut host = restarted();
+    // No client is served before the users, which the first shard holds.
+    while host.reads.front().is_some_and(|(shard, ..)| *shard == ShardId(0)) {
+        host.read();
+    }
     host.ask("INCR counter");
     host.wait(REJECT_AFTER_MICROS / 2);
     assert_eq!(host.take_answer(), "", "loading may finish soon");

@@ -1,0 +1,239 @@
+//! The lease that lets a node serve clients from its own copy of the documents (P19).
+//!
+//! At each tick a node sends its version of the documents to its peers, and asks for a *grant*. A
+//! peer grants if that version is recent. The grants of a majority of meta's voters are a lease,
+//! which counts from the time of asking. Each node also reports a *settled* version: every node
+//! with an unexpired grant from it has applied that version. A change is acknowledged once a
+//! majority reports it as settled.
+//!
+//! Proof: a lease's majority and an acknowledgement's majority share a voter. If that voter granted
+//! before its report, the holder had applied the change by then. If the voter granted afterwards,
+//! it granted only to a version at or above the settled one.
+//!
+//! Invariants: `settled <= version`; neither descends. A grantor counts a grant for longer than its
+//! holder does, so the monotonic clocks may differ in rate by a fifth.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::Time;
+use flotilla_shard::NodeId;
+
+use crate::transport::codec::LeaseMessage;
+
+/// A lease lasts this many ticks.
+const LEASE_TICKS: u64 = 6;
+/// A grantor counts a grant for this many ticks.
+const GRANT_TICKS: u64 = 8;
+/// After this many ticks without a grant of meta's majority, a data shard's majority suffices.
+const FALLBACK_TICKS: u32 = 4;
+/// After this many ticks without a renewal, the node counts as cut off.
+const CUT_OFF_TICKS: u32 = 10;
+
+/// One node's side of the protocol.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    tick_micros: u64,
+    /// The version of the documents that is in force on this node.
+    version: u64,
+    /// The lowest version that gets a grant: this node's version two ticks ago, so that a peer
+    /// which stops applying loses its lease. `None` until this node has loaded the documents.
+    recent: Option<u64>,
+    version_at_tick: u64,
+    settled: u64,
+    peers: BTreeMap<NodeId, PeerLease>,
+    /// Grants from before this boot may last until this time.
+    forgotten_until: Time,
+    /// The times of asking for the last lease, and for the last one from meta's majority.
+    renewed_at: Option<Time>,
+    renewed_by_meta_at: Option<Time>,
+    /// The ticks since each of the two. A paused process counts no ticks.
+    unrenewed_ticks: u32,
+    ticks_without_meta: u32,
+    ticked_at: Time,
+}
+
+/// The state of the protocol with one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct PeerLease {
+    /// The peer's last reported versions.
+    version: u64,
+    settled: u64,
+    /// The time of asking for the peer's last grant.
+    granted_at: Option<Time>,
+    /// The end of this node's last grant to the peer.
+    holds_until: Time,
+}
+
+impl Lease {
+    /// Creates the state of a starting node, which has no lease.
+    pub(crate) fn new(tick_micros: u64, now: Time) -> Self {
+        Self {
+            tick_micros,
+            version: 0,
+            recent: None,
+            version_at_tick: 0,
+            settled: 0,
+            peers: BTreeMap::new(),
+            forgotten_until: now + GRANT_TICKS * tick_micros,
+            renewed_at: None,
+            renewed_by_meta_at: None,
+            unrenewed_ticks: 0,
+            ticks_without_meta: 0,
+            ticked_at: now,
+        }
+    }
+
+    /// Records that a newer version is in force on this node.
+    pub(crate) fn on_applied(&mut self, version: u64) {
+        self.version = version;
+    }
+
+    /// Records that this node has every change that was acknowledged before its start.
+    pub(crate) fn on_loaded(&mut self) {
+        (self.recent, self.version_at_tick) = (Some(self.version), self.version);
+    }
+
+    /// Counts a tick, and forgets the peers that are no members.
+    pub(crate) fn tick(&mut self, now: Time, is_peer: impl Fn(NodeId) -> bool) {
+        if now.since(self.ticked_at) >= u64::from(FALLBACK_TICKS) * self.tick_micros {
+            // The process was paused: the peers have had no chance to answer.
+            (self.unrenewed_ticks, self.ticks_without_meta) = (0, 0);
+        }
+        self.ticked_at = now;
+        self.unrenewed_ticks = self.unrenewed_ticks.saturating_add(1);
+        self.ticks_without_meta = self.ticks_without_meta.saturating_add(1);
+        let version_at_tick = std::mem::replace(&mut self.version_at_tick, self.version);
+        self.recent = self.recent.map(|_| version_at_tick);
+        self.peers.retain(|node, _| is_peer(*node));
+    }
+
+    /// Handles a peer's message. Returns the answer, if the peer gets a grant.
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        message: LeaseMessage,
+        now: Time,
+    ) -> Option<LeaseMessage> {
+        let unknown = PeerLease { holds_until: self.forgotten_until, ..PeerLease::default() };
+        let peer = self.peers.entry(from).or_insert(unknown);
+        (peer.version, peer.settled) = (message.version, message.settled);
+        peer.granted_at = peer.granted_at.max(message.grants.map(|at| Time(at).min(now)));
+        let asks_at = message.asks_at?;
+        if message.version < self.recent? {
+            return None;
+        }
+        // Even without a grant the settled version now waits for the peer, which can so catch up.
+        peer.holds_until = now + GRANT_TICKS * self.tick_micros;
+        // A node without a lease does not wait for its next tick to ask.
+        let asks_back = message.grants.is_none() && !self.is_valid(now);
+        let answer = self.message(asks_back.then_some(now));
+        (message.version >= self.settled)
+            .then_some(LeaseMessage { grants: Some(asks_at), ..answer })
+    }
+
+    /// Extends the lease by the grants so far. If meta has had no majority for a while, the
+    /// majority of any data shard counts, so that data shards serve without meta (P10).
+    pub(crate) fn renew<'a>(
+        &mut self,
+        me: NodeId,
+        meta: &[NodeId],
+        data_shards: impl Iterator<Item = &'a [NodeId]>,
+        now: Time,
+    ) {
+        if !self.is_loaded() {
+            return;
+        }
+        let granted_at = |voters: &[NodeId]| {
+            let of = |node: &NodeId| {
+                if *node == me { Some(now) } else { self.peers.get(node)?.granted_at }
+            };
+            majority_value(voters.iter().map(of).collect())
+        };
+        let mut renewed_at = granted_at(meta);
+        if renewed_at > self.renewed_by_meta_at {
+            (self.renewed_by_meta_at, self.ticks_without_meta) = (renewed_at, 0);
+        } else if self.ticks_without_meta >= FALLBACK_TICKS && !self.is_behind() {
+            renewed_at = data_shards.map(granted_at).max().flatten();
+        }
+        if renewed_at > self.renewed_at {
+            (self.renewed_at, self.unrenewed_ticks) = (renewed_at, 0);
+        }
+    }
+
+    /// Raises the settled version as far as these peers allow. Returns whether it has risen.
+    pub(crate) fn settle(&mut self, peers: impl Iterator<Item = NodeId>, now: Time) -> bool {
+        let held_version = |node: NodeId| match self.peers.get(&node) {
+            Some(peer) => (peer.holds_until > now).then_some(peer.version),
+            None => (self.forgotten_until > now).then_some(0),
+        };
+        let settled = peers.filter_map(held_version).fold(self.version, u64::min);
+        let has_risen = settled > self.settled;
+        self.settled = self.settled.max(settled);
+        has_risen
+    }
+
+    /// The message that reports this node's versions, and asks for a grant if `asks_at` is given.
+    pub(crate) fn message(&self, asks_at: Option<Time>) -> LeaseMessage {
+        let (version, settled) = (self.version, self.settled);
+        LeaseMessage { version, settled, asks_at: asks_at.map(|at| at.0), grants: None }
+    }
+
+    /// The newest version that may be acknowledged: the version is settled on this node and on a
+    /// majority of meta's voters.
+    pub(crate) fn acknowledged(&self, me: NodeId, meta: &[NodeId]) -> u64 {
+        let settled = |node: &NodeId| match self.peers.get(node) {
+            None if *node == me => self.settled,
+            peer => peer.map_or(0, |peer| peer.settled),
+        };
+        majority_value(meta.iter().map(settled).collect()).min(self.settled)
+    }
+
+    /// The version in force on this node.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether this node has loaded the documents since its start.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.recent.is_some()
+    }
+
+    /// The end of the lease.
+    pub(crate) fn valid_until(&self) -> Time {
+        self.renewed_at.map_or(Time(0), |at| at + LEASE_TICKS * self.tick_micros)
+    }
+
+    /// Whether this node has a lease.
+    pub(crate) fn is_valid(&self, now: Time) -> bool {
+        now < self.valid_until()
+    }
+
+    /// Whether this node has asked in vain for so long that no renewal is to be expected soon.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.unrenewed_ticks >= CUT_OFF_TICKS
+    }
+
+    /// Whether a peer reports a version that may be acknowledged and that this node lacks.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.peers.values().any(|peer| peer.settled > self.version)
+    }
+
+    /// The time for which a silent peer may delay an acknowledgement, microseconds.
+    pub(crate) fn grant_micros(&self) -> u64 {
+        GRANT_TICKS * self.tick_micros
+    }
+
+    /// The time of the next tick.
+    pub(crate) fn next_tick_at(&self) -> Time {
+        self.ticked_at + self.tick_micros
+    }
+}
+
+/// The highest value that a majority has reached; the default if there are no values.
+fn majority_value<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
+    values.sort_unstable_by(|a, b| b.cmp(a));
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

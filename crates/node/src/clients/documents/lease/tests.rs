@@ -1,0 +1,187 @@
+//! Whole clusters of leases, under pauses, broken links and restarts.
+
+use std::collections::VecDeque;
+
+use flotilla_raft::SplitMix64;
+
+use super::*;
+
+const TICK: u64 = 200_000;
+const STEP: u64 = 20_000;
+
+/// Nodes that all vote in meta. A change is applied by the nodes that are not lagging.
+struct Cluster {
+    ids: Vec<NodeId>,
+    nodes: Vec<Lease>,
+    /// The voters of the only data shard.
+    data_shard: Vec<NodeId>,
+    /// The messages on their way to each node.
+    inboxes: Vec<VecDeque<(usize, LeaseMessage)>>,
+    paused: Vec<bool>,
+    lagging: Vec<bool>,
+    /// The pairs of nodes that lose their messages.
+    broken: Vec<(usize, usize)>,
+    committed: u64,
+    /// The newest version that any node has acknowledged.
+    acknowledged: u64,
+    now: Time,
+}
+
+impl Cluster {
+    fn new(count: usize) -> Self {
+        let (ids, now): (Vec<_>, _) = ((1..=count as u32).map(NodeId).collect(), Time(1));
+        let mut cluster = Self {
+            nodes: ids.iter().map(|_| Lease::new(TICK, now)).collect(),
+            data_shard: ids.clone(),
+            ids,
+            inboxes: vec![VecDeque::new(); count],
+            paused: vec![false; count],
+            lagging: vec![false; count],
+            broken: Vec::new(),
+            committed: 0,
+            acknowledged: 0,
+            now,
+        };
+        cluster.run(10 * TICK);
+        cluster
+    }
+
+    fn send(&mut self, from: usize, to: usize, message: LeaseMessage) {
+        if from != to && !self.broken.contains(&(from.min(to), from.max(to))) {
+            self.inboxes[to].push_back((from, message));
+        }
+    }
+
+    /// Runs one turn of a node, and checks the guarantee at that node.
+    fn turn(&mut self, at: usize) {
+        let (now, me) = (self.now, self.ids[at]);
+        while let Some((from, message)) = self.inboxes[at].pop_front() {
+            if let Some(answer) = self.nodes[at].on_message(self.ids[from], message, now) {
+                self.send(at, from, answer);
+            }
+        }
+        let node = &mut self.nodes[at];
+        let mut asks = now >= node.next_tick_at();
+        if asks {
+            node.tick(now, |_| true);
+        }
+        if !self.lagging[at] && (node.version() < self.committed || !node.is_loaded()) {
+            node.on_applied(self.committed);
+            asks = true;
+            if !node.is_loaded() {
+                node.on_loaded();
+            }
+        }
+        node.renew(me, &self.ids, [self.data_shard.as_slice()].into_iter(), now);
+        let has_settled = node.settle(self.ids.iter().copied().filter(|id| *id != me), now);
+        self.acknowledged = self.acknowledged.max(node.acknowledged(me, &self.ids));
+        assert!(!node.is_valid(now) || node.version() >= self.acknowledged, "node {me} is stale");
+        if asks || has_settled {
+            let message = node.message(asks.then_some(now));
+            (0..self.ids.len()).for_each(|to| self.send(at, to, message));
+        }
+    }
+
+    fn run(&mut self, micros: u64) {
+        for _ in 0..micros / STEP {
+            self.now = self.now + STEP;
+            for at in 0..self.ids.len() {
+                if !self.paused[at] {
+                    self.turn(at);
+                }
+            }
+        }
+    }
+
+    /// Commits a change, and returns the time until it is acknowledged.
+    fn change(&mut self) -> u64 {
+        let began = self.now;
+        self.committed += 1;
+        while self.acknowledged < self.committed {
+            assert!(self.now.since(began) < 20 * TICK, "the change is never acknowledged");
+            self.run(STEP);
+        }
+        self.now.since(began)
+    }
+
+    fn serves(&self, at: usize) -> bool {
+        self.nodes[at].is_valid(self.now)
+    }
+}
+
+#[test]
+fn a_dead_node_delays_only_the_first_change() {
+    let mut cluster = Cluster::new(3);
+    assert!(cluster.change() <= 3 * STEP);
+    cluster.paused[2] = true;
+    assert!((6 * TICK..=9 * TICK).contains(&cluster.change()));
+    assert!(cluster.change() <= 3 * STEP);
+    assert!(cluster.serves(0) && cluster.serves(1) && !cluster.serves(2));
+    cluster.paused[2] = false;
+    cluster.run(3 * STEP);
+    assert!(cluster.serves(2));
+}
+
+#[test]
+fn a_node_that_stops_applying_loses_its_lease_only_at_a_change() {
+    let mut cluster = Cluster::new(3);
+    (cluster.lagging[2], cluster.broken) = (true, vec![(0, 2)]);
+    cluster.run(20 * TICK);
+    assert!(cluster.serves(2));
+    assert!(cluster.change() <= 11 * TICK);
+    cluster.run(u64::from(CUT_OFF_TICKS) * TICK);
+    assert!(!cluster.serves(2) && cluster.nodes[2].is_cut_off() && cluster.nodes[2].is_behind());
+}
+
+#[test]
+fn the_majority_of_a_data_shard_serves_without_the_majority_of_meta() {
+    let mut cluster = Cluster::new(5);
+    cluster.data_shard.truncate(3);
+    cluster.paused[2..].fill(true);
+    for _ in 0..200 {
+        cluster.run(STEP);
+        assert!(cluster.serves(0) && cluster.serves(1));
+    }
+    cluster.paused[1] = true;
+    cluster.run(7 * TICK);
+    assert!(!cluster.serves(0));
+}
+
+#[test]
+fn the_only_voter_of_a_data_shard_asks_its_peers_after_a_pause() {
+    let mut cluster = Cluster::new(3);
+    cluster.data_shard.truncate(1);
+    (cluster.paused[0], cluster.broken) = (true, vec![(0, 1), (0, 2)]);
+    cluster.change();
+    (cluster.paused[0], cluster.lagging[0], cluster.broken) = (false, true, Vec::new());
+    cluster.run(20 * TICK);
+    assert!(!cluster.serves(0));
+}
+
+#[test]
+fn no_node_with_a_lease_lacks_an_acknowledged_change() {
+    for seed in 0..60 {
+        let (mut random, count) = (SplitMix64::new(seed), 3 + seed as usize % 3);
+        let mut cluster = Cluster::new(count);
+        for _ in 0..150 {
+            let [at, other] = [0; 2].map(|_| random.below(count as u64) as usize);
+            match random.below(8) {
+                0 => cluster.paused[at] ^= true,
+                1 => cluster.lagging[at] ^= true,
+                2 => cluster.broken.push((at.min(other), at.max(other))),
+                3 => cluster.broken.retain(|(a, b)| *a != at && *b != at),
+                4 => {
+                    cluster.nodes[at] = Lease::new(TICK, cluster.now);
+                    cluster.inboxes[at].clear();
+                }
+                _ => cluster.committed += 1,
+            }
+            cluster.run(random.below(4 * TICK));
+        }
+        (cluster.paused, cluster.lagging) = (vec![false; count], vec![false; count]);
+        cluster.broken.clear();
+        cluster.change();
+        cluster.run(2 * TICK);
+        assert!((0..count).all(|at| cluster.serves(at)), "seed {seed}");
+    }
+}

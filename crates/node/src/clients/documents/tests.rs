@@ -1,0 +1,141 @@
+//! Rights count when a command takes effect, whatever the command has waited for.
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::META;
+
+use crate::event::{ConnId, Event};
+use crate::single_node::Host;
+
+const ANN: ConnId = ConnId(2);
+const BOB: ConnId = ConnId(3);
+const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
+
+/// A node with the user `ann`, who may do everything and has logged in.
+fn with_ann() -> Host {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.ask("ACL SETUSER ann on >pw ~* &* +@all");
+    host.ask_as(ANN, "AUTH ann pw");
+    assert_eq!(host.take_answer_of(ANN), "+OK\r\n");
+    host
+}
+
+/// Runs the commands, and restarts the node so that it has not heard from meta's leader yet.
+/// Returns a function that ends this state.
+fn starting_after(commands: &[&str]) -> (Host, impl FnOnce(&mut Host) + use<>) {
+    let mut host = Host::start(None, BTreeMap::new());
+    commands.iter().for_each(|command| host.ask(command));
+    let mut host = host.restart();
+    let (cx, clients) = (&mut host.node.cx, &mut host.node.clients);
+    cx.started = host.now;
+    clients.documents = super::DocumentState::new(cx);
+    clients.access = crate::clients::access::Access::new(None, cx.secrets.clone());
+    let meta = host.node.shards.replicas.remove(META).expect("every node has meta");
+    (host, move |host: &mut Host| {
+        host.node.shards.replicas.insert(META, meta);
+        host.wait(1_000_000);
+    })
+}
+
+#[test]
+fn the_first_command_at_a_starting_node_needs_the_password() {
+    for waited in [0, 3_000_000] {
+        for command in ["GET a", "ACL SETUSER eve on nopass +@all", "MONITOR", "PUBLISH a b"] {
+            let (mut host, load) = starting_after(&["SET a 1", "CONFIG SET requirepass secret"]);
+            host.ask_as(ANN, command);
+            host.wait(waited);
+            load(&mut host);
+            assert_eq!(host.take_answer_of(ANN), NO_AUTH, "{command} after {waited}");
+        }
+    }
+}
+
+#[test]
+fn a_login_at_a_starting_node_waits_or_is_to_be_repeated() {
+    let (mut host, load) = starting_after(&["CONFIG SET requirepass secret"]);
+    host.ask_as(ANN, "AUTH secret");
+    host.wait(3_000_000);
+    load(&mut host);
+    assert_eq!(host.take_answer_of(ANN), "+OK\r\n");
+    host.ask_as(ANN, "GET a");
+    assert_eq!(host.take_answer_of(ANN), "$-1\r\n");
+
+    let (mut host, _) = starting_after(&["CONFIG SET requirepass secret"]);
+    host.wait(5_000_000);
+    for command in ["AUTH secret", "HELLO 3 AUTH ann pw", "GET a"] {
+        host.ask_as(ANN, command);
+        assert!(host.take_answer_of(ANN).starts_with("-LOADING "), "{command}");
+    }
+}
+
+#[test]
+fn a_login_by_stale_users_lasts_only_if_the_password_is_right() {
+    let (mut host, load) = starting_after(&["CONFIG SET requirepass secret"]);
+    host.wait(5_000_000);
+    for (conn, command) in [(ANN, "AUTH default secret"), (BOB, "AUTH default guess")] {
+        host.ask_as(conn, command);
+        assert_eq!(host.take_answer_of(conn), "+OK\r\n", "the node started without a password");
+    }
+    load(&mut host);
+    host.ask_as(ANN, "GET a");
+    assert_eq!((host.take_answer_of(ANN), host.closed), ("$-1\r\n".to_owned(), vec![BOB]));
+}
+
+#[test]
+fn a_paused_command_is_checked_again() {
+    for (commands, error) in [
+        (&["SET a 1"][..], "-NOPERM "),
+        (&["MULTI", "SET a 1", "EXEC"], "*1\r\n-NOPERM "),
+        (&["EVAL return(redis.call('set','a',1)) 0"], "-NOPERM "),
+    ] {
+        let mut host = with_ann();
+        host.ask("CLIENT PAUSE 1000 WRITE");
+        commands.iter().for_each(|command| host.ask_as(ANN, command));
+        host.ask("ACL SETUSER ann -set -eval");
+        host.wait(1_100_000);
+        let answer = host.take_answer_of(ANN);
+        assert!(answer.starts_with(error), "{commands:?}: {answer}");
+        host.ask("EXISTS a");
+        assert!(host.take_answer().ends_with(":0\r\n"));
+    }
+}
+
+#[test]
+fn a_blocked_client_takes_nothing_without_the_right() {
+    for rules in ["resetkeys", "-blpop"] {
+        let mut host = with_ann();
+        host.ask_as(ANN, "BLPOP queue 0");
+        host.ask(&format!("ACL SETUSER ann {rules}"));
+        host.ask("RPUSH queue a");
+        host.ask("LLEN queue");
+        assert!(host.take_answer_of(ANN).starts_with("-NOPERM "), "{rules}");
+        assert!(host.take_answer().ends_with(":1\r\n:1\r\n"), "{rules}");
+    }
+}
+
+#[test]
+fn a_monitor_that_loses_the_right_is_closed() {
+    let mut host = with_ann();
+    host.ask_as(ANN, "MONITOR");
+    host.ask("ACL SETUSER ann -get");
+    assert_eq!(host.closed, []);
+    host.ask("ACL SETUSER ann -monitor");
+    assert_eq!(host.closed, [ANN]);
+}
+
+#[test]
+fn a_pipeline_sees_its_own_changes_of_functions_and_scripts() {
+    let mut host = Host::start(None, BTreeMap::new());
+    let load = |number: u8| {
+        let code = format!("redis.register_function('f', function() return {number} end)");
+        format!("FUNCTION LOAD REPLACE \"#!lua name=l\\n{code}\"")
+    };
+    let (first, second) = (load(1), load(2));
+    let lines = format!(
+        "{first}\nFCALL f 1 k\nMULTI\n{second}\nEXEC\nMULTI\nFCALL f 1 k\nEXEC\nFUNCTION FLUSH\n\
+         FCALL f 1 k\n"
+    );
+    host.tell(Event::Received { conn: crate::single_node::CLIENT, bytes: lines.as_bytes() });
+    let expected = "$1 l :1 +OK +QUEUED *1 $1 l +OK +QUEUED *1 :2 +OK -ERR Function not found ";
+    assert_eq!(host.take_answer().replace("\r\n", " "), expected);
+}
