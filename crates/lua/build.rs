@@ -1,5 +1,6 @@
 //! Builds Lua from the sources beside this file.
 
+use std::env;
 use std::path::Path;
 
 fn main() {
@@ -11,14 +12,34 @@ fn main() {
     files.retain(|path| path.extension().is_some_and(|extension| extension == "c"));
     // The same build gives the same bytes.
     files.sort();
-    cc::Build::new()
+    let mut build = cc::Build::new();
+    if env::var_os("CARGO_FEATURE_SANITIZE").is_some() {
+        sanitize(&mut build);
+    }
+    build
         .files(files)
         .define("LUA_USE_ULONGJMP", None)
         // The same results on all processors.
         .flag("-ffp-contract=off")
         .flag("-fsigned-char")
+        .flag("-fwrapv")
         // Optimized in every profile: tests run long scripts.
         .opt_level(2)
         .warnings(false)
         .compile("flotilla_lua");
+}
+
+/// Has the C code check its accesses, its arithmetic, its invariants and our use of its interface.
+fn sanitize(build: &mut cc::Build) {
+    build
+        .flags(["-g", "-fno-omit-frame-pointer", "-fno-sanitize-recover=all"])
+        .flag("-fsanitize=address,undefined,float-cast-overflow")
+        .flags(["-include", "assert.h", "-Dlua_assert=assert", "-DLUA_USE_APICHECK"]);
+    if env::var_os("CARGO_CFG_SANITIZE").is_some() {
+        // Under cargo-fuzz, rustc brings the library of AddressSanitizer, but not that of UBSan.
+        build.flag("-fsanitize-undefined-trap-on-error");
+    } else {
+        println!("cargo:rustc-link-lib=asan");
+        println!("cargo:rustc-link-lib=ubsan");
+    }
 }

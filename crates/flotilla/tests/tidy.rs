@@ -102,9 +102,10 @@ const PURE_DEPENDENCIES: [&str; 13] = [
 const ALONE: [&str; 2] = ["flotilla-raft", "flotilla-resp"];
 
 /// Files in which `unsafe` may stand, each block with its reason: Lua and mimalloc are in C.
-const UNSAFE: [&str; 6] = [
+const UNSAFE: [&str; 7] = [
     "crates/server/src/allocator.rs",
     "crates/lua/src/heap.rs",
+    "crates/lua/src/heap/poison.rs",
     "crates/lua/src/vm.rs",
     "crates/lua/src/vm/callbacks.rs",
     "crates/lua/src/vm/ffi.rs",

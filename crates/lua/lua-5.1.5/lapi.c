@@ -42,7 +42,8 @@ const char lua_ident[] =
 
 #define api_checkvalidindex(L, i)	api_check(L, (i) != luaO_nilobject)
 
-#define api_incr_top(L)   {api_check(L, L->top < L->ci->top); L->top++;}
+/* Flotilla: `xpcall' and `pcall' push onto a full frame, into EXTRA_STACK */
+#define api_incr_top(L)   {api_check(L, L->top <= L->ci->top); L->top++;}
 
 
 
@@ -92,6 +93,7 @@ void luaA_pushobject (lua_State *L, const TValue *o) {
 }
 
 
+/* Flotilla: a stack that can't grow raises no error, which might be unprotected */
 static void growstack (lua_State *L, void *ud) {
   luaD_growstack(L, *(int *)ud);
 }
@@ -217,7 +219,7 @@ LUA_API void lua_replace (lua_State *L, int idx) {
   api_checkvalidindex(L, o);
   if (idx == LUA_ENVIRONINDEX) {
     Closure *func = curr_func(L);
-    api_check(L, ttistable(L->top - 1));
+    api_check(L, ttistable(L->top - 1)); 
     func->c.env = hvalue(L->top - 1);
     luaC_barrier(L, func, L->top - 1);
   }
@@ -777,7 +779,7 @@ LUA_API int lua_setfenv (lua_State *L, int idx) {
 
 #define checkresults(L,na,nr) \
      api_check(L, (nr) == LUA_MULTRET || (L->ci->top - L->top >= (nr) - (na)))
-
+	
 
 LUA_API void lua_call (lua_State *L, int nargs, int nresults) {
   StkId func;
@@ -1020,10 +1022,23 @@ LUA_API lua_Alloc lua_getallocf (lua_State *L, void **ud) {
 }
 
 
+/* Flotilla */
 LUA_API void lua_setpow (lua_State *L, lua_Number (*pow) (lua_Number, lua_Number)) {
   lua_lock(L);
   G(L)->pow = pow;
   lua_unlock(L);
+}
+
+
+/* Flotilla: only before the first string of 32 bytes, whose hash depends on it */
+LUA_API void lua_setdialect (lua_State *L, int dialect) {
+  G(L)->dialect = cast_byte(dialect);
+}
+
+
+/* Flotilla: the number of nested C calls */
+LUA_API int lua_getdepth (lua_State *L) {
+  return L->nCcalls;
 }
 
 

@@ -345,12 +345,12 @@ static int luaB_unpack (lua_State *L) {
   i = luaL_optint(L, 2, 1);
   e = luaL_opt(L, luaL_checkint, 3, luaL_getn(L, 1));
   if (i > e) return 0;  /* empty range */
-  n = e - i + 1;  /* number of elements */
-  if (n <= 0 || !lua_checkstack(L, n))  /* n <= 0 means arith. overflow */
+  /* Flotilla: no arithmetic that can overflow (CVE-2025-46817) */
+  if ((long long)e - i >= LUAI_MAXCSTACK || !lua_checkstack(L, n = e - i + 1))
     return luaL_error(L, "too many results to unpack");
   lua_rawgeti(L, 1, i);  /* push arg[i] (avoiding overflow problems) */
-  while (i++ < e)  /* push arg[i + 1...e] */
-    lua_rawgeti(L, 1, i);
+  while (i < e)  /* push arg[i + 1...e] */
+    lua_rawgeti(L, 1, ++i);
   return n;
 }
 

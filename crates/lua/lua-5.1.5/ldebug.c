@@ -51,6 +51,7 @@ static int currentline (lua_State *L, CallInfo *ci) {
 
 
 _Thread_local size_t luai_work = 0;
+_Thread_local size_t luai_steps = 0;
 
 
 /*
@@ -75,6 +76,31 @@ LUA_API size_t lua_takework (void) {
   size_t work = luai_work;
   luai_work = 0;
   return work;
+}
+
+
+LUA_API size_t lua_peekwork (void) {
+  return luai_work;
+}
+
+
+LUA_API size_t lua_takesteps (void) {
+  size_t steps = luai_steps;
+  luai_steps = 0;
+  return steps;
+}
+
+
+/*
+** Flotilla: see `lua_steps'. The error is one of memory because that needs no
+** stack and calls no handler; the host knows the reason.
+*/
+LUA_API void lua_reportsteps (lua_State *L) {
+  lua_Debug ar;
+  ar.event = LUA_HOOKSTEPS;
+  ar.currentline = 0;
+  if (L->hook) (*L->hook)(L, &ar);
+  if (ar.currentline) luaD_throw(L, LUA_ERRMEM);
 }
 
 

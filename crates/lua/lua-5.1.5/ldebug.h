@@ -19,6 +19,7 @@
 
 /* Flotilla: work that an instruction does beyond itself (see README.md) */
 #define LUAI_BYTES_PER_WORK	32
+#define LUAI_HASHED_PER_WORK	8
 #define LUAI_VALUES_PER_WORK	4
 #define LUAI_NUMERAL_WORK	30
 #define LUAI_MAXNUMERAL	1000

@@ -48,6 +48,30 @@ struct lua_longjmp {
 };
 
 
+struct Message {
+  const char *text;
+  TString *ts;
+};
+
+static void newmessage (lua_State *L, void *ud) {
+  struct Message *m = cast(struct Message *, ud);
+  m->ts = luaS_new(L, m->text);
+}
+
+
+/*
+** Flotilla: makes a message where no handler is set, so that a refused
+** allocation would end the process. MEMERRMSG always exists.
+*/
+static TString *safemessage (lua_State *L, const char *text) {
+  struct Message m;
+  m.text = text;
+  if (luaD_rawrunprotected(L, newmessage, &m) != 0)
+    return luaS_newliteral(L, MEMERRMSG);
+  return m.ts;
+}
+
+
 void luaD_seterrorobj (lua_State *L, int errcode, StkId oldtop) {
   switch (errcode) {
     case LUA_ERRMEM: {
@@ -55,7 +79,7 @@ void luaD_seterrorobj (lua_State *L, int errcode, StkId oldtop) {
       break;
     }
     case LUA_ERRERR: {
-      setsvalue2s(L, oldtop, luaS_newliteral(L, "error in error handling"));
+      setsvalue2s(L, oldtop, safemessage(L, "error in error handling"));
       break;
     }
     case LUA_ERRSYNTAX:
@@ -274,7 +298,7 @@ int luaD_precall (lua_State *L, StkId func, int nresults) {
     CallInfo *ci;
     StkId st, base;
     Proto *p = cl->p;
-    luaD_checkstack(L, p->maxstacksize + p->numparams);
+    luaD_checkstack(L, p->maxstacksize + p->numparams);  /* Flotilla: CVE-2014-5461 */
     func = restorestack(L, funcr);
     if (!p->is_vararg) {  /* no varargs? */
       base = func + 1;
@@ -368,7 +392,7 @@ int luaD_poscall (lua_State *L, StkId firstResult) {
 ** The arguments are on the stack, right after the function.
 ** When returns, all the results are on the stack, starting at the original
 ** function position.
-*/
+*/ 
 void luaD_call (lua_State *L, StkId func, int nResults) {
   if (++L->nCcalls >= LUAI_MAXCCALLS) {
     if (L->nCcalls == LUAI_MAXCCALLS)
@@ -410,7 +434,7 @@ static void resume (lua_State *L, void *ud) {
 
 static int resume_error (lua_State *L, const char *msg) {
   L->top = L->ci->base;
-  setsvalue2s(L, L->top, luaS_new(L, msg));
+  setsvalue2s(L, L->top, safemessage(L, msg));
   incr_top(L);
   lua_unlock(L);
   return LUA_ERRRUN;
@@ -436,6 +460,10 @@ LUA_API int lua_resume (lua_State *L, int nargs) {
   else {
     lua_assert(L->nCcalls == L->baseCcalls);
     status = L->status;
+  }
+  if (G(L)->dialect >= LUA_LEVEL2) {  /* Flotilla: it may never reach its hook */
+    luai_work += L->basehookcount - L->hookcount;
+    resethookcount(L);
   }
   --L->nCcalls;
   lua_unlock(L);

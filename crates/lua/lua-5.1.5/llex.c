@@ -138,6 +138,7 @@ static void inclinenumber (LexState *ls) {
 
 
 void luaX_setinput (lua_State *L, LexState *ls, ZIO *z, TString *source) {
+  ls->t.token = 0;  /* Flotilla: errors before the first token name none */
   ls->decpoint = '.';
   ls->L = L;
   ls->lookahead.token = TK_EOS;  /* no look-ahead token */
@@ -214,7 +215,8 @@ static int skip_sep (LexState *ls) {
   save_and_next(ls);
   while (ls->current == '=') {
     save_and_next(ls);
-    count++;
+    if (++count > MAX_INT/4)  /* Flotilla: CVE-2025-46819 */
+      luaX_lexerror(ls, "long string delimiter too long", 0);
   }
   return (ls->current == s) ? count : (-count) - 1;
 }

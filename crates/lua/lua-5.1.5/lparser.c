@@ -383,8 +383,15 @@ static void close_func (LexState *ls) {
 Proto *luaY_parser (lua_State *L, ZIO *z, Mbuffer *buff, const char *name) {
   struct LexState lexstate;
   struct FuncState funcstate;
+  TString *source = luaS_new(L, name);
   lexstate.buff = buff;
-  luaX_setinput(L, &lexstate, z, luaS_new(L, name));
+  /* Flotilla: CVE-2025-49844. The reader may run the collector, so the name is
+     anchored until `open_func' puts it into the prototype. The slot is one of
+     EXTRA_STACK: growing the stack here would change the counted work. */
+  setsvalue2s(L, L->top, source);
+  L->top++;
+  luaX_setinput(L, &lexstate, z, source);
+  L->top--;
   open_func(&lexstate, &funcstate);
   funcstate.f->is_vararg = VARARG_ISVARARG;  /* main func. is always vararg */
   luaX_next(&lexstate);  /* read first token */

@@ -78,6 +78,10 @@ TString *luaS_newlstr (lua_State *L, const char *str, size_t l) {
   unsigned int h = cast(unsigned int, l);  /* seed */
   size_t step = (l>>5)+1;  /* if string is too long, don't hash all its chars */
   size_t l1;
+  if (G(L)->dialect >= LUA_LEVEL2) {  /* Flotilla: all characters, as in Redis */
+    step = 1;
+    luaG_work(L, l / LUAI_HASHED_PER_WORK);
+  }
   for (l1=l; l1>=step; l1-=step)  /* compute hash */
     h = h ^ ((h<<5)+(h>>2)+cast(unsigned char, str[l1-1]));
   for (o = G(L)->strt.hash[lmod(h, G(L)->strt.size)];
@@ -87,7 +91,7 @@ TString *luaS_newlstr (lua_State *L, const char *str, size_t l) {
     if (ts->tsv.len == l && (memcmp(str, getstr(ts), l) == 0)) {
       /* string may be dead */
       if (isdead(G(L), o)) changewhite(o);
-      luaG_work(L, l / LUAI_BYTES_PER_WORK);
+      luaG_work(L, l / LUAI_BYTES_PER_WORK);  /* Flotilla */
       return ts;
     }
     luai_step();

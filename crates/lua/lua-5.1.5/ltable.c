@@ -161,7 +161,7 @@ static int findindex (lua_State *L, Table *t, StkId key) {
 
 int luaH_next (lua_State *L, Table *t, StkId key) {
   int i = findindex(L, t, key);  /* find original element */
-  int start = i;
+  int start = i;  /* Flotilla: walks and collisions count as work */
   for (i++; i < t->sizearray; i++) {  /* try first array part */
     if (!ttisnil(&t->array[i])) {  /* a non-nil value? */
       luaG_work(L, (i - start) / LUAI_VALUES_PER_WORK);
@@ -441,8 +441,8 @@ static TValue *newkey (lua_State *L, Table *t, const TValue *key) {
 ** search function for integers
 */
 const TValue *luaH_getnum (Table *t, int key) {
-  /* (1 <= key && key <= t->sizearray) */
-  if (cast(unsigned int, key-1) < cast(unsigned int, t->sizearray))
+  /* (1 <= key && key <= t->sizearray); Flotilla: CVE-2025-46817 */
+  if (cast(unsigned int, key) - 1 < cast(unsigned int, t->sizearray))
     return &t->array[key-1];
   else {
     lua_Number nk = cast_num(key);

@@ -343,8 +343,26 @@ LUA_API int lua_gethookmask (lua_State *L);
 LUA_API int lua_gethookcount (lua_State *L);
 
 /* Flotilla */
+#define LUA_LEVEL1	0
+#define LUA_LEVEL2	1
+LUA_API void lua_setdialect (lua_State *L, int dialect);
+LUA_API int lua_getdepth (lua_State *L);
+LUA_API size_t lua_peekwork (void);
 LUA_API size_t lua_takework (void);
+LUA_API size_t lua_takesteps (void);
 LUA_API void lua_setpow (lua_State *L, lua_Number (*pow) (lua_Number, lua_Number));
+
+/*
+** Flotilla: counts the steps of a loop in C, where no instruction would call
+** the hook. Now and then the hook gets the event LUA_HOOKSTEPS, and may end
+** the script by setting `currentline'.
+*/
+#define LUA_HOOKSTEPS	5
+#define lua_steps(L,n) \
+  ((luai_steps += (n)) >= 1024 ? lua_reportsteps(L) : (void)0)
+extern _Thread_local size_t luai_steps
+  __attribute__((tls_model("initial-exec"), visibility("hidden")));
+LUA_API void lua_reportsteps (lua_State *L);
 
 
 struct lua_Debug {

@@ -55,9 +55,7 @@
 #if defined(LUA_USE_POSIX)
 #define LUA_USE_MKSTEMP
 #define LUA_USE_ISATTY
-#if !defined(__wasi__)
 #define LUA_USE_POPEN
-#endif
 #define LUA_USE_ULONGJMP
 #endif
 
@@ -488,7 +486,7 @@
 /*
 @@ LUAL_BUFFERSIZE is the buffer size used by the lauxlib buffer system.
 */
-#define LUAL_BUFFERSIZE		BUFSIZ
+#define LUAL_BUFFERSIZE		8192  /* Flotilla: the same with every C library */
 
 /* }================================================================== */
 
@@ -547,7 +545,8 @@ static inline double luai_signed (double r, double a, double b) {
 #define luai_numdiv(a,b)	luai_signed((a)/(b), a, b)
 #define luai_nummod(a,b)	luai_signed((a) - floor((a)/(b))*(b), a, b)
 /* Flotilla: the state has the function */
-#define luai_numpow(L,a,b)	(luai_work += LUAI_NUMERAL_WORK, G(L)->pow(a,b))
+#define luai_numpow(L,a,b)	\
+  (luai_work += G(L)->dialect >= LUA_LEVEL2 ? 10 : LUAI_NUMERAL_WORK, G(L)->pow(a,b))
 #define luai_numunm(a)		(-(a))
 #define luai_numeq(a,b)		((a)==(b))
 #define luai_numlt(a,b)		((a)<(b))

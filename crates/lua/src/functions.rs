@@ -1,5 +1,6 @@
 //! Function libraries: `redis.register_function`, and what the first line of a library says.
 
+use crate::dialect::Dialect;
 use crate::flags::Flags;
 use crate::vm::{Answer, Fault, Kind, Lua};
 
@@ -28,6 +29,11 @@ const WRONG_NAME: &str = "Library names can only contain letters, numbers, or un
 
 /// The name in the first line of a library, such as `#!lua name=mine`. Fails with the error reply.
 pub fn library_name(code: &[u8]) -> Result<String, String> {
+    name_of_library(code, Dialect::Level2)
+}
+
+/// The same in a dialect: levels 0 and 1 allow no quotes around the name.
+pub(crate) fn name_of_library(code: &[u8], dialect: Dialect) -> Result<String, String> {
     let line = code.strip_prefix(b"#!").ok_or("ERR Missing library metadata")?;
     let end = line.iter().position(|&byte| byte == b'\n');
     let line = &line[..end.ok_or("ERR Invalid library metadata")?];
@@ -41,7 +47,9 @@ pub fn library_name(code: &[u8]) -> Result<String, String> {
         if !key.eq_ignore_ascii_case("name=") {
             return Err(format!("ERR Invalid metadata value given: {word}"));
         }
-        if name.replace(value.to_owned()).is_some() {
+        let inner = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+        let inner = inner('"').or(inner('\'')).filter(|_| dialect >= Dialect::Level2);
+        if name.replace(inner.unwrap_or(value).to_owned()).is_some() {
             let text = "ERR Invalid metadata value, name argument was given multiple times";
             return Err(text.to_owned());
         }
@@ -78,6 +86,9 @@ pub(crate) fn register(lua: &mut Lua) -> Result<Answer, Fault> {
         }
         _ => return fail("wrong number of arguments to redis.register_function"),
     };
+    let bytes = name.len() + description.as_ref().map_or(0, Vec::len);
+    let others = lua.session().registered.len();
+    lua.count_steps((bytes + others) as u64)?;
     if !is_name(&name) {
         return fail(WRONG_NAME);
     }
@@ -169,6 +180,7 @@ fn read_flags(lua: &mut Lua) -> Result<Flags, Fault> {
             lua.pop(1);
             break;
         }
+        lua.count_steps(20)?;
         let name = text(lua, -1).unwrap_or_default();
         if !flags.set(&String::from_utf8_lossy(&name).to_ascii_lowercase()) {
             return fail("unknown flag given");

@@ -2,6 +2,9 @@
 -- gone. The chunk gets the key under which a read-only table's metatable has the contents, and
 -- returns the table of globals and its contents, and for function libraries the table of globals
 -- and a function to call when one is loaded.
+--
+-- Levels 0 and 1 run this chunk without the lines that are marked for level 2. All other code must
+-- stay as it is: its allocations decide addresses, and so the order of `pairs` in old log entries.
 local mark = ...
 
 local refuse, missing = refuse, missing
@@ -18,6 +21,7 @@ local known = {
   },
   libraries = {
     'bit', 'cjson', 'cmsgpack', 'coroutine', 'math', 'redis', 'string', 'struct', 'table',
+    'os', -- level 2
   },
 }
 
@@ -28,6 +32,9 @@ for name, value in pairs {
 } do
   redis[name] = value
 end
+redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = '7.4.0', 0x00070400 -- level 2
+redis.VALKEY_VERSION, redis.VALKEY_VERSION_NUM = '7.2.5', 0x00070205 -- level 2
+redis.SERVER_NAME = 'flotilla' -- level 2
 cjson._NAME, cjson._VERSION = 'cjson', '2.1.0'
 cjson.null = cjson.decode('null')
 cmsgpack._NAME, cmsgpack._VERSION = 'cmsgpack', 'lua-cmsgpack 0.4.0'
@@ -48,11 +55,13 @@ end
 local contents = { KEYS = {}, ARGV = {} }
 for _, name in ipairs(known.functions) do contents[name] = _G[name] end
 for _, name in ipairs(known.libraries) do contents[name] = seal(_G[name]) end
+contents.server = contents.redis -- level 2
 getmetatable('').__metatable = seal { __index = contents.string }
 
 -- Functions have the same globals but for these.
 local running = copy(contents, { 'KEYS', 'ARGV' })
 running.redis = seal(copy(redis, { 'breakpoint', 'debug', 'replicate_commands' }))
+running.server = running.redis -- level 2
 
 local function finish(contents, globals)
   contents._G = globals
@@ -66,9 +75,11 @@ finish(contents, globals)
 local loading = { redis = { register_function = register_function, log = redis.log } }
 for name, value in pairs(redis) do
   if string.find(name, '^LOG_') or string.find(name, '^REDIS_') then loading.redis[name] = value end
+  if name:find('^VALKEY_') or name:find('^SERVER_') then loading.redis[name] = value end -- level 2
 end
 setmetatable(loading.redis, { __index = missing, __metatable = seal { __index = missing } })
 loading.redis = seal(loading.redis)
+loading.server = loading.redis -- level 2
 setmetatable(loading, { __index = missing, __metatable = seal { __index = missing } })
 
 local library = { __index = loading, __newindex = refuse, [mark] = loading }

@@ -7,7 +7,10 @@
 //!   allocation gives the same addresses again, whatever ran in between.
 #![allow(unsafe_code, reason = "a region of raw memory that C code allocates from")]
 
+mod poison;
+
 use std::io;
+use std::ops::Range;
 use std::ptr::{self, NonNull};
 
 use rustix::mm::{
@@ -16,6 +19,9 @@ use rustix::mm::{
 
 /// Of what the address of a region is a multiple.
 const ALIGNMENT: usize = 4 << 30;
+
+/// A multiple of the page size of every system.
+const PAGE_BYTES: usize = 1 << 16;
 
 /// Blocks are multiples of this up to [`SMALL`].
 const UNIT: usize = 16;
@@ -32,6 +38,14 @@ const BLOCK_WORK: u64 = 10;
 
 /// How much of the region stays in memory between two runs.
 const KEPT_BYTES: usize = 1 << 20;
+
+/// The pages of a free block of this size go back to the system at once.
+const HUGE_BYTES: usize = 32 << 20;
+
+/// Under the sanitizer, so many forbidden bytes follow each block, and free blocks are not used
+/// again before so much of the region is.
+const GUARD_BYTES: usize = if poison::IS_ON { 32 } else { 0 };
+const QUARANTINE_BYTES: usize = 16 << 20;
 
 /// An allocator within one region of memory.
 pub(crate) struct Heap {
@@ -65,6 +79,8 @@ struct State {
 /// The used part of a region, as it was at one moment.
 pub(crate) struct Image {
     bytes: Vec<u8>,
+    /// What the sanitizer knows to be no block.
+    forbidden: Vec<Range<usize>>,
     state: State,
 }
 
@@ -83,7 +99,7 @@ impl Heap {
     pub(crate) fn new(limit_bytes: usize) -> io::Result<Self> {
         // Blocks are rounded up, freed blocks only serve their class, and a table doubles.
         let region_bytes = limit_bytes.saturating_mul(8).saturating_add(64 << 20).min(ALIGNMENT);
-        let region_bytes = region_bytes.next_multiple_of(1 << 16);
+        let region_bytes = region_bytes.next_multiple_of(PAGE_BYTES);
         let state = State {
             free: [ptr::null_mut(); CLASSES],
             end_bytes: 0,
@@ -116,7 +132,8 @@ impl Heap {
         self.region_bytes - self.state.end_bytes
     }
 
-    /// Changes the size of a block, as `lua_Alloc` wants it; null if the region is full.
+    /// Changes the size of a block, as `lua_Alloc` wants it; null if a block can't grow because the
+    /// region is full.
     ///
     /// # Safety
     /// `block` is null or a block of this heap that was allocated with `old_bytes`.
@@ -124,35 +141,63 @@ impl Heap {
         if block.is_null() {
             return if new == 0 { ptr::null_mut() } else { self.allocate(new) };
         }
-        if new != 0 && class(new) == class(old) {
-            self.state.used_bytes = self.state.used_bytes - old + new;
-            self.state.allocated_bytes += new.saturating_sub(old) as u64;
-            return block;
+        // Under the sanitizer every block moves, which shows pointers that should have followed.
+        if new != 0 && class(new) == class(old) && !poison::IS_ON {
+            return self.resize_in_place(block, old, new);
         }
         let mut moved = ptr::null_mut();
         if new != 0 {
             moved = self.allocate(new);
             if moved.is_null() {
-                return moved;
+                // Lua relies on shrinking, also where it has no handler for errors.
+                return if new < old { self.resize_in_place(block, old, new) } else { moved };
             }
             // SAFETY: both blocks are at least this long, and a free block is no used one.
             unsafe { ptr::copy_nonoverlapping(block, moved, old.min(new)) };
         }
-        let first = &mut self.state.free[class(old)];
-        // SAFETY: every block has room for a pointer and is aligned for it.
-        unsafe { block.cast::<Next>().write(Next(*first)) };
-        *first = block;
-        self.state.used_bytes -= old;
+        // SAFETY: the block is one of this heap, with this size.
+        unsafe { self.free(block, old) };
         moved
+    }
+
+    fn resize_in_place(&mut self, block: *mut u8, old: usize, new: usize) -> *mut u8 {
+        self.state.used_bytes = self.state.used_bytes - old + new;
+        self.state.allocated_bytes += new.saturating_sub(old) as u64;
+        block
+    }
+
+    unsafe fn free(&mut self, block: *mut u8, bytes: usize) {
+        let class = class(bytes + GUARD_BYTES);
+        poison::allow(block, UNIT);
+        // SAFETY: every block has room for a pointer and is aligned for it.
+        unsafe { block.cast::<Next>().write(Next(self.state.free[class])) };
+        poison::forbid(block, class_bytes(class));
+        self.state.free[class] = block;
+        self.state.used_bytes -= bytes;
+        if bytes >= HUGE_BYTES {
+            let start = block.addr() - self.base.addr().get();
+            self.give_back(start + UNIT..start + bytes);
+        }
+    }
+
+    /// Gives the whole pages within a part of the region back to the system.
+    fn give_back(&mut self, part: Range<usize>) {
+        let (start, end) =
+            (part.start.next_multiple_of(PAGE_BYTES), part.end / PAGE_BYTES * PAGE_BYTES);
+        // SAFETY: the pages belong to the region, and stay mapped.
+        let freed = unsafe {
+            madvise(self.base.as_ptr().add(start).cast(), end - start, Advice::LinuxDontNeed)
+        };
+        freed.expect("the region is mapped");
     }
 
     fn allocate(&mut self, bytes: usize) -> *mut u8 {
         if bytes > self.region_bytes {
             return ptr::null_mut();
         }
-        let class = class(bytes);
+        let class = class(bytes + GUARD_BYTES);
         let mut block = self.state.free[class];
-        if block.is_null() {
+        if block.is_null() || (poison::IS_ON && self.state.end_bytes < QUARANTINE_BYTES) {
             let size = class_bytes(class);
             if size > self.untouched_bytes() {
                 return ptr::null_mut();
@@ -162,9 +207,12 @@ impl Heap {
             self.state.end_bytes += size;
             self.high_bytes = self.high_bytes.max(self.state.end_bytes);
         } else {
+            poison::allow(block, UNIT);
             // SAFETY: a free block begins with the pointer to the next one.
             self.state.free[class] = unsafe { block.cast::<Next>().read() }.0;
         }
+        poison::forbid(block, class_bytes(class));
+        poison::allow(block, bytes);
         self.state.used_bytes += bytes;
         self.state.allocated_bytes += bytes as u64;
         self.state.allocated_blocks += 1;
@@ -173,38 +221,39 @@ impl Heap {
 
     /// A copy of all memory as it is now, for [`Self::restore`].
     pub(crate) fn image(&self) -> Image {
+        let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
+        let forbidden = poison::forbidden(base, end);
+        poison::allow(base, end);
         // SAFETY: this part of the region is used, so it is mapped and was written.
-        let used = unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.state.end_bytes) };
-        Image { bytes: used.to_vec(), state: self.state.clone() }
+        let bytes = unsafe { std::slice::from_raw_parts(base, end) }.to_vec();
+        poison::forbid_all(base, &forbidden);
+        Image { bytes, forbidden, state: self.state.clone() }
     }
 
     /// Puts all memory back as it was when the image was taken, of this heap.
     pub(crate) fn restore(&mut self, image: &Image) {
-        let Image { bytes, state } = image;
+        let Image { bytes, forbidden, state } = image;
+        poison::allow(self.base.as_ptr(), self.state.end_bytes);
         self.state.clone_from(state);
         // SAFETY: the copy was taken from this place.
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.base.as_ptr(), bytes.len()) };
+        poison::forbid_all(self.base.as_ptr(), forbidden);
         self.high_bytes = self.high_bytes.max(bytes.len());
-        self.kept_bytes = KEPT_BYTES.max(bytes.len().next_multiple_of(1 << 16));
+        self.kept_bytes = KEPT_BYTES.max(bytes.len().next_multiple_of(PAGE_BYTES));
     }
 
     /// Gives back what lies above the image that was restored last. Blocks there are lost.
     pub(crate) fn release(&mut self) {
-        let kept = self.kept_bytes;
-        if self.high_bytes > kept {
-            // SAFETY: the pages belong to the region, and stay mapped.
-            let freed = unsafe {
-                let above = self.base.as_ptr().add(kept).cast();
-                madvise(above, self.region_bytes - kept, Advice::LinuxDontNeed)
-            };
-            freed.expect("the region is mapped");
-            self.high_bytes = kept;
+        if self.high_bytes > self.kept_bytes {
+            self.give_back(self.kept_bytes..self.region_bytes);
+            self.high_bytes = self.kept_bytes;
         }
     }
 }
 
 impl Drop for Heap {
     fn drop(&mut self) {
+        poison::allow(self.base.as_ptr(), self.state.end_bytes);
         // SAFETY: the region was mapped with this length, and the state in it is gone.
         unsafe { munmap(self.base.as_ptr().cast(), self.region_bytes) }.expect("it is mapped");
     }

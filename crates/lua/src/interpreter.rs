@@ -9,7 +9,7 @@ use crate::convert::Replies;
 use crate::dialect::Dialect;
 use crate::engine::{Error, Run};
 use crate::flags::Flags;
-use crate::functions::{Library, library_name};
+use crate::functions::{Library, name_of_library};
 use crate::kept::Kept;
 use crate::session::Session;
 use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
@@ -37,12 +37,17 @@ impl Interpreter {
     /// An interpreter whose scripts may hold so many bytes.
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let mut machine = Machine::new(dialect, memory_bytes)?;
-        for &(library, name, function) in standard::FUNCTIONS {
+        let (standard, more_json) = match dialect {
+            Dialect::Level1 => (standard::level_1::FUNCTIONS, [].as_slice()),
+            Dialect::Level2 => (standard::FUNCTIONS, json::LEVEL_2_FUNCTIONS),
+        };
+        for &(library, name, function) in standard {
             machine.register(library, name, function);
         }
         let libraries = [
             (c"bit", bits::FUNCTIONS),
             (c"cjson", json::FUNCTIONS),
+            (c"cjson", more_json),
             (c"cmsgpack", messagepack::FUNCTIONS),
             (c"math", math::FUNCTIONS),
             (c"math", random::FUNCTIONS),
@@ -54,7 +59,9 @@ impl Interpreter {
                 machine.register(library, name, function);
             }
         }
-        machine.arrange(include_str!("globals.lua"));
+        let lines = include_str!("globals.lua").split_inclusive('\n');
+        let is_wanted = |line: &&str| dialect >= Dialect::Level2 || !line.ends_with("-- level 2\n");
+        machine.arrange(&lines.filter(is_wanted).collect::<String>());
         let empty = machine.save();
         Ok(Self { machine, empty, kept: Kept::default() })
     }
@@ -121,7 +128,7 @@ impl Interpreter {
     /// Runs the code of a library, which registers its functions.
     pub(crate) fn load_library(&mut self, code: &[u8]) -> Result<Library, String> {
         self.machine.restore(&self.empty);
-        let name = library_name(code)?;
+        let name = name_of_library(code, self.machine.lua().dialect())?;
         *self.machine.lua().session() = Session { is_loading: true, ..Session::default() };
         self.machine.load(without_mark(code), c"@user_function").map_err(|text| {
             let text = text.replace(['\r', '\n'], " ");

@@ -4,6 +4,7 @@ mod decode;
 
 use std::ffi::CStr;
 
+use crate::dialect::Dialect;
 use crate::number;
 use crate::vm::{Answer, Fault, Function, Kind, Lua};
 
@@ -26,6 +27,17 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     (c"encode_sparse_array", encode_sparse_array),
 ];
 
+/// The functions that level 2 adds.
+pub(crate) const LEVEL_2_FUNCTIONS: &[(&CStr, Function)] = &[
+    (c"decode_array_with_array_mt", |lua| {
+        switch(lua, &["off", "on"], |settings| &mut settings.mark_arrays)
+    }),
+    (c"new", new),
+];
+
+/// A table is encoded as an array, even an empty one, if this field of its metatable is true.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
 /// How deeply values may be nested at most, whatever the settings say.
 const MAX_DEPTH: usize = 1500;
 
@@ -40,6 +52,7 @@ pub(crate) struct Settings {
     keep_buffer: usize,
     encode_invalid: usize,
     decode_invalid: usize,
+    mark_arrays: usize,
 }
 
 impl Default for Settings {
@@ -54,8 +67,38 @@ impl Default for Settings {
             keep_buffer: 1,
             encode_invalid: 0,
             decode_invalid: 1,
+            mark_arrays: 0,
         }
     }
+}
+
+/// The settings of the library that the running function belongs to.
+fn settings(lua: &mut Lua) -> &mut Settings {
+    match lua.tag() {
+        Some(index) => &mut lua.session().new_json[index],
+        None => &mut lua.session().json,
+    }
+}
+
+/// `cjson.new`: a library with settings of its own.
+fn new(lua: &mut Lua) -> Result<Answer, Fault> {
+    let index = lua.session().new_json.len();
+    // Settings stay until the end of the run.
+    lua.room(index * size_of::<Settings>() + 4096)?;
+    lua.session().new_json.push(Settings::default());
+    lua.push_table(0, 0)?;
+    for (name, _) in FUNCTIONS.iter().chain(LEVEL_2_FUNCTIONS) {
+        lua.push_bytes(name.to_bytes())?;
+        lua.push_tagged_function(c"cjson", name, index);
+        lua.set(lua.absolute(-3))?;
+    }
+    for (name, text) in [("_NAME", "cjson"), ("_VERSION", "2.1.0")] {
+        lua.push_bytes(text.as_bytes())?;
+        lua.set_field(-2, name)?;
+    }
+    lua.push_null();
+    lua.set_field(-2, "null")?;
+    Ok(Answer::Values(1))
 }
 
 type Field = fn(&mut Settings) -> &mut usize;
@@ -87,9 +130,9 @@ fn change_number(
             let text = format!("expected integer between {least} and {largest}");
             return Err(Fault::Argument(argument, text));
         }
-        *field(&mut lua.session().json) = number as usize;
+        *field(settings(lua)) = number as usize;
     }
-    let number = *field(&mut lua.session().json);
+    let number = *field(settings(lua));
     lua.push_number(number as f64);
     Ok(())
 }
@@ -104,15 +147,15 @@ fn switch(lua: &mut Lua, options: &[&str], field: Field) -> Result<Answer, Fault
 fn change_switch(lua: &mut Lua, options: &[&str], field: Field) -> Result<(), Fault> {
     match lua.kind(1) {
         Kind::None | Kind::Nil => {}
-        Kind::Boolean => *field(&mut lua.session().json) = usize::from(lua.truth(1)),
+        Kind::Boolean => *field(settings(lua)) = usize::from(lua.truth(1)),
         _ => {
             let name = String::from_utf8_lossy(&lua.check_bytes(1)?).into_owned();
             let option = options.iter().position(|&option| option == name);
-            *field(&mut lua.session().json) =
+            *field(settings(lua)) =
                 option.ok_or_else(|| Fault::Argument(1, format!("invalid option '{name}'")))?;
         }
     }
-    match *field(&mut lua.session().json) {
+    match *field(settings(lua)) {
         2 => lua.push_bytes(b"null"),
         other => {
             lua.push_boolean(other == 1);
@@ -169,7 +212,7 @@ impl Encoder<'_> {
 
     fn number(&mut self) -> Result<(), Fault> {
         let number = self.lua.number(-1).unwrap_or_default();
-        let settings = &self.lua.session().json;
+        let settings = settings(self.lua);
         let text = match settings.encode_invalid {
             _ if number.is_finite() => number::format(number, settings.precision),
             0 => {
@@ -185,7 +228,7 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, depth: usize) -> Result<(), Fault> {
-        if depth > self.lua.session().json.encode_depth || depth > MAX_DEPTH {
+        if depth > settings(self.lua).encode_depth || depth > MAX_DEPTH {
             return Err(Fault::Text(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         self.lua.reserve(4)?;
@@ -198,6 +241,14 @@ impl Encoder<'_> {
     /// The length of the table as an array; `None` if it has to be an object.
     fn array_length(&mut self) -> Result<Option<usize>, Fault> {
         let table = self.lua.absolute(-1);
+        if self.lua.dialect() >= Dialect::Level2 && self.lua.push_metatable(table) {
+            self.lua.push_field(-1, ARRAY_MARK)?;
+            let is_array = self.lua.truth(-1);
+            self.lua.pop(2);
+            if is_array {
+                return Ok(Some(self.lua.length(table)));
+            }
+        }
         let (mut largest, mut count) = (0.0_f64, 0_usize);
         self.lua.push_nil();
         while self.lua.next(table) {
@@ -208,12 +259,13 @@ impl Encoder<'_> {
                 |key: &f64| *key > 0.0 && *key <= f64::from(i32::MAX) && key.fract() == 0.0;
             let Some(key) = key.filter(is_index) else {
                 self.lua.pop(1);
+                self.lua.count_steps(count as u64)?;
                 return Ok(None);
             };
             largest = largest.max(key);
         }
         self.lua.charge(count as u64)?;
-        let settings = &self.lua.session().json;
+        let settings = settings(self.lua);
         let is_sparse = settings.sparse_ratio > 0
             && largest > (count * settings.sparse_ratio) as f64
             && largest > settings.sparse_safe as f64;
@@ -249,6 +301,7 @@ impl Encoder<'_> {
                 self.out.push(b',');
             }
             is_first = false;
+            self.lua.count_steps(self.lua.string_length(-2) as u64 / 8)?;
             match self.lua.kind(-2) {
                 Kind::String => string(&mut self.out, self.lua.bytes(-2).unwrap_or_default()),
                 Kind::Number => {

@@ -1,4 +1,4 @@
-//! Lua scripts as Redis 7.0 runs them in `EVAL`.
+//! Lua scripts as Redis 7.4 runs them in `EVAL`.
 //!
 //! An [`Engine`] runs one script after the other. It knows nothing of keys or the network: a
 //! function executes the commands of a script.
@@ -24,13 +24,14 @@
 //!   byte.
 //! - The same script with the same arguments and replies gives the same result everywhere, on
 //!   every processor: its limits count instructions and bytes, never time; `math.random` begins
-//!   with the seed it is given; functions such as `math.sin` are computed here; no address, clock
-//!   or figure of memory is visible. Whether a script is compiled or was kept from an earlier run
+//!   with the seed it is given; functions such as `math.sin` are computed here; `os.clock`
+//!   follows the counted work; `tostring` shows offsets in the heap. Whether a script is compiled or was kept from an earlier run
 //!   changes nothing.
 //! - A script ends: after its instructions, or with an error if it wants more memory than allowed.
 //!   All work counts: a library function, a copy of a long string or a walk over a table count as
-//!   many instructions as they are worth. 20 million take 60 ms for an empty loop, and 100 to 300
-//!   ms for whatever is slowest.
+//!   many instructions as they are worth. An instruction takes 2 to 25 ns.
+//! - A [feature level](Run::level) keeps its replies and its counted work, since old log entries
+//!   are replayed. Only security fixes change a released level.
 //!
 //! A script uses up to 1.5 MiB of the stack of the thread that runs it.
 //!
@@ -38,9 +39,13 @@
 //!
 //! - Functions of a library keep nothing from one call to the next: its code is as if just loaded.
 //! - `math.random` of a function begins with a seed in every call.
-//! - `tostring` of a table or function shows no address; `collectgarbage` does nothing.
-//! - `cjson.new` is left out. `redis.log` drops its messages.
+//! - `collectgarbage` can collect and count, but not stop or tune the collector.
+//! - `redis.log` drops its messages. A string of more than 1,000 bytes is no number.
 //! - Simple strings and errors that are not UTF-8 come with replacement characters.
+//! - Levels 0 and 1 follow Redis 7.0, without `cjson.new` and with at most 7,900 results of
+//!   `unpack`. There `tostring` shows no offsets, and `collectgarbage` does nothing.
+//!
+//! `lua-5.1.5/README.md` lists the changes to Lua's C code and the security advisories.
 
 mod bits;
 mod convert;
@@ -49,13 +54,13 @@ mod engine;
 mod flags;
 mod functions;
 mod heap;
+mod input;
 mod interpreter;
 mod json;
 mod kept;
 mod math;
 mod messagepack;
 mod number;
-mod patterns;
 mod random;
 mod redis;
 mod session;
@@ -67,6 +72,9 @@ pub use engine::{Engine, Error, Limit, Limits, Run};
 pub use flags::Flags;
 pub use functions::{Function, Library, library_name};
 pub use vm::Command;
+
+/// The version of Redis that Flotilla gives as its own, to clients and from level 2 on to scripts.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// The SHA-1 of a script.
 pub fn sha1(script: &[u8]) -> [u8; 20] {

@@ -1,7 +1,9 @@
 //! The library `cmsgpack`: MessagePack, without its binary and extension types.
 
 use std::ffi::CStr;
+use std::ops::Range;
 
+use crate::input::Input;
 use crate::vm::{Answer, Fault, Function, Kind, Lua};
 
 /// The functions of this file.
@@ -152,8 +154,7 @@ fn pack_table(lua: &mut Lua, out: &mut Vec<u8>, depth: usize) -> Result<(), Faul
 
 /// Unpacks up to `limit` values, or all; with a limit, the next offset stands before them.
 fn unpack(lua: &mut Lua, limit: Option<f64>, offset: f64) -> Result<Answer, Fault> {
-    let data = lua.check_bytes(1)?.into_owned();
-    let length = data.len();
+    let length = lua.check_bytes(1)?.len();
     if offset < 0.0 || limit.is_some_and(|limit| limit < 0.0) {
         return Err(Fault::Text(format!(
             "Invalid request to unpack with offset of {offset} and limit of {length}."
@@ -165,9 +166,10 @@ fn unpack(lua: &mut Lua, limit: Option<f64>, offset: f64) -> Result<Answer, Faul
         )));
     }
     let limit = limit.filter(|&limit| limit > 0.0 || offset > 0.0);
-    lua.set_count(0);
+    let input = Input::take(lua, 1)?;
+    // The place of the next offset.
     lua.push_nil();
-    let mut reader = Reader { lua, rest: &data[offset as usize..] };
+    let mut reader = Reader { lua, input, rest: offset as usize..length };
     let mut count = 0;
     while !reader.rest.is_empty() && limit.is_none_or(|limit| f64::from(count) < limit) {
         reader.value(0)?;
@@ -178,27 +180,30 @@ fn unpack(lua: &mut Lua, limit: Option<f64>, offset: f64) -> Result<Answer, Faul
         return Ok(Answer::Values(count));
     }
     lua.push_number(if rest == 0 { -1.0 } else { (length - rest) as f64 });
-    lua.replace(1);
+    lua.replace(-count - 2);
     Ok(Answer::Values(count + 1))
 }
 
 struct Reader<'a> {
     lua: &'a mut Lua,
-    rest: &'a [u8],
+    input: Input,
+    rest: Range<usize>,
 }
 
-impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], Fault> {
-        let (taken, rest) = self
-            .rest
-            .split_at_checked(bytes)
-            .ok_or_else(|| Fault::Text("Missing bytes in input.".to_owned()))?;
-        self.rest = rest;
-        Ok(taken)
+impl Reader<'_> {
+    fn take(&mut self, bytes: usize) -> Result<Range<usize>, Fault> {
+        if bytes > self.rest.len() {
+            return Err(Fault::Text("Missing bytes in input.".to_owned()));
+        }
+        self.rest.start += bytes;
+        Ok(self.rest.start - bytes..self.rest.start)
     }
 
     fn unsigned(&mut self, bytes: usize) -> Result<u64, Fault> {
-        Ok(self.take(bytes)?.iter().fold(0, |number, &byte| number << 8 | u64::from(byte)))
+        let part = self.take(bytes)?;
+        Ok(self.input.bytes(self.lua)[part]
+            .iter()
+            .fold(0, |number, &byte| number << 8 | u64::from(byte)))
     }
 
     fn value(&mut self, depth: usize) -> Result<(), Fault> {
@@ -207,7 +212,7 @@ impl<'a> Reader<'a> {
         if depth > MAX_UNPACK_DEPTH {
             return Err(Fault::Text("stack overflow".to_owned()));
         }
-        let kind = self.take(1)?[0];
+        let kind = self.unsigned(1)? as u8;
         let number = match kind {
             0..0x80 | 0xE0.. => f64::from(kind as i8),
             0x80..0x90 => return self.map(usize::from(kind & 15), depth),
@@ -248,8 +253,8 @@ impl<'a> Reader<'a> {
     }
 
     fn string(&mut self, length: usize) -> Result<(), Fault> {
-        let text = self.take(length)?;
-        self.lua.push_bytes(text)
+        let part = self.take(length)?;
+        self.input.push(self.lua, part)
     }
 
     fn array(&mut self, length: usize, depth: usize) -> Result<(), Fault> {

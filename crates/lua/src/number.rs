@@ -1,6 +1,22 @@
-//! Numbers as C's `printf` writes them with `%.{precision}g`.
+//! Numbers as text.
 
-/// The digits of a number, with no more than `precision` of them and no zeros at the end.
+use flotilla_resp::encode;
+
+/// A number as an argument of a command, as Redis 7.4 writes it: an integer up to 2^62 with all its
+/// digits, and any other number with the fewest digits that read back the same.
+pub(crate) fn argument(number: f64) -> Vec<u8> {
+    if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
+        return (number as i64).to_string().into_bytes();
+    }
+    if !number.is_finite() {
+        return format(number, 1).into_bytes();
+    }
+    let mut line = Vec::new();
+    encode::double(&mut line, number);
+    line[1..].trim_ascii_end().to_vec()
+}
+
+/// A number as C's `printf` writes it with `%.{precision}g`.
 pub(crate) fn format(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();

@@ -6,6 +6,7 @@ use std::ffi::CStr;
 use flotilla_resp::Value;
 
 use crate::convert::{line, push_reply, push_tagged};
+use crate::dialect::Dialect;
 use crate::sha1_hex;
 use crate::vm::{Answer, Command, Fault, Function, Kind, Lua};
 use crate::{functions, number};
@@ -84,20 +85,36 @@ fn execute(lua: &mut Lua, is_question: bool) -> Result<Value, Fault> {
     // Numbers become strings first, since the arguments borrow from them.
     for index in 1..=count {
         if lua.kind(index) == Kind::Number {
-            let digits = number::format(lua.number(index).unwrap_or_default(), 17);
-            lua.reserve(1)?;
-            lua.push_bytes(digits.as_bytes())?;
+            let number = lua.number(index).unwrap_or_default();
+            if lua.dialect() >= Dialect::Level2 {
+                lua.push_bytes(&number::argument(number))?;
+            } else {
+                lua.reserve(1)?;
+                lua.push_bytes(number::format(number, 17).as_bytes())?;
+            }
             lua.replace(index);
         }
     }
     let (is_resp3, is_read_only) = (lua.session().is_resp3, lua.session().is_read_only);
     let args: Vec<&[u8]> = (1..=count).filter_map(|index| lua.bytes(index)).collect();
+    let bytes: usize = args.iter().map(|argument| argument.len()).sum();
+    if bytes > COMMAND_BYTES_MAX {
+        return fail("The arguments of a command from script are longer than 1 GiB");
+    }
     let work = Cell::new(0);
     let reply =
         lua.execute(&Command { args: &args, is_resp3, is_read_only, is_question, work: &work });
     lua.charge(work.get())?;
+    lua.count_steps(4 * count as u64 + bytes as u64 / 32)?;
+    if lua.dialect() >= Dialect::Level2 {
+        // The arguments may fill the stack, and the reply needs some of it.
+        lua.set_count(0);
+    }
     Ok(reply)
 }
+
+/// One string may be thousands of arguments, and the command gets a copy of each.
+const COMMAND_BYTES_MAX: usize = 1 << 30;
 
 /// How many instructions a command counts as.
 const COMMAND_WORK: u64 = 100;
@@ -160,8 +177,9 @@ fn log(lua: &mut Lua) -> Result<Answer, Fault> {
     }
     match lua.number(1) {
         None => fail("First argument must be a number (log level)."),
-        Some(level) if !(0.0..4.0).contains(&level) => fail("Invalid debug level."),
-        Some(_) => Ok(Answer::Values(0)),
+        Some(level) if (0.0..4.0).contains(&level) => Ok(Answer::Values(0)),
+        Some(_) if lua.dialect() == Dialect::Level1 => fail("Invalid debug level."),
+        Some(_) => fail("Invalid log level."),
     }
 }
 
@@ -172,7 +190,10 @@ fn answer(lua: &mut Lua, truth: bool) -> Answer {
 
 fn set_repl(lua: &mut Lua) -> Result<Answer, Fault> {
     if lua.count() != 1 {
-        return fail("redis.set_repl() requires two arguments.");
+        return fail(match lua.dialect() {
+            Dialect::Level1 => "redis.set_repl() requires two arguments.",
+            Dialect::Level2 => "redis.set_repl() requires one argument.",
+        });
     }
     if !(0.0..4.0).contains(&lua.number(1).unwrap_or(0.0)) {
         return fail(

@@ -20,4 +20,6 @@ pub(crate) struct Session {
     pub(crate) random: random::Generator,
     /// The settings of `cjson`.
     pub(crate) json: json::Settings,
+    /// The settings of each library that `cjson.new` has made.
+    pub(crate) new_json: Vec<json::Settings>,
 }

@@ -13,6 +13,7 @@
 
 use std::ffi::CStr;
 
+use crate::input::Input;
 use crate::vm::{Answer, Fault, Function, Lua};
 
 /// The functions of this file.
@@ -39,8 +40,9 @@ struct Format {
 }
 
 impl Format {
-    fn new(lua: &Lua) -> Result<Self, Fault> {
+    fn new(lua: &mut Lua) -> Result<Self, Fault> {
         let text = lua.check_bytes(1)?.into_owned();
+        lua.count_steps(text.len() as u64)?;
         Ok(Self { text, position: 0, is_big_endian: false, alignment: 1 })
     }
 
@@ -120,7 +122,8 @@ fn pack(lua: &mut Lua) -> Result<Answer, Fault> {
     lua.reserve(1)?;
     lua.push_nil();
     while let Some((item, padding)) = format.next(out.len())? {
-        out.resize(out.len() + padding, 0);
+        let start = out.len();
+        out.resize(start + padding, 0);
         lua.charge(10)?;
         match item {
             Item::Padding => {
@@ -155,6 +158,7 @@ fn pack(lua: &mut Lua) -> Result<Answer, Fault> {
                 out.extend_from_slice(taken);
             }
         }
+        lua.count_steps((out.len() - start) as u64 / 32)?;
         lua.room(out.len())?;
         argument += 1;
     }
@@ -204,14 +208,14 @@ fn no_size(option: &str) -> Result<Answer, Fault> {
 
 fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
     let mut format = Format::new(lua)?;
-    let data = lua.check_bytes(2)?.into_owned();
+    let length = lua.check_bytes(2)?.len();
     let start = if lua.count() < 3 { 1.0 } else { lua.check_number(3)?.trunc() };
     if start < 1.0 {
         return Err(Fault::Argument(3, "offset must be 1 or greater".to_owned()));
     }
     // An offset that is no number is one.
     let mut position = (start as usize).saturating_sub(1);
-    lua.set_count(0);
+    let input = Input::take(lua, 2)?;
     while let Some((item, padding)) = format.next(position)? {
         position = position.saturating_add(padding);
         lua.charge(1)?;
@@ -222,22 +226,24 @@ fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
             Item::Float => 4,
             Item::Double => 8,
             Item::Terminated => {
-                let rest = data.get(position..).unwrap_or_default();
+                let rest = input.bytes(lua).get(position..).unwrap_or_default();
                 let end = rest.iter().position(|&byte| byte == 0);
+                lua.count_steps(end.unwrap_or(rest.len()) as u64 / 8)?;
                 end.ok_or_else(|| Fault::Text("unfinished string in data".to_owned()))?
             }
             Item::Fixed(0) => {
-                let size = if lua.count() > 0 { lua.number(-1) } else { None };
+                let size = if input.pushed(lua) > 0 { lua.number(-1) } else { None };
                 let size = size
                     .ok_or_else(|| Fault::Text("format 'c0' needs a previous size".to_owned()))?;
                 lua.pop(1);
                 if size < 0.0 { usize::MAX } else { size as usize }
             }
         };
-        let taken = position.checked_add(bytes).and_then(|end| data.get(position..end));
-        let taken = taken.ok_or_else(|| Fault::Argument(2, "data string too short".to_owned()))?;
-        position += bytes;
-        let mut digits = taken.iter().copied().take(MAX_INTEGER_BYTES).collect::<Vec<u8>>();
+        let end = position.checked_add(bytes).filter(|&end| end <= length);
+        let end = end.ok_or_else(|| Fault::Argument(2, "data string too short".to_owned()))?;
+        let taken = position..end;
+        position = end;
+        let mut digits = input.bytes(lua)[taken.clone()][..bytes.min(MAX_INTEGER_BYTES)].to_vec();
         if format.is_big_endian {
             digits.reverse();
         }
@@ -253,14 +259,14 @@ fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
                 lua.push_number(f64::from_le_bytes(digits));
             }
             Item::Terminated => {
-                lua.push_bytes(taken)?;
+                input.push(lua, taken)?;
                 position += 1;
             }
-            Item::Fixed(_) => lua.push_bytes(taken)?,
+            Item::Fixed(_) => input.push(lua, taken)?,
         }
     }
     lua.push_number(position as f64 + 1.0);
-    Ok(Answer::Values(lua.count()))
+    Ok(Answer::Values(input.pushed(lua)))
 }
 
 fn read(little_endian: &[u8], is_signed: bool) -> f64 {

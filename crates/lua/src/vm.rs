@@ -32,6 +32,10 @@ pub(crate) const STEP: u64 = 1000;
 /// this needs.
 pub(crate) const PARSER_WORK: u64 = 4;
 
+/// Levels 0 and 1 don't count steps as work, but stop a script after so many for each instruction
+/// of its budget. That takes seconds, and ends the loops that their estimates miss.
+const STEPS_PER_INSTRUCTION_MAX: u64 = 64;
+
 /// A function of a library.
 pub(crate) type Function = fn(&mut Lua) -> Result<Answer, Fault>;
 
@@ -129,13 +133,16 @@ struct Host {
     /// Whether a library function runs or the engine itself: then no memory is refused.
     is_inside: bool,
     spent: u64,
+    /// The steps of loops in C and Rust, at levels 0 and 1.
+    steps: u64,
     /// What the heap had done when the work was last added up.
     counted_work: u64,
     /// How much was allocated at the last full collection.
     collected_bytes: u64,
     /// The limit that ends the run.
     stop: Option<Limit>,
-    functions: Vec<Function>,
+    /// With their libraries and names.
+    functions: Vec<(&'static CStr, &'static CStr, Function)>,
     session: Session,
     /// The `&mut Call` of the running script, or null.
     call: *mut c_void,
@@ -153,6 +160,19 @@ impl Host {
         let work = instructions + beyond + allocated - self.counted_work;
         self.counted_work = allocated;
         self.spent = self.spent.saturating_add(work);
+    }
+
+    /// Counts the steps of a loop in C or Rust.
+    fn add_steps(&mut self, steps: u64) {
+        if self.dialect >= Dialect::Level2 {
+            return self.add_up(steps);
+        }
+        self.steps += steps;
+        // SAFETY: the function only reads a number of this thread.
+        let pending = unsafe { ffi::lua_peekwork() } as u64;
+        if (self.steps + pending) / STEPS_PER_INSTRUCTION_MAX >= self.budget {
+            self.spent = self.budget;
+        }
     }
 
     /// Whether the run must end, because of its work or an earlier reason.
@@ -184,6 +204,7 @@ unsafe impl Send for Machine {}
 pub(crate) struct Moment {
     memory: Image,
     spent: u64,
+    steps: u64,
 }
 
 impl Moment {
@@ -227,6 +248,7 @@ impl Machine {
             budget: u64::MAX,
             is_inside: true,
             spent: 0,
+            steps: 0,
             counted_work: 0,
             collected_bytes: 0,
             stop: None,
@@ -236,12 +258,16 @@ impl Machine {
             panic: None,
             stack_start: 0,
         }));
+        forget_work();
         // SAFETY: the host outlives the state, and `allocate` is what Lua wants.
         let state = unsafe { ffi::lua_newstate(allocate, host.cast()) };
         let machine = Self { lua: Lua { state }, host };
         assert!(!state.is_null(), "a new region has room for an empty state");
         // SAFETY: the function stays for ever.
-        unsafe { ffi::lua_setpow(state, power) };
+        unsafe {
+            ffi::lua_setpow(state, power);
+            ffi::lua_setdialect(state, dialect as c_int);
+        }
         for (open, name) in ffi::LIBRARIES {
             // SAFETY: the calls leave the stack as it was, and nothing refuses memory yet.
             unsafe {
@@ -254,11 +280,16 @@ impl Machine {
     }
 
     /// Adds a function to a library, which is made if there is none; an empty name is for globals.
-    pub(crate) fn register(&mut self, library: &CStr, name: &CStr, function: Function) {
+    pub(crate) fn register(
+        &mut self,
+        library: &'static CStr,
+        name: &'static CStr,
+        function: Function,
+    ) {
         let state = self.lua.state;
         // SAFETY: the host is reached only here while no Lua code runs; the stack is balanced.
         unsafe {
-            (*self.host).functions.push(function);
+            (*self.host).functions.push((library, name, function));
             let index = (*self.host).functions.len() - 1;
             ffi::lua_pushvalue(state, ffi::GLOBALS);
             if !library.is_empty() {
@@ -311,6 +342,7 @@ impl Machine {
             ffi::lua_gc(state, ffi::GC_COLLECT, 0);
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, STEP as c_int);
             (*self.host).spent = 0;
+            (*self.host).steps = 0;
         }
     }
 
@@ -318,7 +350,7 @@ impl Machine {
     /// machine goes on from here as a restored one does.
     pub(crate) fn save(&mut self) -> Moment {
         let host = self.settled();
-        Moment { memory: host.heap.image(), spent: host.spent }
+        Moment { memory: host.heap.image(), spent: host.spent, steps: host.steps }
     }
 
     /// Counts all work so far, and has everything else begin from here.
@@ -329,6 +361,7 @@ impl Machine {
     fn settled(&mut self) -> &mut Host {
         let host = self.host_mut();
         host.add_up(0);
+        forget_work();
         host.collected_bytes = host.heap.allocated_bytes();
         host
     }
@@ -339,9 +372,9 @@ impl Machine {
         host.heap.restore(&moment.memory);
         host.counted_work = host.heap.work();
         host.collected_bytes = host.heap.allocated_bytes();
-        // SAFETY: the function only reads and writes a number of this thread.
-        unsafe { ffi::lua_takework() };
+        forget_work();
         host.spent = moment.spent;
+        host.steps = moment.steps;
         host.stop = None;
         host.is_inside = true;
     }
@@ -384,6 +417,9 @@ impl Machine {
         };
         if status == ffi::OK {
             return Ok(());
+        }
+        if self.stopped().is_some() {
+            return Err(self.stop());
         }
         Err(String::from_utf8_lossy(self.lua.bytes(-1).unwrap_or_default()).into_owned())
     }
@@ -438,7 +474,7 @@ impl Machine {
             let mut call = call;
             (*self.host).call = (&raw mut call).cast();
             (*self.host).stack_start = (&raw const call).addr();
-            (*self.host).functions.push(handler);
+            (*self.host).functions.push((c"", c"", handler));
             let index = (*self.host).functions.len() - 1;
             ffi::lua_pushnil(state);
             push_entry(state, index, ptr::null_mut());
@@ -488,6 +524,15 @@ impl Machine {
     pub(crate) fn stopped(&self) -> Option<Limit> {
         // SAFETY: as in `host_mut`.
         unsafe { (*self.host).stop }
+    }
+}
+
+/// Drops what an earlier script has left in the counters of this thread.
+fn forget_work() {
+    // SAFETY: the functions only read and write numbers of this thread.
+    unsafe {
+        ffi::lua_takework();
+        ffi::lua_takesteps();
     }
 }
 

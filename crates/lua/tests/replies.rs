@@ -3,6 +3,9 @@
 //! Every file in `tests/replies` has a script on a line and its reply, indented, on the next. A
 //! script behind `3:` comes from a client of RESP3; `\n` in a script that begins with `#` or `--`
 //! is the end of a line.
+//!
+//! `level-2.txt` has replies of Redis 8.8, but for the version number. They count from feature
+//! level 2 on, also where another file has the same script.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,41 +13,47 @@ use std::fmt::Write;
 use flotilla_lua::{Engine, Limits, Run};
 use flotilla_resp::{Value, downgrade, encode};
 
+const TOPICS: [&str; 10] = [
+    "bit",
+    "cjson",
+    "cmsgpack",
+    "conversions",
+    "errors",
+    "functions",
+    "globals",
+    "math",
+    "redis",
+    "struct",
+];
+
 #[test]
 fn scripts_reply_as_in_redis() {
     let mut engine = Engine::new(Limits::default()).expect("an engine");
     let mut differences = String::new();
-    let mut count = 0;
-    let topics = [
-        "bit",
-        "cjson",
-        "cmsgpack",
-        "conversions",
-        "errors",
-        "functions",
-        "globals",
-        "math",
-        "redis",
-        "struct",
-    ];
-    for topic in topics {
-        let path = format!("{}/tests/replies/{topic}.txt", env!("CARGO_MANIFEST_DIR"));
-        let text = std::fs::read_to_string(&path).expect("the file of the topic");
-        let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
-        for pair in lines.chunks(2) {
-            let (script, expected) = (pair[0], pair[1].trim_start());
-            let found = reply(&mut engine, script);
-            count += 1;
-            if found != expected {
-                writeln!(differences, "{script}\n  {expected}\n  {found}").expect("a string");
+    let mut cases: BTreeMap<String, String> = TOPICS.into_iter().flat_map(read).collect();
+    assert!(cases.len() > 250, "only {} scripts were found", cases.len());
+    for level in [1, 2] {
+        for (script, expected) in &cases {
+            let found = reply(&mut engine, script, level);
+            if found != *expected {
+                writeln!(differences, "{level}: {script}\n  {expected}\n  {found}")
+                    .expect("a string");
             }
         }
+        cases.extend(read("level-2"));
     }
-    assert!(differences.is_empty(), "script, reply of Redis, reply found:\n{differences}");
-    assert!(count > 250, "only {count} scripts were found");
+    assert!(differences.is_empty(), "level, script, reply of Redis, reply found:\n{differences}");
 }
 
-fn reply(engine: &mut Engine, line: &str) -> String {
+/// The scripts of a topic with their replies.
+fn read(topic: &str) -> Vec<(String, String)> {
+    let path = format!("{}/tests/replies/{topic}.txt", env!("CARGO_MANIFEST_DIR"));
+    let text = std::fs::read_to_string(&path).expect("the file of the topic");
+    let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
+    lines.chunks(2).map(|pair| (pair[0].to_owned(), pair[1].trim_start().to_owned())).collect()
+}
+
+fn reply(engine: &mut Engine, line: &str, level: u8) -> String {
     let (is_resp3, script) = match line.strip_prefix("3:") {
         Some(script) => (true, script),
         None => (false, line),
@@ -56,9 +65,16 @@ fn reply(engine: &mut Engine, line: &str) -> String {
     let (keys, args): ([&[u8]; 2], [&[u8]; 1]) = ([b"k1", b"k2"], [b"a1"]);
     let run = if is_library {
         let function = Some("f");
-        Run { script: script.as_bytes(), function, keys: &keys, args: &args, ..Run::default() }
+        Run {
+            script: script.as_bytes(),
+            function,
+            keys: &keys,
+            args: &args,
+            level,
+            ..Run::default()
+        }
     } else {
-        Run { script: script.as_bytes(), ..Run::default() }
+        Run { script: script.as_bytes(), level, ..Run::default() }
     };
     let loaded =
         if is_library { engine.library(run.script, run.level).map(|_| ()) } else { Ok(()) };

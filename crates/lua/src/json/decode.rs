@@ -1,6 +1,6 @@
 //! `cjson.decode`.
 
-use super::MAX_DEPTH;
+use super::{ARRAY_MARK, MAX_DEPTH, settings};
 use crate::vm::{Answer, Fault, Lua};
 
 /// Pushes the value of a JSON text.
@@ -14,9 +14,11 @@ pub(super) fn decode(lua: &mut Lua) -> Result<Answer, Fault> {
         return Err(Fault::Text(text.to_owned()));
     }
     lua.charge(text.len() as u64 / 8)?;
-    let settings = &lua.session().json;
+    let settings = settings(lua);
     let (max_depth, allows_invalid) = (settings.decode_depth, settings.decode_invalid == 1);
-    let mut decoder = Decoder { lua, text: &text, position: 0, max_depth, allows_invalid };
+    let marks_arrays = settings.mark_arrays == 1;
+    let mut decoder =
+        Decoder { lua, text: &text, position: 0, max_depth, allows_invalid, marks_arrays };
     let first = decoder.token();
     decoder.value(first, 0)?;
     let last = decoder.token();
@@ -32,6 +34,7 @@ struct Decoder<'a> {
     position: usize,
     max_depth: usize,
     allows_invalid: bool,
+    marks_arrays: bool,
 }
 
 enum Token {
@@ -113,6 +116,12 @@ impl Decoder<'_> {
 
     fn array(&mut self, depth: usize) -> Result<(), Fault> {
         let table = self.lua.absolute(-1);
+        if self.marks_arrays {
+            self.lua.push_table(0, 1)?;
+            self.lua.push_boolean(true);
+            self.lua.set_field(-2, ARRAY_MARK)?;
+            self.lua.set_metatable(table);
+        }
         let mut found = self.token();
         if found.kind == Token::ArrayEnd {
             return Ok(());

@@ -5,13 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
 use super::{Answer, Fault, Host, Kind, Lua, STEP, ffi};
+use crate::dialect::Dialect;
 use crate::engine::Limit;
 
 /// So many bytes that are in use when all garbage is collected count as one instruction.
 const BYTES_PER_COLLECTION_WORK: u64 = 16;
 
-/// How much of the thread's stack a script may use before it calls another library function. Lua
-/// limits the depth of such calls to 200, but `string.gsub` alone takes 8 KiB for each.
+/// How much of the thread's stack a script of level 0 or 1 may use before it calls another library
+/// function. Lua limits the depth of such calls to 200, but `string.gsub` takes 9 KiB for each.
 const STACK_BYTES: usize = 1 << 20;
 
 /// How many instructions the call of a library function counts as.
@@ -45,7 +46,8 @@ pub(super) unsafe fn push_entry(state: *mut ffi::State, index: usize, original: 
 }
 
 /// Every library function as Lua sees it. Its upvalues are that of the function which it stands
-/// before, the number of the Rust function, and the address of the function which it stands before.
+/// before (or a tag), the number of the Rust function, and the address of the function which it
+/// stands before.
 unsafe extern "C-unwind" fn entry(state: *mut ffi::State) -> c_int {
     // SAFETY: Lua calls this with a valid state. Errors are raised with nothing left to drop.
     unsafe {
@@ -64,13 +66,15 @@ unsafe fn enter(state: *mut ffi::State) -> Exit {
     // SAFETY: the host is never borrowed over the call of the function.
     unsafe {
         let index = ffi::lua_tointeger(state, ffi::upvalue(2));
-        let function = (&(*host).functions)[index as usize];
+        let (.., function) = (&(*host).functions)[index as usize];
         (*host).is_inside = true;
         let call = AssertUnwindSafe(|| {
             // Arguments were copied, of which there may be thousands.
             lua.charge(NATIVE_CALL_WORK + lua.count() as u64 / 4)?;
             let here = (&raw const host).addr();
-            if (*host).stack_start.saturating_sub(here) > STACK_BYTES {
+            if (*host).dialect == Dialect::Level1
+                && (*host).stack_start.saturating_sub(here) > STACK_BYTES
+            {
                 return Err(Fault::Text("C stack overflow".to_owned()));
             }
             function(&mut lua)
@@ -144,11 +148,20 @@ pub(super) unsafe extern "C-unwind" fn read_text(state: *mut ffi::State) -> c_in
     }
 }
 
-/// Adds up the work after every [`STEP`] instructions, and stops a script that did too much.
-pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, _: *mut ffi::Debug) {
+/// Adds up the work after every [`STEP`] instructions and in long loops of C, and stops a script
+/// that did too much.
+pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mut ffi::Debug) {
     let host = Lua { state }.host();
     // SAFETY: no library function runs, so nobody else has the host; nothing here needs dropping.
     unsafe {
+        if (*record).event == ffi::HOOK_STEPS {
+            (*host).add_steps(ffi::lua_takesteps() as u64);
+            if (*host).must_stop() {
+                ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, 1);
+                (*record).current_line = 1;
+            }
+            return;
+        }
         (*host).add_up(STEP);
         if (*host).must_stop() {
             // From now on every instruction ends here, so `pcall` can't go on.
@@ -165,17 +178,26 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, _: *mut ffi
 /// Frees what nobody uses, if enough was allocated since the last time to be worth the work.
 pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
     let host = Lua { state }.host();
+    // SAFETY: the caller has a valid state.
+    unsafe {
+        let allocated = (*host).heap.allocated_bytes() - (*host).collected_bytes;
+        let is_worth_it = allocated >= (*host).memory_bytes as u64 / 8;
+        if is_worth_it {
+            collect_now(state);
+        }
+        is_worth_it
+    }
+}
+
+/// Frees what nobody uses, and counts the work.
+pub(super) unsafe fn collect_now(state: *mut ffi::State) {
+    let host = Lua { state }.host();
     // SAFETY: the host is not borrowed while Lua collects, and no object has a finalizer.
     unsafe {
-        let allocated = (*host).heap.allocated_bytes();
-        if allocated - (*host).collected_bytes < (*host).memory_bytes as u64 / 8 {
-            return false;
-        }
-        (*host).collected_bytes = allocated;
+        (*host).collected_bytes = (*host).heap.allocated_bytes();
         let work = (*host).heap.used_bytes() as u64 / BYTES_PER_COLLECTION_WORK;
         (*host).spent = (*host).spent.saturating_add(work);
         ffi::lua_gc(state, ffi::GC_COLLECT, 0);
-        true
     }
 }
 

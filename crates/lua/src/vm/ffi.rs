@@ -12,6 +12,7 @@ pub(super) const MULTIPLE: c_int = -1;
 pub(super) const REGISTRY: c_int = -10_000;
 pub(super) const GLOBALS: c_int = -10_002;
 pub(super) const MASK_COUNT: c_int = 8;
+pub(super) const HOOK_STEPS: c_int = 5;
 pub(super) const GC_COLLECT: c_int = 2;
 pub(super) const GC_SET_STEP_MULTIPLIER: c_int = 7;
 
@@ -30,7 +31,7 @@ pub(super) struct State {
 /// What Lua tells of a function on the call stack.
 #[repr(C)]
 pub(super) struct Debug {
-    event: c_int,
+    pub(super) event: c_int,
     name: *const c_char,
     name_what: *const c_char,
     pub(super) what: *const c_char,
@@ -72,6 +73,7 @@ unsafe extern "C-unwind" {
     pub(super) fn lua_objlen(state: *mut State, index: c_int) -> usize;
     pub(super) fn lua_tocfunction(state: *mut State, index: c_int) -> Option<Function>;
     pub(super) fn lua_touserdata(state: *mut State, index: c_int) -> *mut c_void;
+    pub(super) fn lua_topointer(state: *mut State, index: c_int) -> *const c_void;
     pub(super) fn lua_pushnil(state: *mut State);
     pub(super) fn lua_pushnumber(state: *mut State, number: f64);
     pub(super) fn lua_pushinteger(state: *mut State, number: isize);
@@ -85,6 +87,7 @@ unsafe extern "C-unwind" {
     pub(super) fn lua_createtable(state: *mut State, elements: c_int, fields: c_int);
     pub(super) fn lua_getmetatable(state: *mut State, index: c_int) -> c_int;
     pub(super) fn lua_setfield(state: *mut State, index: c_int, name: *const c_char);
+    pub(super) fn lua_setmetatable(state: *mut State, index: c_int) -> c_int;
     pub(super) fn lua_setfenv(state: *mut State, index: c_int) -> c_int;
     pub(super) fn lua_rawset(state: *mut State, index: c_int);
     pub(super) fn lua_rawseti(state: *mut State, index: c_int, element: c_int);
@@ -115,6 +118,14 @@ unsafe extern "C-unwind" {
     ) -> c_int;
     /// Work beyond that of instructions, since the last call in this thread.
     pub(super) fn lua_takework() -> usize;
+    /// The same, without beginning anew.
+    pub(super) fn lua_peekwork() -> usize;
+    /// Steps of loops in C, since the last call in this thread.
+    pub(super) fn lua_takesteps() -> usize;
+    /// Gives the state its dialect.
+    pub(super) fn lua_setdialect(state: *mut State, dialect: c_int);
+    /// The number of nested C calls.
+    pub(super) fn lua_getdepth(state: *mut State) -> c_int;
     /// Gives the state its function for `^`.
     pub(super) fn lua_setpow(state: *mut State, power: Power);
     pub(super) fn luaL_loadbuffer(

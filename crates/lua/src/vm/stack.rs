@@ -6,10 +6,13 @@ use std::{mem, ptr};
 
 use flotilla_resp::Value;
 
-use super::callbacks::{collect, mark, read_text};
+use super::callbacks::{collect, collect_now, mark, push_entry, read_text};
 use super::{CALLBACKS, CONTENTS, Call, Command, Fault, Host, Kind, Lua, Position, ffi};
+use crate::dialect::Dialect;
 use crate::number;
 use crate::session::Session;
+
+const NO_MEMORY: &str = "not enough memory";
 
 impl Lua {
     pub(super) fn host(&self) -> *mut Host {
@@ -33,6 +36,40 @@ impl Lua {
         if host.must_stop() { Err(Fault::Stopped) } else { Ok(()) }
     }
 
+    /// Counts the steps of a loop, as the C code does. Levels 0 and 1 only bound them.
+    pub(crate) fn count_steps(&mut self, steps: u64) -> Result<(), Fault> {
+        // SAFETY: as in `session`.
+        unsafe { (*self.host()).add_steps(steps) };
+        self.charge(0)
+    }
+
+    /// The work of the script so far, in instructions.
+    pub(crate) fn spent(&mut self) -> u64 {
+        // SAFETY: as in `session`.
+        let host = unsafe { &mut *self.host() };
+        host.add_up(0);
+        host.spent
+    }
+
+    /// Frees all garbage.
+    pub(crate) fn collect_garbage(&mut self) -> Result<(), Fault> {
+        // SAFETY: the state is valid, and nothing is borrowed from it.
+        unsafe { collect_now(self.state) };
+        self.charge(0)
+    }
+
+    /// The dialect of the state.
+    pub(crate) fn dialect(&self) -> Dialect {
+        // SAFETY: only a number is read.
+        unsafe { (*self.host()).dialect }
+    }
+
+    /// The number of nested C calls.
+    pub(crate) fn depth(&self) -> i32 {
+        // SAFETY: only a number is read.
+        unsafe { ffi::lua_getdepth(self.state) }
+    }
+
     /// How many instructions the script may still do.
     pub(crate) fn remaining(&self) -> u64 {
         // SAFETY: only numbers are read.
@@ -48,7 +85,7 @@ impl Lua {
         }
         // SAFETY: no Lua code runs, and nothing that is borrowed lies in the host.
         unsafe { (*self.host()).refuse_memory() };
-        Err(Fault::Plain("not enough memory".to_owned()))
+        Err(Fault::Plain(NO_MEMORY.to_owned()))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -180,6 +217,39 @@ impl Lua {
     /// The length of a string, or zero for everything else.
     pub(crate) fn string_length(&self, index: i32) -> usize {
         if self.kind(index) == Kind::String { self.length(index) } else { 0 }
+    }
+
+    /// Where a table, function or coroutine lies in the heap.
+    pub(crate) fn offset(&self, index: i32) -> u32 {
+        // SAFETY: any index is allowed.
+        unsafe { ffi::lua_topointer(self.state, index) }.addr() as u32
+    }
+
+    /// The tag of the running function, if [`Self::push_tagged_function`] has made the function.
+    pub(crate) fn tag(&self) -> Option<usize> {
+        self.number(ffi::upvalue(1)).map(|tag| tag as usize)
+    }
+
+    /// Pushes a copy of a library function that has no original. The caller asks for room.
+    pub(crate) fn push_tagged_function(&mut self, library: &CStr, name: &CStr, tag: usize) {
+        // SAFETY: the list does not change while a library function runs.
+        let functions = unsafe { &(*self.host()).functions };
+        let index = functions.iter().position(|known| (known.0, known.1) == (library, name));
+        self.push_number(tag as f64);
+        // SAFETY: a function begins with more free places on its stack than this needs.
+        unsafe { push_entry(self.state, index.expect("it is registered"), ptr::null_mut()) };
+    }
+
+    /// Pushes the metatable of a value, if it has one.
+    pub(crate) fn push_metatable(&mut self, index: i32) -> bool {
+        // SAFETY: as in `push_nil`.
+        unsafe { ffi::lua_getmetatable(self.state, index) != 0 }
+    }
+
+    /// Pops a table and makes it the metatable of another.
+    pub(crate) fn set_metatable(&mut self, table: i32) {
+        // SAFETY: both values are tables.
+        unsafe { ffi::lua_setmetatable(self.state, table) };
     }
 
     /// Pushes nil.
@@ -368,7 +438,18 @@ impl Lua {
     pub(super) fn push_fault(&mut self, fault: Fault) -> Option<i32> {
         // The stack may be full, and nothing on it is needed any more.
         self.set_count(0);
-        // SAFETY: while a library function runs, memory for short texts is never refused.
+        let bytes = match &fault {
+            Fault::Text(text)
+            | Fault::Plain(text)
+            | Fault::Reply(text)
+            | Fault::Argument(_, text) => text.len(),
+            Fault::Stopped => 0,
+        };
+        // SAFETY: only a number is read.
+        let is_full = unsafe { (*self.host()).heap.untouched_bytes() } < 4 * bytes + (1 << 16);
+        // A text that Lua always has needs no memory.
+        let fault = if is_full { Fault::Plain(NO_MEMORY.to_owned()) } else { fault };
+        // SAFETY: while a library function runs, memory is refused only if the region is full.
         let push = |text: &str| unsafe {
             ffi::lua_checkstack(self.state, 4);
             ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len());

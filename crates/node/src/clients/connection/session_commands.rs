@@ -13,7 +13,7 @@ use super::{Client, Protocol, Session, View, needs_level};
 use crate::{Now, PortKind};
 
 /// The version of Redis whose replies the node imitates.
-pub(super) const REDIS_VERSION: &str = "7.4.0";
+pub(super) const REDIS_VERSION: &str = flotilla_lua::REDIS_VERSION;
 
 const NO_PASSWORD: &[u8] = b"ERR AUTH <password> called without any password configured for \
     the default user. Are you sure your configuration is correct?";

@@ -1,8 +1,8 @@
-//! Bounds the work of Lua's pattern functions.
+//! Estimates the work of Lua's pattern functions at levels 0 and 1.
 //!
-//! A pattern can need time that grows with a power of the subject's length, in one call that no
-//! hook interrupts. If a call could be slow, its matches are first searched here, step by counted
-//! step; Lua's own function runs afterwards. Captures matter only for back references.
+//! A pattern can need time that grows with a power of the subject's length, in one call. If a
+//! call could be slow, its matches are first searched here, step by counted step; Lua's own
+//! function runs afterwards. Captures matter only for back references.
 
 use crate::vm::{Answer, Fault, Lua};
 

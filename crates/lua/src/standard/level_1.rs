@@ -1,0 +1,123 @@
+//! What stands before Lua's own functions at levels 0 and 1.
+//!
+//! These levels estimate the work of a call before it runs. The estimates of old log entries must
+//! stay as they are, also where they are far too high.
+
+use std::ffi::CStr;
+
+use super::{
+    format, linear, load, load_string, missing, patterns, read, refuse, repeat, to_string, write,
+};
+use crate::vm::{Answer, Fault, Function, Kind, Lua, STEP};
+
+/// The functions of levels 0 and 1, by library. Their order decides addresses in the heap.
+pub(crate) const FUNCTIONS: &[(&CStr, &CStr, Function)] = &[
+    (c"", c"refuse", refuse),
+    (c"", c"missing", missing),
+    (c"", c"collectgarbage", |lua| Ok(zero(lua))),
+    (c"", c"gcinfo", |lua| Ok(zero(lua))),
+    (c"", c"getmetatable", |lua| Ok(read(lua))),
+    (c"", c"load", |lua| Ok(load(lua))),
+    (c"", c"loadstring", load_string),
+    (c"", c"next", |lua| Ok(read(lua))),
+    (c"", c"pairs", |lua| Ok(read(lua))),
+    (c"", c"rawget", |lua| Ok(read(lua))),
+    (c"", c"rawset", write),
+    (c"", c"setmetatable", write),
+    (c"", c"tostring", to_string),
+    (c"", c"tonumber", linear),
+    (c"", c"unpack", unpack),
+    (c"coroutine", c"create", coroutine),
+    (c"coroutine", c"wrap", coroutine),
+    (c"string", c"find", patterns::guard_find),
+    (c"string", c"format", format),
+    (c"string", c"gfind", patterns::guard),
+    (c"string", c"gmatch", patterns::guard),
+    (c"string", c"gsub", patterns::guard),
+    (c"string", c"lower", linear),
+    (c"string", c"match", patterns::guard),
+    (c"string", c"rep", repeat),
+    (c"string", c"reverse", linear),
+    (c"string", c"sub", linear),
+    (c"string", c"upper", linear),
+    (c"table", c"concat", concat),
+    (c"table", c"foreach", |lua| Ok(read(lua))),
+    (c"table", c"insert", insert),
+    (c"table", c"maxn", shift),
+    (c"table", c"remove", shift),
+    (c"table", c"sort", sort),
+];
+
+/// Levels 0 and 1 show no figures of memory.
+fn zero(lua: &mut Lua) -> Answer {
+    lua.push_number(0.0);
+    Answer::Values(1)
+}
+
+fn concat(lua: &mut Lua) -> Result<Answer, Fault> {
+    if lua.kind(1) == Kind::Table {
+        let elements = lua.length(1);
+        // The length of a table with holes can be billions: too much even for the loop below.
+        if 5 * elements as u64 >= lua.remaining() {
+            lua.charge(lua.remaining())?;
+        }
+        let separator = lua.string_length(2);
+        let mut bytes = elements.saturating_mul(separator + 8);
+        for index in 1..=elements {
+            lua.push_element(1, index);
+            bytes = bytes.saturating_add(lua.string_length(-1));
+            lua.pop(1);
+        }
+        lua.charge(5 * elements as u64 + bytes as u64 / 8)?;
+    }
+    Ok(Answer::Original)
+}
+
+/// For functions that walk over all elements of a table.
+fn shift(lua: &mut Lua) -> Result<Answer, Fault> {
+    let elements = lua.length(1) as u64;
+    if elements > 64 {
+        lua.charge(elements)?;
+    }
+    write(lua)
+}
+
+fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
+    const MAX_RESULTS: i64 = 7900;
+    let answer = read(lua);
+    let elements = lua.length(1) as f64;
+    let given = |index| if lua.kind(index) <= Kind::Nil { None } else { Some(lua.number(index)) };
+    let (first, last) = (given(2).unwrap_or(Some(1.0)), given(3).unwrap_or(Some(elements)));
+    let (Some(first), Some(last)) = (first, last) else { return Ok(answer) };
+    let (first, last) = (first as i32, last as i32);
+    let results = i64::from(last) - i64::from(first) + 1;
+    if results > MAX_RESULTS && lua.kind(1) == Kind::Table {
+        return Err(Fault::Text("too many results to unpack".to_owned()));
+    }
+    lua.charge(results.max(0) as u64 / 4)?;
+    lua.set_count(1);
+    lua.push_number(f64::from(first));
+    lua.push_number(f64::from(last));
+    Ok(answer)
+}
+
+fn insert(lua: &mut Lua) -> Result<Answer, Fault> {
+    if lua.count() == 3 {
+        // Every element from the place on moves, also if the place is far below the first.
+        let place = i64::from(lua.number(2).unwrap_or(0.0) as i64 as i32);
+        lua.charge((lua.length(1) as i64 - place).max(0) as u64)?;
+    }
+    write(lua)
+}
+
+fn sort(lua: &mut Lua) -> Result<Answer, Fault> {
+    let elements = lua.length(1) as u64;
+    lua.charge(elements * u64::from(elements.checked_ilog2().unwrap_or(0)) * 2)?;
+    write(lua)
+}
+
+fn coroutine(lua: &mut Lua) -> Result<Answer, Fault> {
+    // Every coroutine begins its own count of instructions.
+    lua.charge(STEP)?;
+    Ok(Answer::Original)
+}
