@@ -22,11 +22,11 @@
 //!
 //! - A script sees nothing of the scripts before it: every run begins with the same memory, byte by
 //!   byte.
-//! - The same script with the same arguments and replies gives the same result everywhere, on
-//!   every processor: its limits count instructions and bytes, never time; `math.random` begins
-//!   with the seed it is given; functions such as `math.sin` are computed here; `os.clock`
-//!   follows the counted work; `tostring` shows offsets in the heap. Whether a script is compiled or was kept from an earlier run
-//!   changes nothing.
+//! - The same script with the same arguments and replies gives the same result everywhere, on every
+//!   processor: its limits count instructions and bytes, never time; `math.random` begins with the
+//!   seed it is given; functions such as `math.sin` are computed here; `os.clock` follows the
+//!   counted work; `tostring` shows offsets in the heap. Whether a script is compiled or was kept
+//!   from an earlier run changes nothing.
 //! - A script ends: after its instructions, or with an error if it wants more memory than allowed.
 //!   All work counts: a library function, a copy of a long string or a walk over a table count as
 //!   many instructions as they are worth. An instruction takes 2 to 25 ns.
