@@ -31,9 +31,10 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts so many seeds, and waits until they serve.
-    pub(super) fn found(seeds: usize, shards: u64) -> Self {
+    pub(super) fn found(seeds: usize, shards: u64, host: &'static str) -> Self {
         let mut nodes = Seeded::blank();
         nodes.seeds.truncate(seeds);
+        nodes.host = host;
         // Small logs have snapshots made and sent.
         nodes.flags = vec![format!("--shards={shards}").leak(), "--snapshot-log-bytes=1000000"];
         let tls = nodes.secure();

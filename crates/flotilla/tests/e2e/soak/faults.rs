@@ -168,7 +168,7 @@ impl Operator<'_, '_> {
         let path = directory.path().to_str().expect("a plain path");
         let before = self.ledger.counts();
         self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
-        let second = Cluster::found(1, self.random.between(1, 3));
+        let second = Cluster::found(1, self.random.between(1, 3), self.cluster.nodes.host);
         self.cluster.operate(second.nodes.verb(&["restore", "--from", path]));
         second.session(self.random.word()).insist("the audit of a restored backup", |session| {
             session.run("FCALL version 0")?;

@@ -50,9 +50,10 @@ fn setting(name: &str, default: u64) -> u64 {
 fn soak(shards: u64) {
     let (seconds, seed) = (setting("SECONDS", 60), setting("SEED", 1));
     let pause = Duration::from_secs(1) / setting("RATE", 5) as u32;
-    eprintln!("soak: {shards} shards, {seconds} s, seed {seed}");
+    let host = if seed % 2 == shards % 2 { "127.0.0.1" } else { "localhost" };
+    eprintln!("soak: {shards} shards on {host}, {seconds} s, seed {seed}");
     let mut random = Random::new(seed ^ shards << 32);
-    let mut cluster = Cluster::found(3, shards);
+    let mut cluster = Cluster::found(3, shards, host);
     let (ledger, stop) = (&Ledger::new(), &AtomicBool::new(false));
     let mut session = cluster.session(random.word());
     session.insist("the first keys are written", workloads::prepare);

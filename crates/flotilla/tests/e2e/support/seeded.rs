@@ -24,6 +24,8 @@ pub(crate) struct Seeded {
     pub(crate) secrets: &'static str,
     /// Further flags for them.
     pub(crate) flags: Vec<&'static str>,
+    /// The host of all addresses. A cluster trusts a name to stay with its node, and no IP address.
+    pub(crate) host: &'static str,
     /// The flags by which verbs log in.
     login: Vec<&'static str>,
     ports: PortRange,
@@ -41,6 +43,7 @@ impl Seeded {
             seeds: vec![1, 2, 3],
             secrets: "a secret\n",
             flags: vec!["--shards=4", "--founding-delay-ms=100", "--stop-wait=0"],
+            host: "localhost",
             login: Vec::new(),
             ports: PortRange::claim(PLACES),
             directory: tempfile::tempdir().expect("a directory for the test"),
@@ -73,7 +76,7 @@ impl Seeded {
         login
     }
 
-    /// Starts a node at a place with a disk. Its address is a host name.
+    /// Starts a node at a place with a disk.
     pub(crate) fn serve(&mut self, place: usize, disk: usize) {
         let seeds: Vec<String> = self.seeds.iter().map(|seed| self.address(*seed)).collect();
         let secrets = self.directory.path().join(format!("secrets-{place}"));
@@ -139,7 +142,7 @@ impl Seeded {
     }
 
     pub(crate) fn address(&self, place: usize) -> String {
-        format!("localhost:{}", self.port(place))
+        format!("{}:{}", self.host, self.port(place))
     }
 
     /// The places at which nodes were started and not ended.
