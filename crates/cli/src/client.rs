@@ -116,6 +116,9 @@ impl Client {
     /// The next reply or message, if it comes in time.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
+            if self.unread.starts_with(b"HTTP/") {
+                bail!("this is an HTTP port: give the node's own, by default 20,000 below");
+            }
             let parsed = parse_value(&self.unread)
                 .map_err(|error| anyhow!("the reply is not of the Redis protocol: {error}"))?;
             if let Some((value, consumed)) = parsed {

@@ -244,7 +244,9 @@ impl Login {
         let cause = match self.password.as_ref().map(Password::invisible_part) {
             None => format!("none is given: use --password-file or {VARIABLE}"),
             Some(Some(part)) => format!("the given one {part}, which counts as a part of it"),
-            Some(None) => "check the user's name and the password".to_owned(),
+            Some(None) => "check name and password; white space in a node's password file counts \
+                           as a part of the password"
+                .to_owned(),
         };
         Err(Refused(format!("{node} refuses the password of user '{user}': {cause} ({error})"))
             .into())

@@ -33,8 +33,13 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
     let mut door =
         Door { address: &shell.at, login: shell.login.read()?, database: shell.database };
-    if !shell.command.is_empty() {
-        let args: Vec<&[u8]> = shell.command.iter().map(|arg| arg.as_bytes()).collect();
+    let words: Vec<Vec<u8>> = shell.command.iter().map(|arg| arg.as_bytes().to_vec()).collect();
+    if let Some(text) = help::asked(&words) {
+        tell(&text)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if !words.is_empty() {
+        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         return told(&execute(&mut door.connect()?, &args)?);
     }
     if std::io::stdin().is_terminal() { type_commands(&mut door) } else { read_commands(&door) }

@@ -43,6 +43,7 @@ fn a_secured_cluster_is_reached_by_file_environment_and_the_flags_of_redis_cli()
         let plain = said(line, &variables[..1]);
         assert!(plain.contains("TLS connections only") && plain.contains("--tls-ca"), "{plain}");
     }
+    assert!(said("shell help get", &variables).contains("GET key"));
     let stranger = said("status", &[variables[0], ("FLOTILLA_TLS_CA", &path("node.pem"))]);
     assert!(stranger.contains("is not signed by a known authority"), "{stranger}");
 }
@@ -62,6 +63,8 @@ fn settings_tell_their_units_and_flags_without_effect_are_named() {
         let settings = serde_json::to_value(cluster.status(1).settings).expect("they are JSON");
         assert_eq!(settings[field], stored);
     }
+    let http = said(&format!("status -p {}", cluster.status(1).nodes[0].http_port), &[]);
+    assert!(http.contains("this is an HTTP port"), "{http}");
     assert!(!cluster.process(1).printed().contains("has no effect"));
     cluster.stop(1);
     std::fs::write(cluster.file("spaced"), "password \n").expect("there is room");
