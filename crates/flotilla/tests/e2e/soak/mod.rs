@@ -74,6 +74,9 @@ fn soak(shards: u64) {
 
     let mut session = cluster.session(random.word());
     session.insist("all jobs are done", workloads::drain);
+    for _ in 0..10 {
+        session.insist("messages arrive", workloads::deliver_all);
+    }
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
     cluster.wait_until_well();
     eprintln!("{}", ledger.summary());

@@ -95,7 +95,10 @@ impl Session {
             Err(Setback::Idle) => None,
             Err(Setback::Wrong(text)) => panic!("{what}: {text}"),
             Err(Setback::NotApplied(text) | Setback::Unknown(text)) => {
-                eprintln!("{what}: not yet: {text}");
+                // A place may be empty.
+                if !text.contains("Connection refused") {
+                    eprintln!("{what}: not yet: {text}");
+                }
                 None
             }
         });

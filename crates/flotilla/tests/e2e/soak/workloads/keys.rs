@@ -22,7 +22,10 @@ pub(super) fn workloads() -> Vec<Workload> {
     vec![
         Workload::new("other types", 1, other_types),
         Workload::new("expired keys and fields", 2, expire()),
-        Workload::new("messages", 3, publish),
+        Workload::new("messages", 3, |session, _| {
+            let received = publish(session, Duration::from_millis(500))?;
+            if received == [1, 2, 3] { Ok(()) } else { Err(Setback::Idle) }
+        }),
         Workload::new("scans and flushes", 5, scan_and_flush()),
     ]
 }
@@ -71,26 +74,34 @@ fn expire() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
     }
 }
 
-/// Subscribes on one node and publishes on another. Faults may lose messages, but the others
-/// arrive once and in order.
-fn publish(session: &mut Session, _: &Ledger) -> Outcome {
-    let (mut subscriber, channel) = (session.another(), format!("news:{}", session.step));
+/// A cluster that is well loses no message.
+pub(in crate::soak) fn deliver_all(session: &mut Session) -> Outcome {
+    session.close();
+    let received = publish(session, REPLY_TIMEOUT)?;
+    claim!(received == [1, 2, 3], "of 1, 2, 3 by way of {}, {received:?} arrive", session.address);
+    Ok(())
+}
+
+/// Subscribes on one node, publishes 1, 2 and 3 on another, and returns those that arrive in time.
+/// Faults may lose messages, but the others arrive once and in order.
+fn publish(session: &mut Session, patience: Duration) -> Outcome<Vec<i64>> {
+    let (mut subscriber, channel) = (session.another(), format!("news:{}", session.random.word()));
     subscriber.run(&format!("SUBSCRIBE {channel}"))?;
     session.run(&format!("PUBLISH {channel} 1"))?;
     session.transaction(&["GET account:string", &format!("PUBLISH {channel} 2")])?;
     session.run(&format!("PUBLISH {channel} 3"))?;
-    let mut received = Vec::new();
-    // The reply to each PING ends the wait for messages that are lost.
-    for _ in 0..5 {
+    let (mut received, until) = (Vec::new(), Instant::now() + patience);
+    while received.len() < 3 && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(20));
+        // The reply to PING follows all messages that have arrived.
         let mut next = subscriber.run("PING")?;
         while let [_, _, message] = elements(&next) {
             received.push(number(message)?);
             next = subscriber.receive()?;
         }
-        std::thread::sleep(Duration::from_millis(10));
     }
     claim!(received.is_sorted_by(|one, next| one < next), "1, 2, 3 arrive as {received:?}");
-    if received == [1, 2, 3] { Ok(()) } else { Err(Setback::Idle) }
+    Ok(received)
 }
 
 /// Fills database 1, finds its keys with `SCAN`, and flushes it.

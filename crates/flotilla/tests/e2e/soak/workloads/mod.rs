@@ -8,7 +8,7 @@ use super::audit;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session};
 
-pub(super) use self::keys::TOKENS;
+pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
 
 type Step = Box<dyn FnMut(&mut Session, &Ledger) -> Outcome + Send>;
