@@ -12,6 +12,7 @@ const SUMS: [(&str, &[&str], Total); 7] = [
         "the balances",
         &[
             "GET account:string",
+            "GET account:quiet",
             "HGET account:hash balance",
             "ZSCORE account:zset balance",
             "BITFIELD_RO account:bits GET i64 0",

@@ -29,6 +29,8 @@ use self::workloads::Workload;
 
 /// Each workload must succeed so often for each minute of the soak.
 const SUCCESSES_PER_MINUTE_MIN: u64 = 5;
+/// On a slow machine the workloads go on for so long after the last fault, to get that far.
+const OVERTIME_MAX: Duration = Duration::from_mins(1);
 
 #[test]
 #[ignore = "takes a minute and needs a release build"]
@@ -62,6 +64,8 @@ fn soak(shards: u64) {
     let mut workloads = workloads::all();
     workloads.extend(strangers::all());
     let names: Vec<&str> = workloads.iter().map(|workload| workload.name).collect();
+    let least = SUCCESSES_PER_MINUTE_MIN * seconds.div_ceil(60);
+    let rare = || names.iter().filter(|name| ledger.times_seen(name) < least);
     thread::scope(|scope| {
         let _stops_workloads = StopOnDrop(stop);
         for workload in workloads {
@@ -70,6 +74,10 @@ fn soak(shards: u64) {
         }
         let until = Instant::now() + Duration::from_secs(seconds);
         faults::strike_until(until, &mut cluster, ledger, &mut random);
+        let until = Instant::now() + OVERTIME_MAX;
+        while rare().next().is_some() && Instant::now() < until {
+            cluster.watch_for(Duration::from_secs(1));
+        }
     });
 
     let mut session = cluster.session(random.word());
@@ -80,8 +88,7 @@ fn soak(shards: u64) {
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
     cluster.wait_until_well();
     eprintln!("{}", ledger.summary());
-    let least = SUCCESSES_PER_MINUTE_MIN * seconds.div_ceil(60);
-    for name in names.into_iter().filter(|name| ledger.times_seen(name) < least) {
+    for name in rare() {
         ledger.report(name, &format!("fewer than {least} successes"));
     }
     assert!(ledger.findings().is_empty(), "seed {seed}:\n{}", ledger.findings().join("\n"));

@@ -1,4 +1,4 @@
-//! Transfers between four accounts of different types, in every way that is atomic.
+//! Transfers between accounts of different types, in every way that is atomic.
 
 use std::collections::BTreeSet;
 
@@ -50,22 +50,25 @@ fn arguments(session: &mut Session, field: &str) -> String {
 
 fn by_transaction(session: &mut Session, ledger: &Ledger) -> Outcome {
     let amount = session.random.between(1, 99);
+    let account = if session.random.chance(20) { "account:quiet" } else { "account:string" };
     let commands = [
         "HINCRBY counts transaction 1",
         &format!("BITFIELD account:bits INCRBY i64 0 -{}", 2 * amount),
         &format!("ZINCRBY account:zset {amount} balance"),
-        &format!("INCRBY account:string {amount}"),
+        &format!("INCRBY {account} {amount}"),
     ];
     ledger.count("transaction", || Ok(session.transaction(&commands)?.remove(0)))
 }
 
 /// Overwrites an account with a value that it has read: a missed conflict changes the sum.
 fn by_watching(session: &mut Session, ledger: &Ledger) -> Outcome {
-    session.run("WATCH account:string")?;
-    let balance = number(&session.run("GET account:string")?)?;
+    // On a slow machine, others always change the busy account first.
+    let account = session.random.pick(&["account:quiet", "account:string"]);
+    session.run(&format!("WATCH {account}"))?;
+    let balance = number(&session.run(&format!("GET {account}"))?)?;
     let commands = [
         "HINCRBY counts watching 1",
-        &format!("SET account:string {} EX 86400", balance - 7),
+        &format!("SET {account} {} EX 86400", balance - 7),
         "HINCRBY account:hash balance 7",
     ];
     ledger.count("watching", || Ok(session.transaction(&commands)?.remove(0)))
