@@ -4,15 +4,12 @@
 //! The rules are kept since they say more than the set: `+@read` also counts for commands that a
 //! later version brings. Of two rules about the same, only the later one is kept.
 
-use flotilla_kv::Args;
-use flotilla_kv::command::{COMMAND_COUNT, Spec, all, by_full_name};
+use flotilla_kv::command::{all, by_full_name};
+use flotilla_kv::permissions::CommandSet;
 
 use crate::category::{category, is_of};
 use crate::error::RuleError;
 use crate::missing_commands::is_rule_of_redis;
-
-/// Words of the set.
-const WORDS: usize = COMMAND_COUNT.div_ceil(u64::BITS as usize);
 
 /// What is done with rules about commands and categories that this version does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,14 +23,12 @@ pub(crate) enum Unknown {
 /// The commands that a user may run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Commands {
-    /// A bit for each number in the command table; those that no command has are set by `+@all`.
-    allowed: [u64; WORDS],
+    /// The commands that the rules allow.
+    pub(crate) allowed: CommandSet,
     /// Whether the rules begin with `+@all`, so that commands are allowed that come later.
     begins_with_all: bool,
     /// The rules behind that.
     rules: Vec<Rule>,
-    /// First arguments with which a command is allowed that is not in the set, by its number.
-    first_arguments: Vec<(u16, Vec<u8>)>,
 }
 
 /// `+` or `-` with a command, a subcommand, a first argument or a category, in lower case.
@@ -46,17 +41,12 @@ struct Rule {
 impl Commands {
     /// No command at all.
     pub(crate) fn none() -> Self {
-        Self {
-            allowed: [0; WORDS],
-            begins_with_all: false,
-            rules: Vec::new(),
-            first_arguments: Vec::new(),
-        }
+        Self { allowed: CommandSet::default(), begins_with_all: false, rules: Vec::new() }
     }
 
     /// Every command, also those of later versions.
     pub(crate) fn every() -> Self {
-        Self { allowed: [u64::MAX; WORDS], begins_with_all: true, ..Self::none() }
+        Self { allowed: CommandSet::all(), begins_with_all: true, ..Self::none() }
     }
 
     /// Follows a rule; `name` stands behind its `+` or `-`.
@@ -80,16 +70,6 @@ impl Commands {
         Ok(())
     }
 
-    /// Whether a request may be run, whatever its keys are.
-    pub(crate) fn allows(&self, spec: &Spec, args: Args<'_>) -> bool {
-        self.has(spec.number) || spec.has_flag("no_auth") || self.allows_first(spec, args)
-    }
-
-    /// Whether no command is left out.
-    pub(crate) fn are_all(&self) -> bool {
-        self.allowed == [u64::MAX; WORDS]
-    }
-
     /// The rules that give this set, from the first on.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(if self.begins_with_all { b"+@all" } else { b"-@all" });
@@ -99,32 +79,22 @@ impl Commands {
         }
     }
 
-    fn has(&self, number: u16) -> bool {
-        self.allowed[usize::from(number) / 64] >> (number % 64) & 1 == 1
-    }
-
-    #[cold]
-    fn allows_first(&self, spec: &Spec, args: Args<'_>) -> bool {
-        let mut known = self.first_arguments.iter().filter(|(number, _)| *number == spec.number);
-        args.get(1).is_some_and(|first| known.any(|(_, it)| first.eq_ignore_ascii_case(it)))
-    }
-
     /// Changes the set by a rule in lower case.
     fn change(&mut self, allows: bool, name: &[u8]) -> Result<(), RuleError> {
         if let Some(name) = name.strip_prefix(b"@") {
             let category = category(name).ok_or(RuleError::UnknownCommand)?;
             for spec in all() {
                 if is_of(spec, category) {
-                    self.set(spec, allows);
+                    self.allowed.set(spec, allows);
                 }
                 for sub in spec.subcommands.iter().filter(|sub| is_of(sub, category)) {
-                    self.set(sub, allows);
+                    self.allowed.set(sub, allows);
                 }
             }
             return Ok(());
         }
         if let Some(spec) = by_full_name(name) {
-            self.set(spec, allows);
+            self.allowed.set(spec, allows);
             return Ok(());
         }
         let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| allows);
@@ -134,26 +104,9 @@ impl Commands {
             _ if spec.name.contains('|') => return Err(RuleError::FirstArgumentOfSubcommand),
             [] => return Err(RuleError::Syntax),
             _ if !spec.subcommands.is_empty() => return Err(RuleError::UnknownCommand),
-            first => {
-                let allowed = (spec.number, first.to_vec());
-                self.first_arguments.retain(|known| *known != allowed);
-                self.first_arguments.push(allowed);
-            }
+            first => self.allowed.allow_first_argument(spec, first),
         }
         Ok(())
-    }
-
-    /// Allows or forbids a command with all its subcommands.
-    fn set(&mut self, spec: &Spec, allows: bool) {
-        self.first_arguments.retain(|(number, _)| *number != spec.number);
-        for it in std::iter::once(spec).chain(spec.subcommands) {
-            let (word, bit) = (usize::from(it.number) / 64, 1 << (it.number % 64));
-            if allows {
-                self.allowed[word] |= bit;
-            } else {
-                self.allowed[word] &= !bit;
-            }
-        }
     }
 
     /// Keeps a rule, in place of earlier ones about the same or a part of it.

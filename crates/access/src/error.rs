@@ -3,7 +3,7 @@
 use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
-use crate::pattern::PATTERN_BYTES_MAX;
+use flotilla_kv::permissions::PATTERN_BYTES_MAX;
 
 /// What is wrong with one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -42,7 +42,6 @@
 
 mod category;
 mod commands;
-mod denied;
 mod error;
 mod http;
 mod link_secrets;
@@ -56,8 +55,8 @@ mod user;
 mod users;
 
 pub use category::{CATEGORIES, category, commands_of};
-pub use denied::Denied;
 pub use error::{RuleError, RulesError};
+pub use flotilla_kv::permissions::Denied;
 pub use http::{Wanted, Withheld};
 pub use link_secrets::{LinkSecrets, PROOF_BYTES};
 pub use log::{AccessLog, Denial, ENTRIES_MAX, Entry, Place, Reason};

@@ -3,53 +3,42 @@
 //! A user has one of its own and any number of others, each in brackets. A request has to be
 //! allowed by one of them as a whole.
 
-use flotilla_kv::Args;
-use flotilla_kv::command::{KeyUse, Spec};
+use flotilla_kv::permissions::Grant;
 
 use crate::commands::{Commands, Unknown};
-use crate::denied::Denied;
 use crate::error::RuleError;
-use crate::pattern::{KeyPattern, Pattern, checked};
+use crate::pattern::{describe_keys, key_pattern, pattern};
 
 /// Commands, keys and channels.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Selector {
     commands: Commands,
-    has_all_keys: bool,
-    keys: Vec<KeyPattern>,
-    has_all_channels: bool,
-    channels: Vec<Pattern>,
+    /// The keys and channels. [`Selector::grant`] adds the commands.
+    names: Grant,
 }
 
 impl Selector {
     /// Nothing is allowed.
     pub(crate) fn none() -> Self {
-        Self {
-            commands: Commands::none(),
-            has_all_keys: false,
-            keys: Vec::new(),
-            has_all_channels: false,
-            channels: Vec::new(),
-        }
+        Self { commands: Commands::none(), names: Grant::default() }
     }
 
     /// Everything is.
     pub(crate) fn every() -> Self {
-        Self {
-            commands: Commands::every(),
-            has_all_keys: true,
-            has_all_channels: true,
-            ..Self::none()
-        }
+        Self { commands: Commands::every(), names: Grant::everything() }
     }
 
     /// Follows a rule.
     pub(crate) fn apply(&mut self, rule: &[u8], unknown: Unknown) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
-            b"allkeys" | b"~*" => (self.has_all_keys, self.keys) = (true, Vec::new()),
-            b"resetkeys" => (self.has_all_keys, self.keys) = (false, Vec::new()),
-            b"allchannels" | b"&*" => (self.has_all_channels, self.channels) = (true, Vec::new()),
-            b"resetchannels" => (self.has_all_channels, self.channels) = (false, Vec::new()),
+            b"allkeys" | b"~*" => (self.names.has_all_keys, self.names.keys) = (true, Vec::new()),
+            b"resetkeys" => (self.names.has_all_keys, self.names.keys) = (false, Vec::new()),
+            b"allchannels" | b"&*" => {
+                (self.names.has_all_channels, self.names.channels) = (true, Vec::new())
+            }
+            b"resetchannels" => {
+                (self.names.has_all_channels, self.names.channels) = (false, Vec::new())
+            }
             b"allcommands" => self.commands = Commands::every(),
             b"nocommands" => self.commands = Commands::none(),
             _ => match rule {
@@ -64,74 +53,36 @@ impl Selector {
     }
 
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleError> {
-        if self.has_all_keys {
+        if self.names.has_all_keys {
             return Err(RuleError::KeysAfterAll);
         }
-        let added = KeyPattern::parse(rule)?;
-        match self.keys.iter_mut().find(|known| known.pattern == added.pattern) {
+        let added = key_pattern(rule)?;
+        match self.names.keys.iter_mut().find(|known| known.pattern == added.pattern) {
             Some(known) => {
                 known.allowed.reads |= added.allowed.reads;
                 known.allowed.writes |= added.allowed.writes;
             }
-            None => self.keys.push(added),
+            None => self.names.keys.push(added),
         }
         Ok(())
     }
 
     fn add_channels(&mut self, name: &[u8]) -> Result<(), RuleError> {
-        if self.has_all_channels {
+        if self.names.has_all_channels {
             return Err(RuleError::ChannelsAfterAll);
         }
-        let added = Pattern::new(checked(name)?)?;
-        if !self.channels.contains(&added) {
-            self.channels.push(added);
+        let added = pattern(name)?;
+        if !self.names.channels.contains(&added) {
+            self.names.channels.push(added);
         }
         Ok(())
     }
 
-    /// Whether nothing is left out.
-    pub(crate) fn is_everything(&self) -> bool {
-        self.has_all_keys && self.has_all_channels && self.commands.are_all()
-    }
-
-    /// Whether a request may be done; else what stands in its way first.
-    pub(crate) fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
-        if !self.commands.allows(spec, args) {
-            return Err(Denied::Command);
-        }
-        if !self.has_all_keys && spec.has_keys() {
-            let mut uses = spec.key_uses(args);
-            let denied = uses.find(|(_, key, wanted)| !self.allows_key(key, *wanted));
-            if let Some((at, ..)) = denied {
-                return Err(Denied::Key(at));
-            }
-        }
-        if !self.has_all_channels {
-            let mut uses = spec.channel_uses(args);
-            if let Some(it) = uses.find(|it| !self.allows_channel(it.name, it.is_pattern)) {
-                return Err(Denied::Channel(it.at));
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a key may be used in this way.
-    pub(crate) fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
-        self.has_all_keys || self.keys.iter().any(|known| known.allows(key, wanted))
-    }
-
-    /// Whether every key may be read.
-    pub(crate) fn reads_all_keys(&self) -> bool {
-        let wanted = KeyUse { reads: true, writes: false };
-        let is_all = |it: &KeyPattern| it.pattern.text() == b"*" && it.allows_use(wanted);
-        self.has_all_keys || self.keys.iter().any(is_all)
-    }
-
-    /// Whether a channel may be used. Of patterns only those that stand in the rules as they are:
-    /// nobody can tell whether another one matches more.
-    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let allows = |it: &Pattern| if is_pattern { it.text() == name } else { it.matches(name) };
-        self.has_all_channels || self.channels.iter().any(allows)
+    /// The permissions that the rules resolve to.
+    pub(crate) fn grant(&self) -> Grant {
+        let mut grant = self.names.clone();
+        grant.commands = self.commands.allowed.clone();
+        grant
     }
 
     /// What `ACL GETUSER` says of it.
@@ -148,29 +99,29 @@ impl Selector {
     /// The rules that give it, in one line.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         let SelectorDescription { commands, keys, channels } = self.description();
-        let reset: &[u8] = if self.has_all_channels { b"" } else { b"resetchannels" };
+        let reset: &[u8] = if self.names.has_all_channels { b"" } else { b"resetchannels" };
         let parts = [&keys[..], reset, &channels, &commands];
         let parts: Vec<&[u8]> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         out.extend_from_slice(&parts.join(&b' '));
     }
 
     fn described_keys(&self) -> Vec<u8> {
-        if self.has_all_keys {
+        if self.names.has_all_keys {
             return b"~*".to_vec();
         }
         let mut out = Vec::new();
-        for (place, keys) in self.keys.iter().enumerate() {
+        for (place, keys) in self.names.keys.iter().enumerate() {
             out.extend_from_slice(if place > 0 { b" " } else { b"" });
-            keys.describe(&mut out);
+            describe_keys(keys, &mut out);
         }
         out
     }
 
     fn described_channels(&self) -> Vec<u8> {
-        if self.has_all_channels {
+        if self.names.has_all_channels {
             return b"&*".to_vec();
         }
-        let each = self.channels.iter().map(|channel| [b"&", channel.text()].concat());
+        let each = self.names.channels.iter().map(|channel| [b"&", channel.text()].concat());
         each.collect::<Vec<_>>().join(&b' ')
     }
 }

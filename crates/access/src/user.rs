@@ -2,9 +2,10 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{KeyUse, Spec};
+use flotilla_kv::permissions::{Denied, Permissions};
+use flotilla_kv::scripts::Named;
 
 use crate::commands::Unknown;
-use crate::denied::Denied;
 use crate::error::{RuleError, RulesError, without_passwords};
 use crate::password::PasswordHash;
 use crate::selector::{Selector, SelectorDescription};
@@ -27,6 +28,10 @@ pub struct User {
     others: Vec<Selector>,
     /// Whether a check can be left out: its own permissions are everything.
     may_everything: bool,
+    /// The permissions of all selectors.
+    permissions: Permissions,
+    /// The SHA-1 of the encoded permissions, and the encoding.
+    encoded: ([u8; 20], Vec<u8>),
 }
 
 impl User {
@@ -41,7 +46,10 @@ impl User {
             root: Selector::none(),
             others: Vec::new(),
             may_everything: false,
+            permissions: Permissions::default(),
+            encoded: Default::default(),
         }
+        .resolved()
     }
 
     /// A user who may do everything: with this password, or with any if there is none.
@@ -51,9 +59,20 @@ impl User {
             needs_no_password: password.is_none(),
             passwords: password.into_iter().collect(),
             root: Selector::every(),
-            may_everything: true,
             ..Self::new(name)
         }
+        .resolved()
+    }
+
+    /// Computes the permissions from the selectors.
+    fn resolved(mut self) -> Self {
+        let grants: Vec<_> =
+            std::iter::once(&self.root).chain(&self.others).map(Selector::grant).collect();
+        self.may_everything = grants[0].is_everything();
+        self.permissions = Permissions::new(grants);
+        let bytes = self.permissions.encode();
+        self.encoded = (Named::new(&bytes).sha1, bytes);
+        self
     }
 
     /// The same user after more rules. All of them count, or after an error none.
@@ -80,11 +99,10 @@ impl User {
             let outcome = changed.apply(rule, unknown);
             outcome.map_err(|error| RulesError::Rule { rule: without_passwords(rule), error })?;
         }
-        changed.may_everything = changed.root.is_everything();
         if changed.rules().len() > RULES_BYTES_MAX {
             return Err(RulesError::TooLong(RULES_BYTES_MAX));
         }
-        Ok(changed)
+        Ok(changed.resolved())
     }
 
     fn apply(&mut self, rule: &[u8], unknown: Unknown) -> Result<(), RuleError> {
@@ -159,48 +177,33 @@ impl User {
 
     /// Whether it may do a request of this command; else the reason that says most.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
-        if self.may_everything {
-            return Ok(());
-        }
-        let mut reason = Denied::Command;
-        for selector in self.selectors() {
-            match selector.check(spec, args) {
-                Ok(()) => return Ok(()),
-                Err(denied) => reason = reason.max(denied),
-            }
-        }
-        Err(reason)
+        if self.may_everything { Ok(()) } else { self.permissions.check(spec, args) }
     }
 
     /// The error of a `SORT` that reads keys by a pattern, if the user may not read all keys.
     pub fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
-        if self.may_everything || !matches!(spec.name, "sort" | "sort_ro") {
-            return None;
-        }
-        let option = option_with_pattern(args)?;
-        let text =
-            format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
-        (!self.may_with_all_keys(spec, args)).then_some(text)
+        if self.may_everything { None } else { self.permissions.sort_error(spec, args) }
     }
 
     /// Whether it may do a request and read every key besides.
     pub(crate) fn may_with_all_keys(&self, spec: &Spec, args: Args<'_>) -> bool {
-        self.selectors().any(|it| it.reads_all_keys() && it.check(spec, args).is_ok())
+        self.permissions.allows_with_all_keys(spec, args)
     }
 
     /// Whether it may hear a channel, or the channels of a pattern.
     pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
-        self.selectors().any(|selector| selector.allows_channel(name, is_pattern))
+        self.permissions.allows_channel(name, is_pattern)
     }
 
     /// Whether the user may read or write a key, and so may learn of changes to the key.
     pub fn may_know_of(&self, key: &[u8]) -> bool {
-        let any_use = KeyUse { reads: false, writes: false };
-        self.selectors().any(|selector| selector.allows_key(key, any_use))
+        self.permissions.allows_key(key, KeyUse { reads: false, writes: false })
     }
 
-    fn selectors(&self) -> impl Iterator<Item = &Selector> {
-        std::iter::once(&self.root).chain(&self.others)
+    /// The permissions that the user's scripts carry; `None` if the user may do everything.
+    pub fn permissions_of_scripts(&self) -> Option<Named<'_>> {
+        let (sha1, bytes) = &self.encoded;
+        (!self.may_everything).then_some(Named { sha1: *sha1, text: Some(bytes) })
     }
 
     /// What `ACL GETUSER` says of it.
@@ -273,24 +276,4 @@ fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>,
         Some(rule) => Err(RulesError::Unmatched(without_passwords(rule))),
         None => Ok(joined),
     }
-}
-
-/// The first option of a `SORT` that has it read keys by a pattern.
-fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
-    let mut words = args.iter().skip(2);
-    while let Some(word) = words.next() {
-        let option = word.to_ascii_lowercase();
-        // `GET #` counts too, as in Redis.
-        let operands = match option.as_slice() {
-            b"get" if words.len() > 0 => return Some("GET"),
-            b"limit" => 2,
-            b"by" | b"store" => 1,
-            _ => 0,
-        };
-        let operand = words.by_ref().take(operands).last();
-        if option == b"by" && operand.is_some_and(|pattern| pattern.contains(&b'*')) {
-            return Some("BY");
-        }
-    }
-    None
 }

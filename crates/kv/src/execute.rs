@@ -120,6 +120,29 @@ pub(crate) fn write_hashed(
     write_without_events(keyspace, scope, args, out);
 }
 
+/// Executes a command like [`write()`], with its work limited to `elements`. Returns false if the
+/// reply is the error of that limit, or of the limit on replies.
+pub(crate) fn write_within(
+    keyspace: &mut Keyspace,
+    scope: &Scope<'_>,
+    args: Args<'_>,
+    elements: usize,
+    out: &mut Vec<u8>,
+) -> bool {
+    let start = out.len();
+    work::try_within(elements, || {
+        write(keyspace, scope, args, out);
+        Ok(())
+    });
+    let is_reply = |failure: Failure| {
+        let mut text = Vec::new();
+        failure.write_to(&mut text);
+        text == out[start..]
+    };
+    let limits = [Failure::TooMuchWork, Failure::ReplyTooLong, Failure::TooManyKeys];
+    out.get(start) != Some(&b'-') || !limits.into_iter().any(is_reply)
+}
+
 /// Executes a command without emitting keyspace events.
 fn write_without_events(
     keyspace: &mut Keyspace,

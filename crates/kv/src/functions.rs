@@ -174,13 +174,14 @@ fn load_into(
     documents: &Documents,
     code: &[u8],
     may_replace: bool,
+    level: u8,
 ) -> Result<(String, Vec<u8>), Refused> {
     // Report the errors that are cheap to detect first, as Redis does.
     let name = flotilla_lua::library_name(code)?;
     if !may_replace && documents.get(LIBRARIES, name.as_bytes()).is_some() {
         return Err(format!("ERR Library '{name}' already exists"));
     }
-    let library = with_engine(|engine| engine.library(code, 1))?;
+    let library = with_engine(|engine| engine.library(code, level))?;
     for (other, (_, functions, _)) in libraries(documents).filter(|(other, _)| *other != name) {
         let is_taken = |new: &&Function| {
             functions.iter().any(|old| old.name.eq_ignore_ascii_case(&new.name)) && other != name
@@ -210,8 +211,9 @@ pub(crate) fn load(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         }
     }
     let code = args.get(last).unwrap_or_default();
+    let level = call.keyspace_mut().level;
     let documents = call.keyspace_mut().documents.get_or_insert_default();
-    let loaded = load_into(documents, code, options.count() > 0);
+    let loaded = load_into(documents, code, options.count() > 0, level);
     let stored = loaded.and_then(|(name, document)| {
         let change = DocumentChange::Set(name.as_bytes(), &document);
         documents.change(LIBRARIES, &[change])?;
@@ -279,10 +281,11 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
         Ok(codes) => codes,
         Err(text) => return refuse(text, out),
     };
+    let level = call.keyspace_mut().level;
     let documents = call.keyspace_mut().documents.get_or_insert_default();
     // Load all libraries or none.
     let mut next = documents.clone();
-    match restore_into(&mut next, &codes, (may_replace, clears)) {
+    match restore_into(&mut next, &codes, (may_replace, clears), level) {
         Ok(()) => {
             *documents = next;
             encode::ok(out);
@@ -296,6 +299,7 @@ fn restore_into(
     documents: &mut Documents,
     codes: &[Vec<u8>],
     (may_replace, clears): (bool, bool),
+    level: u8,
 ) -> Result<(), Refused> {
     if clears {
         documents.change(LIBRARIES, &[DocumentChange::Clear])?;
@@ -309,7 +313,7 @@ fn restore_into(
         if !may_replace && documents.get(LIBRARIES, name.as_bytes()).is_some() {
             return Err(format!("ERR Library {name} already exists"));
         }
-        let (name, document) = load_into(documents, code, true)?;
+        let (name, document) = load_into(documents, code, true, level)?;
         documents.change(LIBRARIES, &[DocumentChange::Set(name.as_bytes(), &document)])?;
         loaded.push(name);
     }
@@ -407,7 +411,8 @@ pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// `SCRIPT LOAD text`
 pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let text = call.args().get(2).unwrap_or_default();
-    if let Err(error) = with_engine(|engine| engine.check(text, 1)) {
+    let level = call.keyspace_mut().level;
+    if let Err(error) = with_engine(|engine| engine.check(text, level)) {
         return refuse(&error, out);
     }
     let name = flotilla_lua::sha1_hex(text);

@@ -110,6 +110,8 @@ pub struct Keyspace {
     pub(crate) scripts: ScriptCache,
     /// The cluster's feature level: scripts can't call commands of later levels.
     pub(crate) level: u8,
+    /// Whether a script of level 2 or later is running.
+    pub(crate) is_in_script: bool,
     /// Instructions that the scripts of the current entry have run.
     pub(crate) script_work: u64,
     /// The current attempt to run scripts, if any.
@@ -199,6 +201,7 @@ impl Keyspace {
             generated_bytes: 0,
             scripts: ScriptCache::default(),
             level: 0,
+            is_in_script: false,
             script_work: 0,
             attempt: None,
             ahead_ms: 0,
@@ -220,6 +223,16 @@ impl Keyspace {
     /// Seeds the following random choices with this number.
     pub fn set_random_seed(&mut self, number: u64) {
         self.seed = (number, 0);
+    }
+
+    /// Makes scripts on this keyspace see times after this one, in microseconds.
+    pub fn advance_script_clock(&mut self, micros: u64) {
+        self.scripts.advance_clock(micros);
+    }
+
+    /// An empty keyspace that orders keys as this one does.
+    pub(crate) fn empty_twin(&self) -> Self {
+        Self { level: self.level, ..Self::new(self.hash_seed) }
     }
 
     /// The random seed for the next command of this entry: equal on all replicas.
@@ -518,6 +531,9 @@ impl Keyspace {
     pub(crate) fn swap_databases(&mut self, one: u8, other: u8) {
         if one == other {
             return;
+        }
+        if self.undoes_flushes() {
+            return self.swap_undoably(one, other);
         }
         let tables = [one, other].map(|database| self.databases[usize::from(database)]);
         self.touch_all_in(|at| tables.contains(&at.database()), &tables);

@@ -37,6 +37,7 @@
 //! - [`snapshot`]: serializing and restoring a machine (P11).
 //! - [`cluster`], [`documents`]: the extra state of shard 0: the cluster map, functions and users.
 //! - [`scripts`]: Lua scripts and functions, which every replica runs.
+//! - [`permissions`]: the commands, keys and channels that a user may use.
 //! - [`machine`]: the state machine that combines these parts.
 //!
 //! # Invariants
@@ -58,6 +59,7 @@ pub mod execute;
 pub mod functions;
 pub mod keyspace;
 pub mod machine;
+pub mod permissions;
 pub mod scope;
 pub mod scripts;
 pub mod session;

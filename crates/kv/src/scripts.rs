@@ -10,19 +10,44 @@
 //! were absent, to discover further keys.
 //!
 //! A shard caches the source of scripts (`cache`), so that the log carries the source once and not
-//! with each call.
+//! with each call. A call carries the knowledge of the client's node ([`ScriptSetting`]).
+//!
+//! From feature level 2 on, a script first runs within [`SHORT_INSTRUCTIONS_MAX`]. A script that
+//! needs more is rolled back, and runs again as a *long* script, off the event loop. A script that
+//! reaches a limit leaves nothing.
 
+mod all_keys;
 mod cache;
 mod call;
 mod needs;
+mod node_commands;
+mod notes;
 mod run;
+mod setting;
 
 pub(crate) use cache::ScriptCache;
 pub use call::ScriptCall;
 pub(crate) use call::is_script;
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
-pub use run::{ScriptAccess, ScriptContext, key_in_other_database, run_script, with_engine};
+pub use node_commands::{is_question, receivers_question};
+pub use notes::ScriptNotes;
+pub use run::{
+    ScriptAccess, ScriptContext, ScriptRun, Stop, key_in_other_database, run_script,
+    run_script_with, with_engine,
+};
+pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
+pub(crate) use setting::{is_long, level_of_call};
 
-/// The instruction limit of one script. The limit takes 60 ms in an empty loop and up to 300 ms
-/// with the slowest instructions; the replica does nothing else meanwhile.
+/// The instruction limit of a script at feature level 1, and of loading a function library. The
+/// limit takes 60 ms in an empty loop and up to 300 ms with the slowest instructions.
 pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
+
+/// A script with more instructions is long. The limit takes 10 to 45 ms.
+pub const SHORT_INSTRUCTIONS_MAX: u64 = 3_000_000;
+
+/// A script is also long if one of its commands processes more elements.
+pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
+
+/// The instruction limit of a long script: about three times the work that Redis does in the five
+/// seconds after which it calls a script busy.
+pub const LONG_INSTRUCTIONS_MAX: u64 = 5_000_000_000;

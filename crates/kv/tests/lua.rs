@@ -2,7 +2,7 @@
 
 mod lines;
 
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::{resolve, table_version};
 use flotilla_kv::scripts::{Message, ScriptCall, ScriptNeeds, ScriptOutput, ScriptReply};
 use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer,
@@ -18,17 +18,23 @@ struct Shard {
     machines: [Machine; 2],
     now_ms: u64,
     seq: u64,
+    /// The command table version of the entries.
+    version: u16,
 }
 
 impl Shard {
     /// One that has the slots up to this one.
     fn new(last: u16) -> Self {
         let machine = || Machine::new(SEED, &[(Slot(0), Slot(last))]);
-        Self { machines: [machine(), machine()], now_ms: 1_000_000, seq: 0 }
+        Self { machines: [machine(), machine()], now_ms: 1_000_000, seq: 0, version: TABLE_VERSION }
     }
 
     fn whole() -> Self {
         Self::new(SLOTS - 1)
+    }
+
+    fn at_level_1() -> Self {
+        Self { version: table_version(1), ..Self::whole() }
     }
 
     /// Applies joined commands of a node in one entry, and gives the replies that it has brought.
@@ -44,7 +50,7 @@ impl Shard {
             self.seq += 1;
             chunk.push(self.seq, slot, 0, at + 1 < requests.len(), args);
         }
-        let mut entry = EntryWriter::new(TABLE_VERSION, self.now_ms, None);
+        let mut entry = EntryWriter::new(self.version, self.now_ms, None);
         if !requests.is_empty() {
             entry.push_chunk(&chunk.finish());
         }
@@ -227,7 +233,7 @@ fn a_script_waits_for_keys_that_others_hold() {
 
 #[test]
 fn scripts_that_do_much_wait_for_the_next_entry() {
-    let mut shard = Shard::whole();
+    let mut shard = Shard::at_level_1();
     let long = "for i = 1, 9e6 do end return redis.call('INCR', KEYS[1])";
     let mut chunk = Vec::new();
     for _ in 0..5 {
@@ -241,7 +247,7 @@ fn scripts_that_do_much_wait_for_the_next_entry() {
         shard.seq += 1;
         writer.push(shard.seq, WHOLE_SHARD, 0, false, args.as_args());
     }
-    let mut entry = EntryWriter::new(TABLE_VERSION, shard.now_ms, None);
+    let mut entry = EntryWriter::new(shard.version, shard.now_ms, None);
     entry.push_chunk(&writer.finish());
     let entry = entry.finish();
     for machine in &mut shard.machines {
@@ -257,9 +263,47 @@ fn scripts_that_do_much_wait_for_the_next_entry() {
 }
 
 #[test]
+fn a_long_script_is_undone_and_makes_the_next_entry_heavy_also_after_a_snapshot() {
+    let spins = "redis.call('INCR', 'n') for i = 1, 4e6 do end return redis.call('INCR', 'n')";
+    let sorts = "redis.call('INCR', 'n') redis.call('SORT', 'l', 'LIMIT', 0, 1) \
+                 return redis.call('INCR', 'n')";
+    let mut shard = Shard::whole();
+    shard.ask(&format!("RPUSH l {}", "1 ".repeat(50_001).trim_end()));
+    for (long, reply) in [(spins, ":2 "), (sorts, ":4 ")] {
+        let next = EntryWriter::new(TABLE_VERSION, shard.now_ms, None).finish();
+        assert!(!shard.machines[0].is_heavy(&next, 1_000_000));
+        assert_eq!(shard.run(long, &[], &[]), []);
+        shard.machines[1] = restored(&mut shard.machines[1]);
+        assert!(shard.machines.iter().all(|machine| machine.is_heavy(&next, 1_000_000)));
+        assert_eq!(shard.apply(1, &[]).iter().map(text).collect::<Vec<_>>(), [reply]);
+    }
+}
+
+/// These replies and effects are those of commit `708b51f`, whose logs must replay alike.
+#[test]
+fn entries_of_level_1_keep_their_meaning() {
+    let mut shard = Shard::at_level_1();
+    shard.ask("SADD s a b aa c");
+    for (script, reply) in [
+        ("return math.random(1000000)", ":170829 "),
+        ("redis.call('TIME') return redis.call('TIME')[2]", "$1 0 "),
+        ("return redis.call('TIME')[2]", "$1 0 "),
+        ("return redis.call('SCAN', 7, 'COUNT', 1)", "*2 $1 0 *1 $1 s "),
+        ("return redis.pcall('INFO').err:sub(1, 32)", "$32 ERR This command is not possible "),
+        (
+            "redis.call('SET', 'kept', 1) while true do end",
+            "-ERR script stopped: it took more than 20000000 instructions ",
+        ),
+    ] {
+        assert_eq!(text(&shard.run(script, &[], &[])[0]), reply);
+    }
+    assert_eq!(shard.ask("GET kept"), "$1 1 ");
+}
+
+#[test]
 #[ignore = "takes long without optimization"]
 fn commands_of_scripts_count_as_work() {
-    let mut shard = Shard::whole();
+    let mut shard = Shard::at_level_1();
     let fills = "for i = 1, 50 do local t = {} for j = 1, 2000 do t[j] = i * 2000 + j end \
                  redis.call('SADD', KEYS[1], unpack(t)) end return redis.call('SCARD', KEYS[1])";
     assert_eq!(text(&shard.run(fills, &["s"], &[])[0]), ":100000 ");

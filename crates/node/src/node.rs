@@ -136,6 +136,7 @@ impl Node {
             }
             clients.reregister_wakeups(cx, shards);
             clients.process_wakeups(cx, shards);
+            clients.answer_scripts(cx, shards, cluster, now);
             self.flush_queues(now);
             let Self { cx, shards, .. } = self;
             shards.propose(cx, now);

@@ -132,8 +132,9 @@ impl<'a> Source<'a> {
         let Some(value) = found.map(|entry| entry.value) else { return Ok(Vec::new()) };
         let mut elements = self.elements(value)?;
         let is_set = value.kind() == Some(Kind::Set);
-        // The stored result must not depend on a set's internal order.
-        let is_forced = order.is_unsorted() && is_set && order.store.is_some();
+        // Neither a stored result nor a script may depend on a set's internal order.
+        let is_kept = order.store.is_some() || self.keyspace.is_in_script;
+        let is_forced = order.is_unsorted() && is_set && is_kept;
         if order.is_unsorted() && !is_forced {
             if order.is_descending && !is_set {
                 elements.reverse();

@@ -6,7 +6,7 @@ use super::options::Keyword;
 use super::pages::PageSize;
 use super::{Glob, ReadCall, WriteCall, check_lowered_limit, reply_max};
 use crate::command::until_nul;
-use crate::keyspace::{KeyPage, SHORT_CURSOR_LEVEL};
+use crate::keyspace::{DATABASES, KeyPage, SHORT_CURSOR_LEVEL};
 use flotilla_resp::encode;
 
 /// The default number of keys that a SCAN page examines.
@@ -25,7 +25,11 @@ pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
-    call.keyspace.clear_all();
+    if call.keyspace.undoes_flushes() {
+        (0..DATABASES).try_for_each(|database| remove_each(call, database))?;
+    } else {
+        call.keyspace.clear_all();
+    }
     encode::ok(out);
     Ok(())
 }
@@ -33,8 +37,23 @@ pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
-    call.keyspace.clear_database(call.args.database());
+    if call.keyspace.undoes_flushes() {
+        remove_each(call, call.args.database())?;
+    } else {
+        call.keyspace.clear_database(call.args.database());
+    }
     encode::ok(out);
+    Ok(())
+}
+
+/// Empties a database key by key, which an attempt can undo.
+fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
+    let (count, _) = call.keyspace.database_len(database);
+    check_lowered_limit(count as usize)?;
+    super::record_work(count as usize);
+    if count > 0 {
+        call.keyspace.remove_each(database);
+    }
     Ok(())
 }
 

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_shard::slot_of;
 use smallvec::SmallVec;
 
 use super::free_queue::FreeQueue;
@@ -27,6 +28,8 @@ pub(super) struct Undo {
     touched: Vec<Watched>,
     /// Number of pending keyspace events when the attempt began.
     events: usize,
+    /// The databases that the attempt has swapped, in order.
+    swaps: Vec<(u8, u8)>,
 }
 
 /// The old state of a key.
@@ -181,6 +184,9 @@ impl Keyspace {
 
     /// Rolls back all changes of the current attempt.
     pub(crate) fn undo_attempt(&mut self) {
+        let undo = self.observers.as_mut().and_then(|it| it.undo.as_mut());
+        let swaps = undo.map(|undo| std::mem::take(&mut undo.swaps)).unwrap_or_default();
+        swaps.into_iter().rev().for_each(|(one, other)| self.swap_undoably(one, other));
         let Some(mut observers) = self.observers.take() else { return };
         let undo = observers.undo.take().unwrap_or_default();
         if let Some(events) = &mut observers.events {
@@ -193,6 +199,28 @@ impl Keyspace {
         }
         self.observers = Some(observers);
         self.drop_idle_observers();
+    }
+
+    /// Whether an attempt is in progress that also covers flushes and swaps of databases.
+    pub(crate) fn undoes_flushes(&self) -> bool {
+        self.level >= 2 && self.observers.as_ref().is_some_and(|it| it.undo.is_some())
+    }
+
+    /// Removes all keys of a database one by one, also the expired keys.
+    pub(crate) fn remove_each(&mut self, database: u8) {
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        self.keys_of_database(database, 0, &mut |key| keys.push(key.into()));
+        for key in keys {
+            self.remove(self.table(slot_of(&key), database), &key, 0);
+        }
+    }
+
+    /// Swaps two databases during an attempt. Watches break at once, since they move with the swap.
+    pub(super) fn swap_undoably(&mut self, one: u8, other: u8) {
+        let mut undo = self.observers.as_mut().and_then(|it| it.undo.take()).unwrap_or_default();
+        undo.swaps.push((one, other));
+        self.swap_databases(one, other);
+        self.observers.get_or_insert_default().undo = Some(undo);
     }
 
     fn restore_key(&mut self, at: TableId, hash: u64, kept: Kept) {

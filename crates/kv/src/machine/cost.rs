@@ -8,19 +8,23 @@ use crate::args::Args;
 use crate::command::{Cost, entry_of};
 use crate::entry::{Chunk, ChunkCommand, EntryView};
 use crate::execute::parse_i64;
-use crate::scripts::ScriptCall;
+use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
 use crate::values::Value;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
 const ELEMENT_BYTES: usize = 5;
 
+/// A long script counts as more elements than any host processes on its event loop.
+const LONG_SCRIPT_ELEMENTS: usize = u32::MAX as usize;
+
 impl Machine {
     /// Whether applying this entry may process more than `elements` elements of collections.
     /// Panics if [`Machine::apply`] would panic on the entry.
     #[inline]
     pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
-        (self.keyspace.has_had_tree || entry.len() / ELEMENT_BYTES > elements)
+        let has_deferred = || self.keyspace.lock_queue().is_some_and(LockQueue::has_deferred);
+        (self.keyspace.has_had_tree || entry.len() / ELEMENT_BYTES > elements || has_deferred())
             && self.estimate(entry) > elements
     }
 
@@ -47,6 +51,9 @@ impl Machine {
                     _ => 0,
                 },
                 Cost::Payload => args.bytes().len() / ELEMENT_BYTES,
+                Cost::Script if is_long(args) => LONG_SCRIPT_ELEMENTS,
+                // The machine itself finds out whether such a script is long.
+                Cost::Script if level_of_call(args) >= 2 => 0,
                 Cost::Script => ScriptCall::of(args)
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
                 Cost::Shard => self.keyspace.len() as usize,

@@ -6,7 +6,9 @@
 //! missing input.
 //!
 //! The script work per entry is bounded. Scripts beyond the bound wait for the next entry, and so
-//! do the commands queued behind them.
+//! do the commands queued behind them. From level 2 on, a group that turns out to be long is rolled
+//! back and waits likewise, marked so that a host applies the next entry as a job (P15). A group
+//! that reaches a limit is rolled back and gets the error.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -17,23 +19,18 @@ use smallvec::SmallVec;
 
 use super::groups::{AnswerSink, Group, bytes_of};
 use super::{Execution, Outcome, scope_of};
+use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
 use crate::execute::{self, Failure, WriteCall};
 use crate::keyspace::Keyspace;
 use crate::scope::SlotSet;
 use crate::scripts::{
-    INSTRUCTIONS_MAX, ScriptAccess, ScriptCall, ScriptContext, ScriptNeeds, ScriptOutput,
-    ScriptReply, is_script, run_script,
+    INSTRUCTIONS_MAX, Named, SHORT_ELEMENTS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptAccess, ScriptCall,
+    ScriptContext, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply, ScriptSetting, Stop,
+    is_long, is_script, level_of_call, run_script_with,
 };
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, State};
-
-/// An entry starts no further script once its scripts have run this many instructions in total.
-const ENTRY_WORK_MAX: u64 = INSTRUCTIONS_MAX;
-
-/// The feature level that introduced scripts. A leader may not know yet that the cluster has
-/// reached this level.
-const LEVEL: u8 = 1;
 
 /// All slots: a script sees the keys of other shards as absent, and requests them.
 static EVERY_SLOT: LazyLock<SlotSet> =
@@ -42,8 +39,10 @@ static EVERY_SLOT: LazyLock<SlotSet> =
 /// The state of one attempt to run a group with scripts.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    /// Whether the attempt can fail at all: on keys of other shards, or on locked keys.
-    may_fail: bool,
+    /// The feature level of the scripts.
+    level: u8,
+    /// Whether a key may be unavailable: in another shard, or locked.
+    checks_keys: bool,
     /// The group's position in the lock queue.
     place: u64,
     /// The declared keys, and the other keys that the group has to wait for.
@@ -56,12 +55,21 @@ pub(crate) struct Attempt {
     is_cross_shard: bool,
     /// All keys that the scripts use without declaring them.
     others: BTreeSet<(u8, Vec<u8>)>,
+    /// The notes of a script that lacks replies of its node.
+    questions: Option<ScriptNotes>,
+    /// Set if a limit has stopped the group, with the error.
+    stop: Option<(Stop, Vec<u8>)>,
 }
 
 impl Attempt {
     /// Whether the attempt must be rolled back.
     fn has_failed(&self) -> bool {
-        self.must_wait || self.is_cross_shard || !self.needs.is_empty()
+        self.lacks_input() || self.must_wait || self.questions.is_some() || self.stop.is_some()
+    }
+
+    /// Whether the group can't run in this shard as it was sent.
+    fn lacks_input(&self) -> bool {
+        self.is_cross_shard || !self.needs.is_empty()
     }
 }
 
@@ -74,7 +82,7 @@ struct Access<'a> {
 impl ScriptAccess for Access<'_> {
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool {
         let attempt = &mut *self.attempt;
-        if !attempt.may_fail {
+        if !attempt.checks_keys {
             return true;
         }
         let slot = slot_of(key);
@@ -108,9 +116,11 @@ impl ScriptAccess for Access<'_> {
             attempt.must_wait = true;
             return false;
         }
-        // The attempt can no longer fail.
-        attempt.may_fail = false;
-        keyspace.keep_attempt();
+        attempt.checks_keys = false;
+        if attempt.level < 2 {
+            // The attempt can no longer fail.
+            keyspace.keep_attempt();
+        }
         true
     }
 }
@@ -120,19 +130,28 @@ impl ScriptAccess for Access<'_> {
 pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
     let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
+    let setting = ScriptSetting::of(call.args());
     let (scope, database) = (call.scope(), call.args().database());
     let keyspace = call.keyspace_mut();
     let mut attempt = keyspace.attempt.take().ok_or(Failure::NotExecutableHere)?;
     let text = keyspace.scripts.take(&script.sha1, script.text, scope.now_ms);
     if let Some(text) = text {
         let script = ScriptCall { text: Some(&text), ..script };
-        let level = keyspace.level.max(LEVEL);
+        let level = attempt.level;
         let (slots, now_ms) = (&*EVERY_SLOT, scope.now_ms);
         let place = ScriptContext { keyspace, slots, now_ms, database, level };
         let mut access = Access { attempt: &mut attempt, owned: scope.owned };
-        let (reply, to_publish) = run_script(place, &script, &mut access);
-        let used_undeclared_keys = !attempt.others.is_empty();
-        ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys }).write_to(out);
+        let run = run_script_with(place, &script, &setting, &mut access);
+        let (reply, to_publish) = (run.reply, run.to_publish);
+        if !run.notes.questions.is_empty() {
+            attempt.questions = Some(run.notes);
+        } else if let Some(stop) = run.stop.filter(|_| level >= 2) {
+            attempt.stop = Some((stop, reply));
+        } else {
+            let used_undeclared_keys = !attempt.others.is_empty();
+            let done = ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
+            run.notes.write_around(|out| done.write_to(out), out);
+        }
     } else {
         attempt.needs.text = true;
     }
@@ -144,7 +163,9 @@ impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group contains a script, and this entry
     /// has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
-        self.keyspace.script_work >= ENTRY_WORK_MAX && has_scripts(group)
+        let budget =
+            if self.keyspace.level < 2 { INSTRUCTIONS_MAX } else { SHORT_INSTRUCTIONS_MAX };
+        self.keyspace.script_work >= budget && has_scripts(group)
     }
 
     /// Executes a group with scripts atomically. A newly arrived group that needs locked keys waits
@@ -162,21 +183,26 @@ impl Execution<'_> {
         if !group.iter().all(is_here) {
             return group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
         }
-        let may_fail = self.keyspace.lock_queue().is_some() || !self.ownership.owned.is_full();
+        let checks_keys = self.keyspace.lock_queue().is_some() || !self.ownership.owned.is_full();
+        // A leader may not know yet that the cluster has reached the level of a call.
+        let level = calls(group).map(level_of_call).fold(self.keyspace.level, u8::max);
         self.keyspace.attempt = Some(Box::new(Attempt {
-            may_fail,
+            level,
+            checks_keys,
             place,
             locks,
             must_wait: false,
             needs: ScriptNeeds::default(),
             is_cross_shard: false,
             others: BTreeSet::new(),
+            questions: None,
+            stop: None,
         }));
-        if may_fail {
+        if checks_keys || level >= 2 {
             self.keyspace.begin_attempt();
         }
         let start = sink.answers.bytes.len();
-        let ends = self.execute_unrecorded(group, sink);
+        let ends = self.execute_unrecorded(group, level, sink);
         let attempt = self.keyspace.attempt.take().expect("the attempt was set above");
         if let Some(ends) = ends {
             self.keyspace.keep_attempt();
@@ -184,50 +210,89 @@ impl Execution<'_> {
         }
         self.keyspace.undo_attempt();
         sink.answers.bytes.truncate(start);
-        let Attempt { locks, must_wait, is_cross_shard, mut needs, others, .. } = *attempt;
-        let can_wait = must_wait && !is_cross_shard && needs.is_empty();
-        if let Some(sender) = sender.filter(|_| can_wait) {
-            let (state, group) = (State::Waits(None), bytes_of(sink.head, sender, group));
+        self.postpone_or_refuse(group, *attempt, sender, sink);
+    }
+
+    /// Queues a group whose attempt was rolled back, or tells its origin why it did not run.
+    fn postpone_or_refuse(
+        &mut self,
+        group: &Group<'_>,
+        attempt: Attempt,
+        sender: Option<u8>,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        let lacks_input = attempt.lacks_input();
+        let Attempt { place, locks, must_wait, mut needs, others, questions, stop, .. } = attempt;
+        let state = State::Waits(None);
+        if let Some(sender) = sender.filter(|_| must_wait && !lacks_input) {
+            let group = bytes_of(sink.head, sender, group);
             self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
-            return;
+        } else if lacks_input || must_wait {
+            // The origin's node gets these keys in another way.
+            needs.all |= locks.whole && must_wait;
+            needs.keys.extend(others);
+            self.refuse(group, |out| needs.write_to(out), sink);
+        } else if let Some(notes) = questions {
+            self.refuse(group, |out| notes.write_around(encode::null, out), sink);
+        } else if let Some((Stop::AtLimit, error)) = stop {
+            self.refuse(group, |out| out.extend_from_slice(&error), sink);
+        } else {
+            let marked: Vec<Option<ArgsBuf>> = group.iter().map(marked_as_long).collect();
+            let long = group.iter().zip(&marked).map(|(command, marked)| ChunkCommand {
+                args: marked.as_ref().map_or(command.args, ArgsBuf::as_args),
+                ..*command
+            });
+            let group = bytes_of(sink.head, sender.unwrap_or(0), &long.collect());
+            self.keyspace.lock_queue_mut().defer(place, Place { locks, state, group });
+            // Later scripts wait too, so none meets the locks of this one.
+            self.keyspace.note_script(SHORT_INSTRUCTIONS_MAX);
         }
-        // The origin's node gets these keys in another way.
-        needs.all |= locks.whole && must_wait;
-        needs.keys.extend(others);
-        self.refuse(group, |out| needs.write_to(out), sink);
     }
 
     /// Executes a group without recording the replies in the session. Returns the end offset of
-    /// each reply, or `None` if a script lacks keys or its source.
+    /// each reply, or `None` if the attempt has failed.
     fn execute_unrecorded(
         &mut self,
         group: &Group<'_>,
+        level: u8,
         sink: &mut AnswerSink<'_>,
     ) -> Option<SmallVec<[usize; 4]>> {
-        let is_known = |script: ScriptCall<'_>| {
-            script.text.is_some() || self.keyspace.scripts.has(&script.sha1)
+        let is_known = |it: Named<'_>| it.text.is_some() || self.keyspace.scripts.has(&it.sha1);
+        let has_texts = |call| {
+            ScriptCall::of(call).is_none_or(|it| is_known(Named { sha1: it.sha1, text: it.text }))
+                && ScriptSetting::of(call).permissions.is_none_or(is_known)
         };
         // Check before any step that can't be undone.
-        let mut scripts = group.iter().filter_map(|command| ScriptCall::of(command.args));
-        let lacks_text = !scripts.all(is_known);
-        if lacks_text && let Some(attempt) = &mut self.keyspace.attempt {
-            attempt.needs.text = true;
+        if !calls(group).all(has_texts) {
+            self.keyspace.attempt.as_mut()?.needs.text = true;
             return None;
         }
+        let is_short = level >= 2 && !calls(group).any(is_long);
+        let work_max = self.keyspace.script_work + SHORT_INSTRUCTIONS_MAX;
         let (mut ends, mut is_aborted) = (SmallVec::new(), false);
         for command in group {
-            let (slot, generation) = (command.slot, command.generation);
+            let (slot, generation, args) = (command.slot, command.generation, command.args);
             let out = &mut sink.answers.bytes;
+            let mut fits = !is_short || self.keyspace.script_work <= work_max;
             if is_aborted {
                 encode::null(out);
             } else if self.is_reply_cache_full(command) {
                 encode::error(out, super::REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
-                execute::write(self.keyspace, &scope, command.args, out);
+                if is_short && !is_script(args) {
+                    fits &=
+                        execute::write_within(self.keyspace, &scope, args, SHORT_ELEMENTS_MAX, out);
+                } else if fits {
+                    execute::write(self.keyspace, &scope, args, out);
+                }
             }
             is_aborted |= std::mem::take(&mut self.keyspace.is_aborted);
             ends.push(sink.answers.bytes.len());
-            if self.keyspace.attempt.as_ref().is_some_and(|attempt| attempt.has_failed()) {
+            let attempt = self.keyspace.attempt.as_mut()?;
+            if !fits {
+                attempt.stop = Some((Stop::IsLong, Vec::new()));
+            }
+            if attempt.has_failed() {
                 return None;
             }
         }
@@ -257,5 +322,16 @@ impl Execution<'_> {
 
 /// Whether a group contains a script.
 pub(super) fn has_scripts(group: &Group<'_>) -> bool {
-    group.iter().any(|command| is_script(command.args))
+    calls(group).next().is_some()
+}
+
+/// The calls of scripts in a group.
+fn calls<'a>(group: &Group<'a>) -> impl Iterator<Item = Args<'a>> {
+    group.iter().map(|command| command.args).filter(|args| is_script(*args))
+}
+
+/// A call of a script with the mark of a long script; `None` for another command.
+fn marked_as_long(command: &ChunkCommand<'_>) -> Option<ArgsBuf> {
+    let setting = ScriptSetting { is_long: true, ..ScriptSetting::of(command.args) };
+    Some(ScriptCall::of(command.args)?.to_args_with(&setting).with_context_of(command.args))
 }

@@ -1,4 +1,4 @@
-//! A shard's cache of script sources.
+//! A shard's cache of script sources and of users' permissions, and the scripts' clock.
 //!
 //! A script that was used within the last minute, by the shard's clock, is never evicted. So a node
 //! that has just used a script can refer to it by its SHA-1. A full cache evicts the least recently
@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Named;
 use crate::args::{Malformed, Reader};
 use crate::hashing::hash_words;
+use crate::permissions::Permissions;
 
 /// Maximum bytes of cached script sources per shard.
 const BYTES_MAX: usize = 4 << 20;
@@ -23,12 +25,16 @@ type Name = [u8; 20];
 pub(crate) struct ScriptCache {
     scripts: BTreeMap<Name, Script>,
     bytes: usize,
+    /// The last time that a script has seen, in microseconds of the shard's clock.
+    clock_micros: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Script {
     text: Arc<[u8]>,
     used_ms: u64,
+    /// The decoded text, once it was used as permissions. Not replicated state.
+    permissions: Option<Arc<Permissions>>,
 }
 
 impl ScriptCache {
@@ -46,9 +52,29 @@ impl ScriptCache {
         let text: Arc<[u8]> = text?.into();
         if self.evict_to_fit(text.len(), now_ms) {
             self.bytes += text.len();
-            self.scripts.insert(*name, Script { text: text.clone(), used_ms: now_ms });
+            let script = Script { text: text.clone(), used_ms: now_ms, permissions: None };
+            self.scripts.insert(*name, script);
         }
         Some(text)
+    }
+
+    /// Like [`ScriptCache::take`], for permissions. Unknown permissions allow nothing.
+    pub(crate) fn take_permissions(&mut self, named: Named<'_>, now_ms: u64) -> Arc<Permissions> {
+        let text = self.take(&named.sha1, named.text, now_ms).unwrap_or_default();
+        let decode = || Arc::new(Permissions::decode(&text));
+        let cached = self.scripts.get_mut(&named.sha1);
+        cached.map_or_else(decode, |it| it.permissions.get_or_insert_with(decode).clone())
+    }
+
+    /// Returns a time at or after `now_ms` that is later than all earlier results.
+    pub(crate) fn next_micros(&mut self, now_ms: u64) -> u64 {
+        self.advance_clock((self.clock_micros + 1).max(now_ms * 1_000));
+        self.clock_micros
+    }
+
+    /// Makes all further times later than `micros`.
+    pub(crate) fn advance_clock(&mut self, micros: u64) {
+        self.clock_micros = self.clock_micros.max(micros);
     }
 
     /// Whether a script is cached.
@@ -67,22 +93,26 @@ impl ScriptCache {
         true
     }
 
-    /// A hash of the cache; 0 if the cache is empty.
+    /// A hash of the cache and the clock; 0 if neither was used.
     pub(crate) fn digest(&self) -> u64 {
-        self.scripts.iter().fold(0, |sum, (name, script)| {
+        self.scripts.iter().fold(self.clock_micros, |sum, (name, script)| {
             let (first, _) = name.split_first_chunk().expect("a name has more than 8 bytes");
             hash_words(sum, u64::from_le_bytes(*first), script.used_ms)
         })
     }
 
-    /// Encodes the cache for a snapshot: name, time, length and source of each script.
+    /// Encodes the cache for a snapshot: name, time, length and source of each script, and then
+    /// the clock if a script has read it.
     pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
-        for (name, Script { text, used_ms }) in &self.scripts {
+        for (name, Script { text, used_ms, .. }) in &self.scripts {
             bytes.extend_from_slice(name);
             bytes.extend_from_slice(&used_ms.to_le_bytes());
             bytes.extend_from_slice(&(text.len() as u32).to_le_bytes());
             bytes.extend_from_slice(text);
+        }
+        if self.clock_micros > 0 {
+            bytes.extend_from_slice(&self.clock_micros.to_le_bytes());
         }
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
@@ -91,12 +121,16 @@ impl ScriptCache {
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let (mut cache, mut reader) = (Self::default(), Reader::new(bytes));
         while !reader.is_empty() {
+            if reader.left() == size_of::<u64>() {
+                cache.clock_micros = reader.u64("clock of scripts")?;
+                break;
+            }
             let name = reader.array("name of a script")?;
             let used_ms = reader.u64("time of a script")?;
             let len = reader.u32("length of a script")?;
             let text: Arc<[u8]> = reader.take(len as usize, "script")?.into();
             cache.bytes += text.len();
-            cache.scripts.insert(name, Script { text, used_ms });
+            cache.scripts.insert(name, Script { text, used_ms, permissions: None });
         }
         Ok(cache)
     }
@@ -119,6 +153,7 @@ mod tests {
         assert!(cache.take(&name(1), None, KEPT_MS).is_some());
         assert!(cache.take(&name(3), Some(&long), KEPT_MS + 11).is_some());
         assert!(cache.has(&name(3)) && cache.has(&name(1)) && !cache.has(&name(2)));
+        assert_eq!([7, 7, 9].map(|now_ms| cache.next_micros(now_ms)), [7_000, 7_001, 9_000]);
         let copy =
             ScriptCache::from_bytes(&cache.to_bytes().expect("some are known")).expect("whole");
         assert_eq!((copy.digest(), copy.bytes), (cache.digest(), cache.bytes));

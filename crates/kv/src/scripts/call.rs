@@ -4,16 +4,20 @@
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | how | `W`, or `R` for a script that may not write |
+//! | how | `W`, or `R` for a script that may not write; from level 2 on, then the setting |
 //! | sha1 | the 20-byte SHA-1 of the text |
 //! | text | the script, or the code of the function's library; empty if the shard has cached it |
 //! | function | the function's name; empty for a script |
 
 use flotilla_lua::sha1;
 
+use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
 use crate::command::find;
 use crate::execute::parse_i64;
+
+/// Index of the argument `how`.
+pub(super) const HOW_AT: usize = 2;
 
 /// Index of the first key argument.
 const KEYS_AT: usize = 7;
@@ -41,10 +45,24 @@ impl<'a> ScriptCall<'a> {
         Self { sha1: sha1(text), text: Some(text), ..Self::default() }
     }
 
-    /// Encodes the call as a command for a shard.
+    /// Encodes the call as a command for a shard, in the form of feature level 1.
     pub fn to_args(&self) -> ArgsBuf {
+        self.encode(&[self.mode()])
+    }
+
+    /// Encodes the call with its setting, which needs feature level 2.
+    pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
+        let mut how = vec![self.mode()];
+        setting.write_to(&mut how);
+        self.encode(&how)
+    }
+
+    fn mode(&self) -> u8 {
+        if self.is_read_only { b'R' } else { b'W' }
+    }
+
+    fn encode(&self, how: &[u8]) -> ArgsBuf {
         let count = self.keys.len().to_string();
-        let how = if self.is_read_only { b"R" } else { b"W" };
         let (text, function) = (self.text.unwrap_or_default(), self.function.unwrap_or_default());
         let head: [&[u8]; KEYS_AT] =
             [b"FLOTILLA", b"EVAL", how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
@@ -58,8 +76,8 @@ impl<'a> ScriptCall<'a> {
         if !is_script(args) {
             return None;
         }
-        let mut words = args.iter().skip(2);
-        let is_read_only = words.next()? == b"R";
+        let mut words = args.iter().skip(HOW_AT);
+        let is_read_only = words.next()?.starts_with(b"R");
         let sha1 = words.next()?.try_into().ok()?;
         let text = words.next().filter(|text| !text.is_empty());
         let function = std::str::from_utf8(words.next()?).ok().filter(|name| !name.is_empty());

@@ -2,23 +2,38 @@
 
 use std::cell::RefCell;
 use std::mem;
+use std::sync::Arc;
 
-use flotilla_lua::{Command, Engine, Limits, Run};
+use flotilla_lua::{Command, Engine, Limit, Limits, Run};
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{Slot, slot_of};
 
-use super::{INSTRUCTIONS_MAX, Message, ScriptCall};
+use super::all_keys::Listing;
+use super::node_commands::is_allowed;
+use super::{
+    INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_ELEMENTS_MAX, SHORT_INSTRUCTIONS_MAX,
+    ScriptCall, ScriptNotes, ScriptSetting,
+};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Combine, PartReply, Reach, Spec, find, resolve, split};
-use crate::execute::{self, parse_i64, take_work};
+use crate::command::{Combine, Cost, PartReply, Spec, find, resolve, split};
+use crate::execute::{self, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
+use crate::permissions::Permissions;
 use crate::scope::{Scope, SlotSet};
 
 /// The cost, in instructions, of each element that a command examines.
 const ELEMENT_WORK: u64 = 20;
 
-/// This many bytes of a reply count as one instruction.
-const REPLY_BYTES_PER_INSTRUCTION: u64 = 4;
+/// This many bytes of a reply, and from level 2 on of a command, count as one instruction.
+const BYTES_PER_INSTRUCTION: u64 = 4;
+
+/// One script adds at most this many bytes to its shard.
+const GROWTH_BYTES_MAX: u64 = 2 << 30;
+const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of data";
+
+/// One script publishes at most this many bytes, which its reply carries to the client's node.
+const PUBLISHED_BYTES_MAX: usize = execute::MAX_REPLY_BYTES;
+const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
 thread_local! {
     /// The engine keeps no state from earlier scripts.
@@ -48,8 +63,7 @@ pub trait ScriptAccess {
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool;
 
     /// The error for a command that the script's user may not run; `_is_question` marks a mere
-    /// permission check. A shard knows no users: scripts of restricted users run on the client's
-    /// node.
+    /// permission check. The permissions in a call's [`ScriptSetting`] are checked as well.
     fn denied(&mut self, _: &Spec, _: Args<'_>, _is_question: bool) -> Option<String> {
         None
     }
@@ -75,50 +89,147 @@ pub struct ScriptContext<'a> {
     pub level: u8,
 }
 
+/// The results of one run of a script.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ScriptRun {
+    /// The script's reply in RESP3.
+    pub reply: Vec<u8>,
+    /// The messages that the script publishes.
+    pub to_publish: Vec<Message>,
+    /// The notes for the client's node.
+    pub notes: ScriptNotes,
+    /// Set if a limit has stopped the script. The caller must roll back the script's changes.
+    pub stop: Option<Stop>,
+}
+
+/// The reason why a script did not run to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The script is long, and must run again with [`ScriptSetting::is_long`].
+    IsLong,
+    /// The script has reached a limit. The reply is the error.
+    AtLimit,
+}
+
 /// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
 pub fn run_script(
     context: ScriptContext<'_>,
     call: &ScriptCall<'_>,
     access: &mut dyn ScriptAccess,
 ) -> (Vec<u8>, Vec<Message>) {
-    let seed = if call.function.is_some() { context.keyspace.next_seed() as u32 } else { 0 };
-    let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
-    let run = Run {
-        script: text.unwrap_or_default(),
-        function: *function,
-        keys,
-        args,
-        seed,
-        ..Run::default()
-    };
-    let mut runner = Runner { context, access, args: ArgsBuf::new(), to_publish: Vec::new() };
-    let (reply, work) = with_engine(|engine| {
-        let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
-        (reply, engine.spent())
-    });
-    runner.context.keyspace.note_script(work);
-    let mut out = Vec::new();
-    encode::value(&mut out, &reply);
-    (out, runner.to_publish)
+    let setting = ScriptSetting { is_long: true, ..ScriptSetting::default() };
+    let run = run_script_with(context, call, &setting, access);
+    (run.reply, run.to_publish)
 }
 
-struct Runner<'a, 'b> {
-    context: ScriptContext<'a>,
-    access: &'b mut dyn ScriptAccess,
+/// Runs a script whose source is in `call`, in a setting.
+pub fn run_script_with(
+    context: ScriptContext<'_>,
+    call: &ScriptCall<'_>,
+    setting: &ScriptSetting<'_>,
+    access: &mut dyn ScriptAccess,
+) -> ScriptRun {
+    let (level, is_short) = (context.level, context.level >= 2 && !setting.is_long);
+    let is_seeded = level >= 2 || call.function.is_some();
+    let seed = if is_seeded { context.keyspace.next_seed() as u32 } else { 0 };
+    let limit = if is_short { SHORT_INSTRUCTIONS_MAX } else { LONG_INSTRUCTIONS_MAX };
+    let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
+    let (script, instructions) = (text.unwrap_or_default(), (level >= 2).then_some(limit));
+    let run = Run { script, function: *function, keys, args, seed, level, instructions };
+    let mut runner = Runner::new(context, setting, access);
+    if level >= 2 {
+        (runner.context.keyspace.is_in_script, runner.context.keyspace.level) = (true, level);
+    }
+    let (mut reply, work, stopped) = with_engine(|engine| {
+        let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
+        (reply, engine.spent(), engine.stopped())
+    });
+    let Runner { context: ScriptContext { keyspace, .. }, mut run, limit_error, .. } = runner;
+    keyspace.is_in_script = false;
+    keyspace.note_script(work);
+    if is_short && stopped == Some(Limit::Instructions) {
+        run.stop = Some(Stop::IsLong);
+    } else if stopped.is_some() {
+        run.stop = Some(Stop::AtLimit);
+        if let (2.., Value::Error(text)) = (level, &mut reply) {
+            let cause = limit_error.as_ref().unwrap_or(text);
+            *text = format!("{cause}; the script has changed nothing");
+        }
+    }
+    encode::value(&mut run.reply, &reply);
+    run
+}
+
+/// Executes the commands of one run of a script.
+pub(super) struct Runner<'a, 'b> {
+    pub(super) context: ScriptContext<'a>,
+    pub(super) setting: &'b ScriptSetting<'b>,
+    pub(super) access: &'b mut dyn ScriptAccess,
+    permissions: Option<Arc<Permissions>>,
     /// A reused buffer for arguments.
     args: ArgsBuf,
-    to_publish: Vec<Message>,
+    /// The messages and notes so far.
+    pub(super) run: ScriptRun,
+    pub(super) published_bytes: usize,
+    /// The script's time, once the script has asked for it.
+    pub(super) time_micros: Option<u64>,
+    /// The keys of the last `SCAN` over several shards.
+    pub(super) listing: Option<Box<Listing>>,
+    has_written: bool,
+    /// The shard's bytes before the script.
+    bytes_before: u64,
+    /// The error of a command that has reached a limit. The script ends there.
+    limit_error: Option<String>,
 }
 
-impl Runner<'_, '_> {
+impl<'a, 'b> Runner<'a, 'b> {
+    fn new(
+        context: ScriptContext<'a>,
+        setting: &'b ScriptSetting<'b>,
+        access: &'b mut dyn ScriptAccess,
+    ) -> Self {
+        let cache = &mut context.keyspace.scripts;
+        Self {
+            permissions: setting.permissions.map(|it| cache.take_permissions(it, context.now_ms)),
+            bytes_before: context.keyspace.bytes(),
+            context,
+            setting,
+            access,
+            args: ArgsBuf::new(),
+            run: ScriptRun::default(),
+            published_bytes: 0,
+            time_micros: None,
+            listing: None,
+            has_written: false,
+            limit_error: None,
+        }
+    }
+
     /// Executes a command of the script.
     fn call(&mut self, command: &Command<'_>, is_read_only: bool) -> Value {
         let mut buffer = mem::take(&mut self.args);
         buffer.set(command.args.iter().copied());
         buffer.set_database(self.context.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
+        if self.context.level >= 2 {
+            let copied = buffer.as_args().bytes().len() as u64 / BYTES_PER_INSTRUCTION;
+            // More work than any limit allows makes the engine stop the script.
+            let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
+            command.work.set(command.work.get() + work);
+        }
         self.args = buffer;
         reply.unwrap_or_else(|text| Value::Error(text.to_owned()))
+    }
+
+    /// Whether the script's commands have reached a limit.
+    fn is_at_limit(&mut self) -> bool {
+        if self.context.keyspace.bytes() > self.bytes_before + GROWTH_BYTES_MAX {
+            self.limit_error = Some(TOO_MUCH_GROWTH.to_owned());
+        } else if self.published_bytes > PUBLISHED_BYTES_MAX {
+            self.limit_error = Some(TOO_MUCH_PUBLISHED.to_owned());
+        }
+        self.limit_error.is_some()
     }
 
     fn execute(
@@ -127,14 +238,15 @@ impl Runner<'_, '_> {
         is_read_only: bool,
         buffer: &mut ArgsBuf,
     ) -> Result<Value, &'static str> {
-        let spec = resolve(buffer.as_args()).ok();
+        let (args, level) = (buffer.as_args(), self.context.level);
+        let is_known = |spec: &&Spec| spec.level_of(args) <= level;
+        let spec = resolve(args).ok();
         if command.is_question {
+            let spec = spec.filter(|spec| level < 2 || is_known(spec));
             let spec = spec.ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
-            let denied = self.access.denied(spec, buffer.as_args(), true);
-            return Ok(Value::Boolean(denied.is_none()));
+            return Ok(Value::Boolean(self.denial(spec, args, true).is_none()));
         }
-        let Some(spec) = spec.filter(|it| it.level_of(buffer.as_args()) <= self.context.level)
-        else {
+        let Some(spec) = spec.filter(is_known) else {
             let is_known = command.args.first().is_some_and(|name| find(name).is_some());
             return Err(if is_known {
                 "ERR Wrong number of args calling Redis command from script"
@@ -142,17 +254,8 @@ impl Runner<'_, '_> {
                 "ERR Unknown Redis command called from script"
             });
         };
-        if spec.has_flag("noscript") {
-            return Err("ERR This Redis command is not allowed from script");
-        }
-        if let Some(text) = self.access.denied(spec, buffer.as_args(), false) {
+        if let Some(text) = self.refusal(spec, args, is_read_only) {
             return Ok(Value::Error(text));
-        }
-        if is_read_only && spec.is_write() {
-            return Err("ERR Write commands are not allowed from read-only scripts.");
-        }
-        if let Some(text) = spec.argument_error(buffer.as_args()) {
-            return Ok(Value::Error(String::from_utf8_lossy(&text).into_owned()));
         }
         if spec.is_of_node() {
             return self.answer(spec, command);
@@ -160,22 +263,58 @@ impl Runner<'_, '_> {
         if spec.replies_by_protocol && !command.is_resp3 {
             buffer.set_resp2();
         }
+        self.has_written |= spec.is_write();
         take_work();
-        let mut out = Vec::new();
+        let (mut out, mut elements) = (Vec::new(), 0);
         if spec.has_keys() {
             self.admit_keys(spec, buffer.as_args());
             self.execute_keyed(spec, buffer.as_args(), &mut out);
-        } else if spec.reach == Reach::Scan {
-            self.scan(buffer.as_args(), &mut out);
         } else {
-            self.execute_whole(spec, buffer.as_args(), &mut out);
+            if level >= 2 && spec.cost == Cost::Shard {
+                elements = self.context.keyspace.len();
+            }
+            self.execute_keyless(spec, buffer.as_args(), &mut out);
         }
-        let work = take_work() * ELEMENT_WORK + out.len() as u64 / REPLY_BYTES_PER_INSTRUCTION;
-        command.work.set(work);
+        elements += take_work();
+        command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
         match parse_value(&out) {
             Ok(Some((value, _))) => Ok(value),
             _ => Err("ERR a command gave a reply of an unexpected form"),
         }
+    }
+
+    /// The error for a command that this script may not run.
+    fn refusal(&mut self, spec: &Spec, args: Args<'_>, is_read_only: bool) -> Option<String> {
+        if !is_allowed(spec, self.context.level) {
+            return Some("ERR This Redis command is not allowed from script".to_owned());
+        }
+        if let Some(text) = self.denial(spec, args, false) {
+            return Some(text);
+        }
+        if is_read_only && spec.is_write() {
+            return Some("ERR Write commands are not allowed from read-only scripts.".to_owned());
+        }
+        // As in Redis, a script that has written goes on, since stopping would leave half of it.
+        let growth_error = self.setting.growth_error.filter(|_| !self.has_written);
+        if let Some(text) = growth_error.filter(|_| spec.has_flag("denyoom")) {
+            return Some(text.to_owned());
+        }
+        spec.argument_error(args).map(|text| String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// The error for a command that the user may not run; `is_question` marks a mere check.
+    fn denial(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
+        let Some(permissions) = &self.permissions else {
+            return self.access.denied(spec, args, is_question);
+        };
+        let Err(denied) = permissions.check(spec, args) else {
+            let sort_error = permissions.sort_error(spec, args).filter(|_| !is_question);
+            return sort_error.or_else(|| self.access.denied(spec, args, is_question));
+        };
+        if !is_question {
+            self.run.notes.deny(denied, denied.object(spec, args));
+        }
+        Some(format!("ERR {}", denied.error_of_script()))
     }
 
     /// Requests access to all keys that a command uses.
@@ -225,82 +364,19 @@ impl Runner<'_, '_> {
         combine.replies(&each.collect::<Vec<_>>(), out);
     }
 
-    /// Executes a whole-keyspace command. If not all keys are local, `access` may know the reply.
-    fn execute_whole(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
-        if !self.access.admits_all(self.context.keyspace) {
-            match self.access.reply_of_all_shards(spec, args) {
-                Some(answer) => out.extend_from_slice(&answer),
-                None => encode::error(out, "ERR this needs all keys"),
-            }
-            return;
-        }
-        let Some(merge) = spec.merge_of_shards() else {
-            return self.execute_in(None, args, out);
-        };
-        let mut reply = Vec::new();
-        self.execute_in(None, args, &mut reply);
-        merge.replies(&[PartReply { reply: &reply, positions: &[] }], out);
-    }
-
-    /// In a script, `SCAN` returns all keys at once.
-    fn scan(&mut self, args: Args<'_>, out: &mut Vec<u8>) {
-        let is =
-            |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
-        let option = |word: &[u8]| (2..args.len()).step_by(2).find(|at| is(*at, word));
-        if option(b"type").is_some() || args.len() % 2 == 1 {
-            return encode::error(out, "ERR SCAN in a script takes MATCH and COUNT alone");
-        }
-        let pattern = option(b"match").and_then(|at| args.get(at + 1)).unwrap_or(b"*");
-        let keys = ArgsBuf::from_slices(&[b"KEYS", pattern]).with_context_of(args);
-        let spec = find(b"keys").expect("KEYS is in the command table");
-        let mut found = Vec::new();
-        self.execute_whole(spec, keys.as_args(), &mut found);
-        if found.first() != Some(&b'-') {
-            encode::array_header(out, 2);
-            encode::bulk(out, b"0");
-        }
-        out.append(&mut found);
-    }
-
-    fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
-        let ScriptContext { now_ms, slots, .. } = self.context;
+    /// Executes a command in a slot, or on all keys.
+    pub(super) fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
+        let ScriptContext { now_ms, slots, level, .. } = self.context;
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
-        execute::write(self.context.keyspace, &scope, args, out);
-    }
-
-    /// Answers a node-local command.
-    fn answer(&mut self, spec: &Spec, command: &Command<'_>) -> Result<Value, &'static str> {
-        let words = command.args;
-        Ok(match spec.name {
-            "time" => {
-                let now_ms =
-                    self.context.now_ms - self.context.keyspace.ahead_ms.min(self.context.now_ms);
-                let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
-                Value::Array(parts.map(|it| Value::Bulk(it.to_string().into())).into())
-            }
-            "ping" if words.len() == 1 => Value::Simple("PONG".to_owned()),
-            "ping" | "echo" => Value::Bulk(words[1].to_vec()),
-            "select" => {
-                let index =
-                    parse_i64(words[1]).ok_or("ERR value is not an integer or out of range")?;
-                let database = u8::try_from(index).ok().filter(|database| *database < DATABASES);
-                self.context.database = database.ok_or("ERR DB index is out of range")?;
-                Value::Simple("OK".to_owned())
-            }
-            "publish" | "spublish" => {
-                let (channel, message) = (words[1].to_vec(), words[2].to_vec());
-                let is_sharded = spec.name == "spublish";
-                self.to_publish.push(Message { is_sharded, channel, message });
-                // The number of receivers is not known yet.
-                Value::Integer(0)
-            }
-            _ => {
-                return Err(
-                    "ERR This command is not possible in a script: it is about a node or a \
-                            connection",
-                );
-            }
-        })
+        if level < 2 {
+            return execute::write(self.context.keyspace, &scope, args, out);
+        }
+        let start = out.len();
+        let elements = if self.setting.is_long { usize::MAX } else { SHORT_ELEMENTS_MAX };
+        if !execute::write_within(self.context.keyspace, &scope, args, elements, out) {
+            let text = String::from_utf8_lossy(&out[start + 1..]);
+            self.limit_error = Some(text.trim_end().to_owned());
+        }
     }
 }
 

@@ -8,11 +8,12 @@ pub(crate) mod replication;
 
 use std::sync::Arc;
 
-use flotilla_access::{AccessLog, PasswordHash, Place, Reason, Secrets, User, Users};
+use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, User, Users};
 
 use crate::clients::Clients;
 use crate::clients::access::replication::UserReplication;
 use crate::clients::callers::Caller;
+use crate::clients::connection::reason_of;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -155,13 +156,14 @@ impl Clients {
     pub(crate) fn log_denials_of_script(
         &mut self,
         conn: ConnId,
-        denied: Vec<(Reason, Vec<u8>)>,
+        denied: Vec<(Denied, Vec<u8>)>,
         now: Now,
     ) {
         let Some(caller) = self.callers.get_mut(conn).filter(|_| !denied.is_empty()) else {
             return;
         };
-        caller.client.note_denials(Place::Lua, denied);
+        let denied = denied.into_iter().map(|(denied, object)| (reason_of(denied), object));
+        caller.client.note_denials(Place::Lua, denied.collect());
         self.log_denials(conn, now);
     }
 }

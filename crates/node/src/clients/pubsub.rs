@@ -129,6 +129,14 @@ impl Channels {
         exact + patterns.map(|it| self.count(&(Topic::Pattern, it.to_vec()))).sum::<u64>()
     }
 
+    /// The known subscriptions with their subscriber counts. A name may occur once for each node.
+    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (Topic, &[u8], u64)> {
+        let local = self.local.iter().map(|(name, conns)| (name, conns.len() as u64));
+        let remote = self.remote.values().flat_map(|node| &node.names);
+        let all = local.chain(remote.map(|(name, count)| (name, *count)));
+        all.map(|((topic, name), count)| (*topic, name.as_slice(), count))
+    }
+
     /// Whether a client on any node subscribes to keyspace notifications.
     pub(crate) fn want_key_events(&self) -> bool {
         self.want_key_events
@@ -617,7 +625,7 @@ mod tests {
         };
         let hello = "return redis.call('publish', 'news', #redis.call('keys', 'a*'))";
         let message = "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\n2\r\n";
-        assert_eq!(evaluate(hello), (":0\r\n".to_owned(), message.to_owned()));
+        assert_eq!(evaluate(hello), (":1\r\n".to_owned(), message.to_owned()));
         let removal = "for _, key in ipairs(redis.call('scan', 0, 'match', 'a*')[2]) do \
                        redis.call('del', key) end return redis.call('dbsize')";
         assert_eq!(evaluate(removal).0, ":3\r\n", "as it was before the script");

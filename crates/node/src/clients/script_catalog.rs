@@ -95,12 +95,13 @@ impl ScriptCatalog {
         own.or_else(|| loaded_script(documents?, name))
     }
 
-    /// Resolves a client's command into a call with the script's text.
+    /// Resolves a client's command into a call with the script's text. A script without a shebang
+    /// has no flags.
     pub(crate) fn call<'a>(
         &'a self,
         documents: Option<&'a Documents>,
         args: Args<'a>,
-    ) -> Result<(ScriptCall<'a>, Flags), ScriptPlanError> {
+    ) -> Result<(ScriptCall<'a>, Option<Flags>), ScriptPlanError> {
         let mut words = args.iter();
         let name = words.next().unwrap_or_default().to_ascii_lowercase();
         let first = words.next().unwrap_or_default();
@@ -111,23 +112,21 @@ impl ScriptCatalog {
                 self.functions.get(first).ok_or(ScriptPlanError::Unknown(NO_FUNCTION))?;
             let code = documents.and_then(|it| library_code(it, &function.library));
             let (sha1, function_name) = (function.sha1, Some(function.name.as_str()));
-            flags = function.flags;
+            flags = Some(function.flags);
             call =
                 ScriptCall { sha1, text: code, function: function_name, ..ScriptCall::default() };
         } else {
-            let text = if name.starts_with(b"evalsha") {
+            let (text, sha1) = if name.starts_with(b"evalsha") {
                 let digits = String::from_utf8_lossy(first).to_ascii_lowercase();
-                self.text(documents, &digits).ok_or(ScriptPlanError::Unknown(NO_SCRIPT))?
+                let found = self.text(documents, &digits).zip(sha1_of_digits(&digits));
+                found.ok_or(ScriptPlanError::Unknown(NO_SCRIPT))?
             } else {
-                first
+                (first, sha1(first))
             };
-            let found = Flags::of(text);
-            let found = found.map_err(|text| ScriptPlanError::refused(&text))?;
-            let writes = found.is_some_and(|flags| !flags.no_writes);
-            flags = Flags { no_writes: !writes, ..found.unwrap_or_default() };
-            call = ScriptCall { sha1: sha1(text), text: Some(text), ..ScriptCall::default() };
+            flags = Flags::of(text).map_err(|text| ScriptPlanError::refused(&text))?;
+            call = ScriptCall { sha1, text: Some(text), ..ScriptCall::default() };
         }
-        if is_read_only && !flags.no_writes {
+        if is_read_only && flags.is_some_and(|flags| !flags.no_writes) {
             return Err(ScriptPlanError::refused(
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
@@ -180,6 +179,15 @@ impl ScriptPlanError {
             Self::Unknown(text) => format!("-{text}\r\n").into_bytes(),
         }
     }
+}
+
+/// Parses the 40 hexadecimal digits of a SHA-1.
+fn sha1_of_digits(digits: &str) -> Option<[u8; 20]> {
+    let mut sha1 = [0; 20];
+    for (at, byte) in sha1.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok()?;
+    }
+    Some(sha1)
 }
 
 impl Clients {

@@ -1,30 +1,38 @@
 //! Scripts and functions: `EVAL`, `FCALL` and their variants.
 //!
 //! A script whose keys are all in one shard runs on every replica of that shard, as one command of
-//! the log (P16). A cross-shard script runs on this node, on values borrowed from the shards
-//! ([`super::cross_shard`]). So does every script of a user with ACL restrictions, because shards
-//! do not know users. If the shard finds that a script lacks something, the script has no effect
-//! and this node restarts it:
+//! the log (P16). A script without declared keys first tries the shard that ran it last. A
+//! cross-shard script runs on this node, on values borrowed from the shards
+//! ([`super::cross_shard`]). If the shard finds that a script lacks something, the script has no
+//! effect and this node restarts it:
 //!
 //! | the script | is |
 //! |---|---|
 //! | is not cached in the shard | resent with its text |
-//! | uses locked keys or keys of other shards | run here, with those keys borrowed too |
+//! | needs replies of this node | resent with these replies ([`questions`]) |
+//! | declares no keys, and uses those of one other shard | sent to that shard |
+//! | uses locked keys or keys of several shards | run here, with those keys borrowed too |
 //!
-//! A client's later commands must not overtake a restarted script. So the client waits for each
-//! script's reply, unless the script has a record of running without restarts; such a script is
-//! pipelined like any write. If a pipelined script does need a restart and has commands behind it,
-//! the client gets an error.
+//! The client waits for the reply of a script that may need a restart; other scripts are pipelined
+//! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
+//! it, the client gets an error.
 
-use std::collections::BTreeMap;
+mod history;
+mod questions;
+mod setting;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
-use flotilla_kv::Args;
-use flotilla_kv::command::{Spec, find, resolve};
+use flotilla_access::User;
+use flotilla_kv::command::{Spec, resolve};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptNeeds, ScriptReply};
+use flotilla_kv::scripts::{Message, Named, ScriptCall, ScriptNeeds, ScriptNotes, ScriptReply};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_lua::Flags;
 use flotilla_raft::Time;
-use flotilla_shard::{META, ShardId, slot_of};
+use flotilla_shard::{META, NodeId, ShardId, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
@@ -37,39 +45,48 @@ use crate::clients::script_catalog::{ScriptPlanError, documents};
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
+use history::{Habits, History, Sending};
+pub(super) use questions::Asker;
+use questions::Asking;
+use setting::{NodeKnowledge, growth_error};
 
-/// A script up to this many bytes is always sent with its text.
-const SHORT_TEXT_BYTES: usize = 256;
+/// The feature level from which calls carry a setting.
+const SETTING_LEVEL: u8 = 2;
 
-/// A shard certainly still caches a script this long after its last use; it keeps one a minute.
-const CACHED_MICROS: u64 = 30_000_000;
+/// After this many restarts, a message to a further channel counts no receivers.
+pub(super) const RESTARTS_FOR_RECEIVERS: u32 = 3;
 
-/// A script is pipelined after this many runs without a restart.
-const RUNS_BEFORE_PIPELINING: u32 = 16;
-
-/// The most scripts whose run history the node keeps.
-const RUNS_MAX: usize = 10_000;
+/// The most restarts of a script.
+pub(super) const RESTARTS_MAX: u32 = 16;
+pub(super) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
+    many different commands such as INFO, which only a node can answer; pass their results as \
+    arguments\r\n";
 
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
 /// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
     shard that KEYS does not name, and the client has sent other commands behind it\r\n";
 
-/// The run history of a node's scripts.
+/// Node-local commands with their replies.
+pub(super) type Answers = Vec<(ArgsBuf, Vec<u8>)>;
+
+/// A node's state of the scripts that its clients run.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
-    runs: BTreeMap<[u8; 20], RunHistory>,
+    history: History,
+    asking: Vec<Asking>,
+    /// The latest time that a script on this node may have seen, in microseconds.
+    clock_micros: u64,
 }
 
-/// The run history of a script.
-#[derive(Clone, Debug, Default)]
-struct RunHistory {
-    /// The number of runs without a restart.
-    clean_runs: u32,
-    /// Whether the script has ever used undeclared keys.
-    uses_undeclared_keys: bool,
-    /// When each shard last ran the script, and whether it did so from its cache.
-    used: BTreeMap<ShardId, (Time, bool)>,
+impl Scripts {
+    /// Returns a time after which `count` scripts on this node see times that no earlier one has
+    /// seen. Shards begin at the first microsecond of a millisecond, and each node at another.
+    pub(super) fn reserve_times(&mut self, node: NodeId, now_ms: u64, count: usize) -> u64 {
+        let after = self.clock_micros.max(now_ms * 1_000 + (u64::from(node.0) % 9 + 1) * 100);
+        self.clock_micros = after + count as u64;
+        after
+    }
 }
 
 /// Commands with scripts that were sent to their shard.
@@ -81,55 +98,40 @@ pub(crate) struct ScriptJob {
     requests: Requests,
     /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
+    /// This node's replies to the scripts' questions.
+    answers: Answers,
+    restarts: u32,
+    /// Whether the job was sent on to the shard of its undeclared keys.
+    has_moved: bool,
+    run: Run,
+}
+
+/// One run of a job in its shard.
+#[derive(Debug, Default)]
+struct Run {
+    /// The SHA-1 of each script and of the user's permissions, and how each was sent.
+    texts: Vec<([u8; 20], Sending)>,
+    sent_at: Time,
     /// The input that a script lacked.
     needs: ScriptNeeds,
+    notes: ScriptNotes,
     /// Messages that the scripts publish.
     to_publish: Vec<Message>,
     /// Whether a script has used undeclared keys.
     used_undeclared_keys: bool,
-    /// Each script's SHA-1, and whether its text was sent.
-    scripts: Vec<([u8; 20], bool)>,
-    sent_at: Time,
-}
-
-impl Scripts {
-    /// Whether a script may be pipelined, and whether its text can be omitted for this shard.
-    fn expects(&self, call: &ScriptCall<'_>, shard: ShardId, now: Time) -> (bool, bool) {
-        let is_short = call.text.is_none_or(|text| text.len() <= SHORT_TEXT_BYTES);
-        let Some(runs) = self.runs.get(&call.sha1) else { return (false, false) };
-        let used = runs.used.get(&shard).filter(|(at, _)| now.since(*at) < CACHED_MICROS);
-        let is_proven = is_short || used.is_some_and(|(_, by_name)| *by_name);
-        let may_pipeline =
-            !runs.uses_undeclared_keys && runs.clean_runs >= RUNS_BEFORE_PIPELINING && is_proven;
-        (may_pipeline, !is_short && used.is_some())
-    }
-
-    /// Records a run without a restart or, if `sent` is `None`, a run that lacked something.
-    fn record_run(&mut self, name: [u8; 20], shard: ShardId, sent: Option<(Time, bool)>) {
-        if self.runs.len() >= RUNS_MAX && !self.runs.contains_key(&name) {
-            self.runs.clear();
-        }
-        let runs = self.runs.entry(name).or_default();
-        match sent {
-            Some((at, had_text)) => {
-                runs.clean_runs = runs.clean_runs.saturating_add(1);
-                runs.used.insert(shard, (at, !had_text));
-            }
-            None => _ = runs.used.remove(&shard),
-        }
-    }
-
-    /// Records that a script uses undeclared keys, which may be in other shards next time.
-    fn record_undeclared_keys(&mut self, name: [u8; 20]) {
-        if let Some(runs) = self.runs.get_mut(&name) {
-            runs.uses_undeclared_keys = true;
-        }
-    }
 }
 
 /// Whether a command calls a script or a function.
 pub(crate) fn is_script(spec: &Spec) -> bool {
     spec.is_of_node() && (spec.name.starts_with("eval") || spec.name.starts_with("fcall"))
+}
+
+/// The shard that has all these keys, if one has.
+fn common_shard<'a>(cx: &Context, keys: impl Iterator<Item = &'a [u8]>) -> Option<ShardId> {
+    let map = cx.map.as_ref()?;
+    let mut owners = keys.map(|key| map.owner(slot_of(key)));
+    let first = owners.next()?;
+    first.filter(|_| owners.all(|owner| owner == first))
 }
 
 impl Clients {
@@ -142,32 +144,68 @@ impl Clients {
         client: &Client,
         args: Args<'_>,
     ) -> Result<Request, ScriptPlanError> {
-        let Some(map) = &cx.map else { return Err(ScriptPlanError::Refused(NOT_FOUNDED.to_vec())) };
+        self.plan_call(cx, shards, client, args).map(|(request, _)| request)
+    }
+
+    /// Plans a script, and says whether the script may be pipelined.
+    fn plan_call(
+        &self,
+        cx: &Context,
+        shards: &Shards,
+        client: &Client,
+        args: Args<'_>,
+    ) -> Result<(Request, bool), ScriptPlanError> {
+        if cx.map.is_none() {
+            return Err(ScriptPlanError::Refused(NOT_FOUNDED.to_vec()));
+        }
         let (call, flags) = self.catalog.call(documents(shards), args)?;
-        if flags.no_cluster && client.port_kind() == PortKind::Cluster {
+        if flags.is_some_and(|flags| flags.no_cluster) && client.port_kind() == PortKind::Cluster {
             let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
             return Err(ScriptPlanError::refused(text));
         }
-        let owner = |key: &&[u8]| map.owner(slot_of(key));
-        let first = call.keys.first().and_then(owner);
-        let shard = first.filter(|first| call.keys.iter().all(|key| owner(key) == Some(*first)));
-        let restore = find(b"restore").filter(|_| !call.is_read_only && !flags.no_writes);
-        let concerned = shard.map_or(cx.data_shards.clone(), |shard| vec![shard]);
-        let refusal = restore.and_then(|it| shards.growth.refusal(it, concerned.into_iter()));
-        if let Some(refusal) = refusal {
-            return Err(ScriptPlanError::Refused(refusal));
+        let shard = self.shard_of_call(cx, &call, client.user());
+        // A script with flags is refused as a whole, and any other at its first growing command.
+        if let Some(flags) = flags.filter(|flags| !flags.no_writes) {
+            let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
+            if let Some(error) = growth_error(shards, concerned, flags) {
+                return Err(ScriptPlanError::refused(&error));
+            }
         }
-        // Only this node can check the permissions of a restricted user.
-        let shard = shard.filter(|_| client.user().may_everything());
         let mut request = Request::whole(shard.unwrap_or(META), WHOLE_SHARD, args.into());
         request.spans_shards = shard.is_none();
-        Ok(request)
+        let may_pipeline = shard.is_some_and(|it| self.may_pipeline(cx, &call, client.user(), it));
+        Ok((request, may_pipeline))
     }
 
-    /// Rewrites scripts, with their texts, for execution on this node.
+    /// The shard in which a call runs; `None` if this node runs it.
+    fn shard_of_call(&self, cx: &Context, call: &ScriptCall<'_>, user: &User) -> Option<ShardId> {
+        let shard = common_shard(cx, call.keys.iter().copied());
+        if cx.level < SETTING_LEVEL {
+            // Such a call can't carry permissions.
+            shard.filter(|_| user.may_everything())
+        } else if call.keys.is_empty() {
+            self.scripts.history.last_shard(&call.sha1).or(cx.data_shards.first().copied())
+        } else {
+            shard
+        }
+    }
+
+    /// Whether a call will run in its shard without a restart.
+    fn may_pipeline(&self, cx: &Context, call: &ScriptCall<'_>, user: &User, at: ShardId) -> bool {
+        let history = &self.scripts.history;
+        let is_on_trial =
+            |text| history.sending(text, at, cx.last_now.time) == Sending::NameOnTrial;
+        (cx.data_shards.len() == 1 || history.stays_in_shard(&call.sha1))
+            && !is_on_trial(Named { sha1: call.sha1, text: call.text })
+            && !user.permissions_of_scripts().is_some_and(is_on_trial)
+            && !NodeKnowledge::new(&self.channels, call, history.habits(call), None).may_ask
+    }
+
+    /// Rewrites a user's scripts, with their texts and settings, for execution on this node.
     pub(crate) fn localize_scripts(
         &self,
-        shards: &Shards,
+        (cx, shards): (&Context, &Shards),
+        user: &User,
         requests: Requests,
     ) -> Result<Requests, Vec<u8>> {
         let spread = |request: Request| {
@@ -176,13 +214,26 @@ impl Clients {
                 return Ok(request);
             }
             let found = self.catalog.call(documents(shards), request.args());
-            let (call, _) = found.map_err(ScriptPlanError::into_reply)?;
-            let args = call.to_args().with_context_of(request.args());
-            let mut request = Request::whole(META, WHOLE_SHARD, args);
+            let (call, flags) = found.map_err(ScriptPlanError::into_reply)?;
+            let known = self.knowledge_for(shards, &cx.data_shards, &call, flags);
+            let args = call.to_args_with(&known.setting(user, &[]));
+            let mut request =
+                Request::whole(META, WHOLE_SHARD, args.with_context_of(request.args()));
             request.spans_shards = true;
             Ok(request)
         };
         requests.into_iter().map(spread).collect()
+    }
+
+    fn knowledge_for(
+        &self,
+        shards: &Shards,
+        concerned: &[ShardId],
+        call: &ScriptCall<'_>,
+        flags: Option<Flags>,
+    ) -> NodeKnowledge<'_> {
+        let growth_error = growth_error(shards, concerned, flags.unwrap_or_default());
+        NodeKnowledge::new(&self.channels, call, self.scripts.history.habits(call), growth_error)
     }
 
     /// Starts a script. Returns the command if the client must wait first.
@@ -195,15 +246,12 @@ impl Clients {
         now: Now,
     ) -> Option<&'static Spec> {
         self.catalog.refresh(documents(shards));
-        let caller = self.callers.get(conn)?;
-        let args = caller.client.args();
+        let client = &self.callers.get(conn)?.client;
         if spec.name == "eval" || spec.name == "eval_ro" {
-            let text = args.get(1).unwrap_or_default().to_vec();
-            self.catalog.add(&text);
+            self.catalog.add(client.args().get(1).unwrap_or_default());
         }
-        let caller = self.callers.get(conn)?;
-        let request = match self.plan_script(cx, shards, &caller.client, caller.client.args()) {
-            Ok(request) => request,
+        let (request, may_pipeline) = match self.plan_call(cx, shards, client, client.args()) {
+            Ok(planned) => planned,
             Err(ScriptPlanError::Unknown(_)) if self.waits_for_meta(cx, shards, conn) => {
                 return Some(spec);
             }
@@ -213,23 +261,19 @@ impl Clients {
             }
         };
         self.catalog.end_lookup(conn);
-        let caller = self.callers.get(conn)?;
+        let client = &self.callers.get(conn)?.client;
+        if !may_pipeline && client.pending() > 0 {
+            return Some(spec);
+        }
         let requests = Requests::from_iter([request]);
         if requests[0].spans_shards {
-            if caller.client.pending() > 0 {
-                return Some(spec);
-            }
-            match self.localize_scripts(shards, requests) {
+            match self.localize_scripts((cx, shards), client.user(), requests) {
                 Ok(requests) => {
                     let _ = self.start_cross_shard(cx, shards, conn, spec, requests, None);
                 }
                 Err(reply) => self.callers.get_mut(conn)?.client.reply(&reply),
             }
             return None;
-        }
-        let may_pipeline = self.may_pipeline(shards, &requests[0], now.time);
-        if !may_pipeline && caller.client.pending() > 0 {
-            return Some(spec);
         }
         if self.must_wait(cx, conn, true, &requests) {
             return Some(spec);
@@ -242,11 +286,6 @@ impl Clients {
         None
     }
 
-    fn may_pipeline(&self, shards: &Shards, request: &Request, now: Time) -> bool {
-        let call = self.catalog.call(documents(shards), request.args());
-        call.is_ok_and(|(call, _)| self.scripts.expects(&call, request.shard, now).0)
-    }
-
     /// Sends commands with scripts to the one shard that has all their keys. For a transaction, the
     /// first part of the gathered reply says whether the commands ran.
     pub(crate) fn submit_with_scripts(
@@ -255,46 +294,82 @@ impl Clients {
         shards: &Shards,
         conn: ConnId,
         (client, requests, watched): (Option<WaitingClient>, Requests, Vec<ShardId>),
+        gather: Gather,
+        now: Now,
+    ) {
+        let (answers, run) = (Answers::new(), Run::default());
+        let job =
+            ScriptJob { client, requests, watched, answers, restarts: 0, has_moved: false, run };
+        self.send_scripts(cx, shards, conn, job, gather, now);
+    }
+
+    fn send_scripts(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        mut job: ScriptJob,
         mut gather: Gather,
         now: Now,
     ) {
-        let (shard, mut scripts, mut asked) = (requests[0].shard, Vec::new(), Requests::new());
+        let Some(user) = self.callers.get(conn).map(|it| Arc::clone(it.client.user())) else {
+            return;
+        };
+        let (shard, mut asked) = (job.requests[0].shard, Requests::new());
         if gather.begins_with_check() {
-            let watcher = client.as_ref().filter(|_| !watched.is_empty());
+            let watcher = job.client.as_ref().filter(|_| !job.watched.is_empty());
             let watcher = watcher.map_or(0, |client| client.number);
             let args = super::transaction::watch_command(cx, b"ATTEMPT", watcher, &[]);
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
-        for request in &requests {
+        let mut run = Run { sent_at: now.time, ..Run::default() };
+        for request in &job.requests {
             let args = request.args();
             let is_script = resolve(args).is_ok_and(is_script);
-            let call = is_script.then(|| self.catalog.call(documents(shards), args).ok()).flatten();
-            let Some((mut call, _)) = call else {
-                asked.push(Request::whole(shard, request.slot, args.into()));
-                continue;
-            };
-            if self.scripts.expects(&call, shard, now.time).1 {
-                call.text = None;
-            }
-            scripts.push((call.sha1, call.text.is_some()));
-            let args = call.to_args().with_context_of(args);
-            asked.push(Request::whole(shard, WHOLE_SHARD, args));
+            let call =
+                is_script.then(|| self.encode_call(cx, shards, (&job, &user), args, &mut run));
+            asked.push(match call.flatten() {
+                Some(call) => Request::whole(shard, WHOLE_SHARD, call.with_context_of(args)),
+                None => Request::whole(shard, request.slot, args.into()),
+            });
         }
-        let (needs, to_publish, sent_at) = (ScriptNeeds::default(), Vec::new(), now.time);
+        job.run = run;
         let place = gather.place;
-        let used_undeclared_keys = false;
-        let job = ScriptJob {
-            client,
-            requests,
-            watched,
-            needs,
-            to_publish,
-            used_undeclared_keys,
-            scripts,
-            sent_at,
-        };
         gather.scripts = Some(Box::new(job));
         self.submit_to_shards(cx, conn, (true, false), asked, (place, Some(gather)), now);
+    }
+
+    /// Encodes a call for the job's shard, without the texts that the shard has cached.
+    fn encode_call(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        (job, user): (&ScriptJob, &User),
+        args: Args<'_>,
+        run: &mut Run,
+    ) -> Option<ArgsBuf> {
+        let (shard, history) = (job.requests[0].shard, &self.scripts.history);
+        let (mut call, flags) = self.catalog.call(documents(shards), args).ok()?;
+        let (habits, known) =
+            (history.habits(&call), self.knowledge_for(shards, &[shard], &call, flags));
+        let mut setting = known.setting(user, &job.answers);
+        setting.may_ask_for_receivers =
+            job.client.is_some() && job.restarts < RESTARTS_FOR_RECEIVERS;
+        let mut is_sent = |named: Named<'_>| {
+            let sending = history.sending(named, shard, run.sent_at);
+            run.texts.push((named.sha1, sending));
+            sending == Sending::Text
+        };
+        if !is_sent(Named { sha1: call.sha1, text: call.text }) {
+            call.text = None;
+        }
+        if let Some(permissions) = setting.permissions.as_mut().filter(|named| !is_sent(**named)) {
+            permissions.text = None;
+        }
+        let encoded =
+            if cx.level < SETTING_LEVEL { call.to_args() } else { call.to_args_with(&setting) };
+        self.scripts.history.record_habits(call.sha1, habits);
+        Some(encoded)
     }
 
     /// Completes or restarts commands with scripts once all their replies have arrived.
@@ -305,64 +380,120 @@ impl Clients {
         conn: ConnId,
         mut gather: Gather,
     ) {
-        let Some(job) = gather.scripts.take() else { return };
-        let shard = job.requests[0].shard;
-        if !job.needs.is_empty() {
-            for (name, _) in &job.scripts {
-                self.scripts.record_run(*name, shard, None);
-            }
-            return self.restart_scripts(cx, shards, conn, gather, *job);
+        let Some(mut job) = gather.scripts.take() else { return };
+        if !job.run.needs.is_empty() || !job.run.notes.questions.is_empty() {
+            return self.restart_scripts(cx, shards, conn, *job, gather);
         }
+        let (shard, run) = (job.requests[0].shard, std::mem::take(&mut job.run));
         let replies = gather.answers();
         if !is_refusal(&replies[0]) && !replies[0].starts_with(b"-UNCERTAIN ") {
-            for (name, had_text) in job.scripts {
-                self.scripts.record_run(name, shard, Some((job.sent_at, had_text)));
-                if job.used_undeclared_keys {
-                    self.scripts.record_undeclared_keys(name);
+            let history = &mut self.scripts.history;
+            for (name, sending) in run.texts {
+                history.record_run(name, shard, run.sent_at, sending);
+                if run.used_undeclared_keys {
+                    history.record_undeclared_keys(name);
+                }
+                if !run.to_publish.is_empty() {
+                    history.record_habits(name, Habits { publishes: true, asks: false });
                 }
             }
         }
-        self.publish_all(cx, job.to_publish);
+        self.log_denials_of_script(conn, run.notes.denials, cx.last_now);
+        self.publish_all(cx, run.to_publish);
         if let Some(client) = job.client {
             return self.answer_waiting(cx, &client, &job.watched, &replies);
         }
         self.answer_combined(conn, gather.place, &replies[0]);
     }
 
-    /// Restarts a script that lacked its text or some keys, and so had no effect.
+    /// Restarts a script that lacked its text, some keys or some replies, and so had no effect.
     fn restart_scripts(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         conn: ConnId,
-        mut gather: Gather,
-        job: ScriptJob,
+        mut job: ScriptJob,
+        gather: Gather,
     ) {
-        let ScriptJob { client, requests, watched, needs, scripts, .. } = job;
-        let Some(caller) = self.callers.get_mut(conn) else { return };
-        let is_last = caller.client.pending() == 1;
-        let client = client.or_else(|| is_last.then(|| waiting(caller, conn, gather.place)));
-        if !needs.text {
-            for (name, _) in scripts {
-                self.scripts.record_undeclared_keys(name);
+        let Run { texts, needs, notes, .. } = std::mem::take(&mut job.run);
+        let history = &mut self.scripts.history;
+        for (name, _) in texts {
+            if needs.text {
+                history.record_missing(name, job.requests[0].shard);
+            } else if !needs.is_empty() {
+                history.record_undeclared_keys(name);
+            } else if job.client.is_none() {
+                history.record_habits(name, Habits { publishes: false, asks: true });
             }
         }
-        let Some(client) = client else {
+        if job.client.is_none() {
+            let caller = self.callers.get_mut(conn).filter(|it| it.client.pending() == 1);
+            job.client = caller.map(|caller| waiting(caller, conn, gather.place));
+        }
+        let Some(client) = &job.client else {
             return self.answer_combined(conn, gather.place, BEHIND_OTHERS);
         };
-        if needs.text {
-            gather.reset();
-            let (now, asked) = (cx.last_now, (Some(client), requests, watched));
-            return self.submit_with_scripts(cx, shards, conn, asked, gather, now);
+        job.restarts += 1;
+        if needs.is_empty() {
+            if job.restarts > RESTARTS_MAX {
+                return self.answer_waiting(cx, client, &job.watched, &[TOO_MANY_QUESTIONS]);
+            }
+            return self.ask_node(conn, notes.questions, Asker::InShard(Box::new((job, gather))));
         }
-        match self.localize_scripts(shards, requests) {
+        if needs.text || job.move_to_keys(cx, &needs) {
+            return self.resend_scripts(cx, shards, conn, job, gather);
+        }
+        self.run_scripts_here(cx, shards, (job, gather), needs.keys);
+    }
+
+    /// Sends a job again. A client that has gone has no request queue, so this node runs its job.
+    fn resend_scripts(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        job: ScriptJob,
+        mut gather: Gather,
+    ) {
+        if self.callers.get(conn).is_none() {
+            return self.run_scripts_here(cx, shards, (job, gather), Vec::new());
+        }
+        gather.reset();
+        self.send_scripts(cx, shards, conn, job, gather, cx.last_now);
+    }
+
+    /// Runs a job on this node, with its declared keys and `more_keys` borrowed.
+    fn run_scripts_here(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        (job, mut gather): (ScriptJob, Gather),
+        more_keys: Vec<(u8, Vec<u8>)>,
+    ) {
+        let ScriptJob { client: Some(client), requests, watched, .. } = job else { return };
+        match self.localize_scripts((cx, shards), &client.user, requests) {
             Ok(requests) => {
                 gather.remove_leading_check();
-                let asked = (requests, watched.as_slice());
-                self.begin_computation_with(cx, client, asked, gather, needs.keys);
+                self.begin_computation_with(cx, client, (requests, &watched), gather, more_keys);
             }
             Err(reply) => self.answer_waiting(cx, &client, &watched, &[reply]),
         }
+    }
+}
+
+impl ScriptJob {
+    /// Addresses a lone script without declared keys to the one other shard whose keys it needs.
+    /// Returns whether there is such a shard. A job moves once at most.
+    fn move_to_keys(&mut self, cx: &Context, needs: &ScriptNeeds) -> bool {
+        let [request] = &mut self.requests[..] else { return false };
+        let may_move =
+            !self.has_moved && self.watched.is_empty() && request.args().get(2) == Some(b"0");
+        let shard = common_shard(cx, needs.keys.iter().map(|(_, key)| key.as_slice()));
+        let Some(shard) = shard.filter(|shard| may_move && *shard != request.shard) else {
+            return false;
+        };
+        (request.shard, self.has_moved) = (shard, true);
+        true
     }
 }
 
@@ -376,15 +507,19 @@ pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> WaitingC
 impl Gather {
     /// Unwraps a script's reply from the shard and returns the part meant for the client.
     pub(crate) fn unwrap_script_reply(&mut self, reply: &[u8]) -> Option<Vec<u8>> {
-        let job = self.scripts.as_mut().filter(|_| reply.first() == Some(&b'>'))?;
-        match ScriptReply::read(reply) {
+        let run = &mut self.scripts.as_mut().filter(|_| reply.first() == Some(&b'>'))?.run;
+        let noted = ScriptNotes::read(reply).map(|(notes, rest)| {
+            run.notes.extend(notes);
+            rest
+        });
+        match ScriptReply::read(noted.as_deref().unwrap_or(reply)) {
             ScriptReply::Done(mut done) => {
-                job.to_publish.append(&mut done.to_publish);
-                job.used_undeclared_keys |= done.used_undeclared_keys;
+                run.to_publish.append(&mut done.to_publish);
+                run.used_undeclared_keys |= done.used_undeclared_keys;
                 Some(done.reply)
             }
             ScriptReply::Needs(needs) => {
-                job.needs = needs;
+                run.needs = needs;
                 Some(b"_\r\n".to_vec())
             }
         }

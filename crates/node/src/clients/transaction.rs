@@ -274,10 +274,11 @@ impl Clients {
             if cx.level == 0 {
                 return Err(SEVERAL_SHARDS.to_vec());
             }
-            if (lists && flushes) || (spans_shards && (lists || flushes)) {
+            if (lists && flushes) || ((spans_shards || planned.has_scripts) && (lists || flushes)) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
-            planned.requests = self.localize_scripts(shards, planned.requests)?;
+            planned.requests =
+                self.localize_scripts((cx, shards), client.user(), planned.requests)?;
         } else if planned.has_scripts {
             // `submit_with_scripts` adds its own leading check.
         } else if let Some(&shard) = client.watched_shards().first() {

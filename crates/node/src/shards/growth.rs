@@ -114,12 +114,22 @@ impl Growth {
     pub(crate) fn refusal(
         &self,
         spec: &Spec,
-        mut shards: impl Iterator<Item = ShardId>,
+        shards: impl Iterator<Item = ShardId>,
     ) -> Option<Vec<u8>> {
         if !self.is_short() || !spec.has_flag("denyoom") {
             return None;
         }
-        Some(match shards.find_map(|shard| self.short.get(&shard))? {
+        self.shortage_error(shards, false)
+    }
+
+    /// The error for growth, if one of these shards can't grow. `allows_oom` ignores full memory.
+    pub(crate) fn shortage_error(
+        &self,
+        shards: impl Iterator<Item = ShardId>,
+        allows_oom: bool,
+    ) -> Option<Vec<u8>> {
+        let mut shortages = shards.filter_map(|shard| self.short.get(&shard));
+        Some(match shortages.find(|it| !(allows_oom && matches!(it, Shortage::Memory)))? {
             Shortage::Memory => {
                 b"-OOM command not allowed when used memory > 'maxmemory'.\r\n".to_vec()
             }

@@ -291,7 +291,8 @@ const UNWATCH: Spec = Spec {
     name: "",
     arity: 5,
     flags: &["admin", "write", "noscript"],
-    acl_categories: &["@write", "@admin", "@slow", "@dangerous"],
+    // Not in `@write`: these commands change users and run scripts without their permissions.
+    acl_categories: &["@admin", "@slow", "@dangerous"],
     first_key: 0,
     last_key: 0,
     key_step: 0,
@@ -379,6 +380,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         complexity: "That of the script",
         difference: "Not in Redis. Nodes ask it of shards for `EVAL` and `FCALL`.",
         cost: Cost::Script,
+        options_level: Some(crate::scripts::level_of_call),
         run: Run::Write(eval),
         ..TRANSACTION
     },

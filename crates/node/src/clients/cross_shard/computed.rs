@@ -6,17 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_access::Reason;
 use flotilla_kv::command::{Merge, resolve};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptContext, key_in_other_database, run_script};
+use flotilla_kv::scripts::{
+    Message, ScriptCall, ScriptContext, ScriptSetting, Stop, key_in_other_database, run_script_with,
+};
 use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, TransactionId, execute};
 use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{META, SLOTS, ShardId, slot_of};
 
 use super::element::{Move, pops_first_nonempty, with_single_key};
-use super::query::{KeyspaceQuery, SuspendedCommands};
+use super::query::SuspendedCommands;
 use super::script::{BorrowedKeys, MissingInput};
 use super::second_phase::SecondPhase;
 use super::stream_reads::{GroupRead, is_without_group};
@@ -26,6 +27,7 @@ use crate::clients::cross_shard::unreachable_error;
 use crate::clients::gather::Gather;
 use crate::clients::plan::Requests;
 use crate::clients::refusals::is_refusal;
+use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, RESTARTS_MAX, TOO_MANY_QUESTIONS};
 use crate::context::Context;
 use crate::shards::Shards;
 
@@ -37,10 +39,11 @@ const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 
 /// A serialized element takes at least about this many bytes.
 const ELEMENT_BYTES: usize = 5;
 
-/// The most restarts of a script for undeclared keys or whole-keyspace queries.
-const RUNS_MAX: u32 = 16;
-const ALL_KEYS: &[u8] = b"-ERR the script was not executed: it lists, counts \
-    or deletes all keys, which a script can do only if one shard has all keys\r\n";
+/// The most restarts of a script for whole-keyspace queries. `FLUSHALL` asks for each database.
+const QUERIES_MAX: u32 = 32;
+const ALL_KEYS: &[u8] =
+    b"-ERR the script was not executed: it swaps databases, which a script can \
+    do only if one shard has all keys\r\n";
 const TOO_MANY_KEYS: &[u8] =
     b"-ERR the script was not executed: it uses too many keys that KEYS does \
     not name\r\n";
@@ -74,8 +77,6 @@ pub(super) struct Computation {
     bytes: usize,
     /// Messages that scripts publish.
     to_publish: Vec<Message>,
-    /// The ACL denials of scripts.
-    denied: Vec<(Reason, Vec<u8>)>,
     retry_state: RetryState,
 }
 
@@ -88,6 +89,8 @@ struct Setting {
     hash_seed: u64,
     seed: u64,
     now_ms: u64,
+    /// Scripts see times after this one.
+    after_micros: u64,
     level: u8,
 }
 
@@ -102,7 +105,7 @@ pub(crate) struct ComputationJob {
 impl ComputationJob {
     /// Executes the commands.
     pub(crate) fn run(&mut self) {
-        self.result = self.computation.execute(self.setting);
+        self.result = self.computation.execute(self.setting, true);
     }
 }
 
@@ -115,16 +118,25 @@ pub(super) struct RetryState {
     deadline: Time,
     /// Undeclared keys that scripts have used, with their databases.
     extra_keys: Vec<(u8, Vec<u8>)>,
-    /// The scripts' whole-keyspace queries and their results.
+    /// The scripts' whole-keyspace queries and questions to this node, with their results.
     pub(super) known: Vec<(ArgsBuf, Vec<u8>)>,
-    /// The number of restarts for undeclared keys or such queries.
+    /// The number of restarts for undeclared keys or for questions.
     runs: u32,
+    /// The number of restarts for whole-keyspace queries.
+    queries: u32,
 }
 
 impl RetryState {
     /// The parameters of the first attempt.
     pub(super) fn new(deadline: Time) -> Self {
-        Self { sequential: false, deadline, extra_keys: Vec::new(), known: Vec::new(), runs: 0 }
+        Self {
+            sequential: false,
+            deadline,
+            extra_keys: Vec::new(),
+            known: Vec::new(),
+            runs: 0,
+            queries: 0,
+        }
     }
 
     /// The parameters of a retry, which locks in shard order and so cannot deadlock.
@@ -246,7 +258,6 @@ impl Clients {
             refused: Vec::new(),
             bytes: 0,
             to_publish: Vec::new(),
-            denied: Vec::new(),
             retry_state,
         };
         let has_keys = !computation.shards.is_empty();
@@ -349,20 +360,24 @@ impl Clients {
     fn compute(&mut self, cx: &mut Context, number: u64, now_ms: u64) {
         let Some(mut computation) = self.transactions.computing.remove(&number) else { return };
         let hash_seed = cx.record.as_ref().map_or(0, |record| record.hash_seed);
-        let setting = Setting { hash_seed, seed: cx.jitter(u64::MAX), now_ms, level: cx.level };
+        let after_micros = self.scripts.reserve_times(cx.me, now_ms, computation.requests.len());
+        let (seed, level) = (cx.jitter(u64::MAX), cx.level);
+        let setting = Setting { hash_seed, seed, now_ms, after_micros, level };
         let is_split = computation.group_read.is_some();
         let writes = computation
             .plan_move()
             .or_else(|| computation.plan_pop())
             .or_else(|| computation.plan_group_read());
+        let is_small = computation.bytes / ELEMENT_BYTES <= cx.options.max_inline_elements;
         let result = match writes {
-            Some(writes) => (writes, MissingInput::default()),
-            None if computation.bytes / ELEMENT_BYTES > cx.options.max_inline_elements => {
-                let job = ComputationJob { computation, setting, result: Default::default() };
-                self.transactions.offloaded.insert(number);
-                return self.transactions.jobs.push_back(job);
-            }
-            None => computation.execute(setting),
+            Some(writes) => Some((writes, MissingInput::default())),
+            None => is_small.then(|| computation.execute(setting, false)),
+        };
+        let is_short = |(_, missing): &Computed| !matches!(missing.stop, Some((Stop::IsLong, _)));
+        let Some(result) = result.filter(is_short) else {
+            let job = ComputationJob { computation, setting, result: Default::default() };
+            self.transactions.offloaded.insert(number);
+            return self.transactions.jobs.push_back(job);
         };
         self.write_back(cx, computation, result, is_split);
     }
@@ -378,31 +393,15 @@ impl Clients {
     fn write_back(
         &mut self,
         cx: &mut Context,
-        mut computation: Computation,
+        computation: Computation,
         (writes, missing): Computed,
         is_split: bool,
     ) {
         let number = computation.id.number;
-        if missing.all_keys {
-            self.transactions.computing.insert(number, computation);
-            return self.end_computation(cx, number, ALL_KEYS);
+        if !missing.is_empty() {
+            return self.restart_computation(cx, computation, missing);
         }
-        if missing.query.is_some() || !missing.keys.is_empty() {
-            computation.retry_state.extra_keys.extend(missing.keys);
-            computation.retry_state.runs += 1;
-            let is_endless = computation.retry_state.runs > RUNS_MAX;
-            self.transactions.computing.insert(number, computation);
-            return match missing.query {
-                _ if is_endless => self.end_computation(cx, number, TOO_MANY_KEYS),
-                Some(query) => self.query_keyspace(cx, number, query),
-                None => self.retry_computation(cx, number),
-            };
-        }
-        self.log_denials_of_script(
-            computation.client.conn,
-            std::mem::take(&mut computation.denied),
-            cx.last_now,
-        );
+        self.log_denials_of_script(computation.client.conn, missing.notes.denials, cx.last_now);
         // For a pop or an `XREADGROUP`, the replies come from the shards that execute it.
         let replies = if computation.gather.is_complete() {
             computation.gather.answers()
@@ -442,16 +441,42 @@ impl Clients {
         self.prepare_or_commit(cx, number);
     }
 
-    /// Releases the locks and runs a script's whole-keyspace query; the script then restarts.
-    fn query_keyspace(&mut self, cx: &mut Context, number: u64, query: KeyspaceQuery) {
-        let Some(computation) = self.transactions.computing.remove(&number) else { return };
-        self.release_locks(cx, &computation, number);
-        let Computation { client, requests, watched, gather, retry_state, .. } = computation;
-        self.query_all_shards(
-            cx,
-            query,
-            SuspendedCommands { client, requests, watched, gather, retry_state },
-        );
+    /// Releases the locks after a run that does not count, and fetches the input that it lacked. A
+    /// run that lacked nothing was stopped at a limit.
+    fn restart_computation(
+        &mut self,
+        cx: &mut Context,
+        computation: Computation,
+        missing: MissingInput,
+    ) {
+        self.release_locks(cx, &computation, computation.id.number);
+        let Computation { client, requests, watched, gather, mut retry_state, .. } = computation;
+        let MissingInput { keys, query, all_keys, stop, notes } = missing;
+        let (lacks_keys, asks) = (!keys.is_empty(), !notes.questions.is_empty());
+        retry_state.extra_keys.extend(keys);
+        *(if query.is_some() { &mut retry_state.queries } else { &mut retry_state.runs }) += 1;
+        let error = match &stop {
+            _ if all_keys => Some(ALL_KEYS),
+            Some((_, error)) if !lacks_keys && !asks && query.is_none() => Some(&error[..]),
+            _ if retry_state.runs > RESTARTS_MAX && !lacks_keys => Some(TOO_MANY_QUESTIONS),
+            _ if retry_state.runs > RESTARTS_MAX || retry_state.queries > QUERIES_MAX => {
+                Some(TOO_MANY_KEYS)
+            }
+            _ => None,
+        };
+        if let Some(error) = error {
+            return self.answer_waiting(cx, &client, &watched, &[error]);
+        }
+        if query.is_none() && !asks {
+            let retry_state = retry_state.sequential();
+            return self.begin_computation(cx, client, (requests, &watched), gather, retry_state);
+        }
+        let conn = client.conn;
+        let commands = SuspendedCommands { client, requests, watched, gather, retry_state };
+        match query {
+            Some(query) => self.query_all_shards(cx, query, commands),
+            None => self.ask_node(conn, notes.questions, Asker::OnNode(Box::new(commands))),
+        }
     }
 
     /// Releases the locks and retries in shard order, which cannot deadlock.
@@ -531,11 +556,16 @@ impl Computation {
         Some(writes)
     }
 
-    /// Executes the commands on the borrowed values in a temporary keyspace.
-    fn execute(&mut self, Setting { hash_seed, seed, now_ms, level }: Setting) -> Computed {
+    /// Executes the commands on the borrowed values in a temporary keyspace. Only a job may run
+    /// long scripts.
+    fn execute(&mut self, setting: Setting, is_job: bool) -> Computed {
+        let Setting { hash_seed, seed, now_ms, after_micros, level } = setting;
+        self.gather.reset();
+        self.to_publish.clear();
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.set_random_seed(seed);
+        keyspace.advance_script_clock(after_micros);
         // The shards have already decided which keys expired, so none may expire here.
         let expiries = self.keys.iter().filter_map(BorrowedKey::expires_at_ms);
         let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(now_ms, u64::min);
@@ -543,18 +573,26 @@ impl Computation {
             self.keys.iter().map(|borrowed| (borrowed.database, borrowed.key.as_slice()));
         let borrowed: BTreeSet<(u8, &[u8])> = borrowed.collect();
         let known = &self.retry_state.known;
-        let (missing, user, denied) =
-            (MissingInput::default(), &*self.client.user, &mut self.denied);
-        let mut access = BorrowedKeys { borrowed: &borrowed, known, missing, user, denied };
+        let mut access =
+            BorrowedKeys { borrowed: &borrowed, known, missing: MissingInput::default() };
+        let may_ask_for_receivers = self.retry_state.runs < RESTARTS_FOR_RECEIVERS;
         let (to_publish, slots) = (&mut self.to_publish, &owned);
         let mut run = |slot: u16, args: Args<'_>| {
             let keyspace = &mut keyspace;
             if let Some(script) = ScriptCall::of(args) {
+                if access.missing.stop.is_some() {
+                    return Vec::new();
+                }
+                let mut setting = ScriptSetting::of(args);
+                (setting.is_long, setting.may_ask_for_receivers) = (is_job, may_ask_for_receivers);
+                setting.answers.extend(known.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
                 let database = args.database();
                 let place = ScriptContext { keyspace, slots, now_ms, database, level };
-                let (reply, mut messages) = run_script(place, &script, &mut access);
-                to_publish.append(&mut messages);
-                return reply;
+                let mut run = run_script_with(place, &script, &setting, &mut access);
+                to_publish.append(&mut run.to_publish);
+                access.missing.notes.extend(run.notes);
+                access.missing.stop = run.stop.map(|stop| (stop, run.reply.clone()));
+                return run.reply;
             }
             let slot = (slot != WHOLE_SHARD).then_some(Slot(slot));
             let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };

@@ -47,6 +47,7 @@ pub(crate) use computed::ComputationJob;
 use computed::{Computation, RetryState};
 use optimistic_read::OptimisticRead;
 use query::KeyspaceQuery;
+pub(super) use query::SuspendedCommands;
 use scan::Scan;
 use second_phase::SecondPhase;
 use stream_reads::split_xread;

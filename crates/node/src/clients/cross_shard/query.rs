@@ -17,6 +17,7 @@ use crate::clients::gather::Gather;
 use crate::clients::plan::Requests;
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::scripts::Answers;
 use crate::context::Context;
 
 /// A query sent to all shards, and the commands that wait for its result.
@@ -31,7 +32,7 @@ pub(super) struct KeyspaceQuery {
 
 /// Commands to restart.
 #[derive(Debug)]
-pub(super) struct SuspendedCommands {
+pub(in crate::clients) struct SuspendedCommands {
     pub(super) client: WaitingClient,
     pub(super) requests: Requests,
     pub(super) watched: Vec<ShardId>,
@@ -92,15 +93,25 @@ impl Clients {
         let Some(KeyspaceQuery { args, combine, replies, commands: Some(commands) }) = query else {
             return;
         };
-        let SuspendedCommands { client, requests, watched, gather, mut retry_state } = commands;
         if is_refusal(reply) {
-            return self.answer_waiting(cx, &client, &watched, &[reply.to_vec()]);
+            return self.answer_waiting(cx, &commands.client, &commands.watched, &[reply]);
         }
         let replies = replies.iter().flatten();
         let replies = replies.map(|reply| PartReply { reply, positions: &[] });
         let mut answer = Vec::new();
         combine.replies(&replies.collect::<Vec<_>>(), &mut answer);
-        retry_state.known.push((args, answer));
+        self.resume_computation(cx, commands, vec![(args, answer)]);
+    }
+
+    /// Restarts commands with the answers that their scripts lacked.
+    pub(in crate::clients) fn resume_computation(
+        &mut self,
+        cx: &mut Context,
+        commands: SuspendedCommands,
+        answers: Answers,
+    ) {
+        let SuspendedCommands { client, requests, watched, gather, mut retry_state } = commands;
+        retry_state.known.extend(answers);
         self.begin_computation(cx, client, (requests, &watched), gather, retry_state);
     }
 }

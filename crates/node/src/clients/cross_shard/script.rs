@@ -1,18 +1,15 @@
-//! Key access for scripts that run on this node, on values borrowed from the shards: cross-shard
-//! scripts, and all scripts of users with ACL restrictions.
+//! Key access for scripts that run on this node, on values borrowed from the shards.
 //!
 //! A script that uses a key that was not borrowed has no effect, and restarts with that key
 //! borrowed too ([`super::computed`]).
 
 use std::collections::BTreeSet;
 
-use flotilla_access::{Reason, User};
 use flotilla_kv::command::Spec;
-use flotilla_kv::scripts::ScriptAccess;
+use flotilla_kv::scripts::{ScriptAccess, ScriptNotes, Stop};
 use flotilla_kv::{Args, ArgsBuf, Keyspace};
 
 use super::query::KeyspaceQuery;
-use crate::clients::connection::reason_of;
 
 /// The keys that a script may use.
 pub(super) struct BorrowedKeys<'a> {
@@ -22,21 +19,32 @@ pub(super) struct BorrowedKeys<'a> {
     pub(super) known: &'a [(ArgsBuf, Vec<u8>)],
     /// The input that the script still lacks.
     pub(super) missing: MissingInput,
-    /// The user who runs the script.
-    pub(super) user: &'a User,
-    /// The script's ACL denials.
-    pub(super) denied: &'a mut Vec<(Reason, Vec<u8>)>,
 }
 
-/// Input that scripts need and do not have yet.
+/// Input that scripts need and do not have yet, and the other findings of a run.
 #[derive(Debug, Default)]
 pub(super) struct MissingInput {
     /// Keys that were not borrowed, with their databases.
     pub(super) keys: BTreeSet<(u8, Vec<u8>)>,
     /// The first whole-keyspace query without a result.
     pub(super) query: Option<KeyspaceQuery>,
-    /// Whether a script used a whole-keyspace command that cannot run here, such as a flush.
+    /// Whether a script used a whole-keyspace command that cannot run here, such as `SWAPDB`.
     pub(super) all_keys: bool,
+    /// The limit that has stopped a script, with the error.
+    pub(super) stop: Option<(Stop, Vec<u8>)>,
+    /// The scripts' questions to this node, and their denials.
+    pub(super) notes: ScriptNotes,
+}
+
+impl MissingInput {
+    /// Whether the run counts.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+            && self.query.is_none()
+            && !self.all_keys
+            && self.stop.is_none()
+            && self.notes.questions.is_empty()
+    }
 }
 
 impl ScriptAccess for BorrowedKeys<'_> {
@@ -50,16 +58,6 @@ impl ScriptAccess for BorrowedKeys<'_> {
 
     fn admits_all(&mut self, _: &mut Keyspace) -> bool {
         false
-    }
-
-    fn denied(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
-        let Err(denied) = self.user.check(spec, args) else {
-            return self.user.sort_error(spec, args).filter(|_| !is_question);
-        };
-        if !is_question {
-            self.denied.push((reason_of(denied), denied.object(spec, args).to_vec()));
-        }
-        Some(format!("ERR {}", denied.error_of_script()))
     }
 
     fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {

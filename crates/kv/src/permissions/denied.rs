@@ -1,9 +1,9 @@
-//! Why a user may not do a request, in Redis's words.
+//! The reasons for which a request is denied, in Redis's words.
 
-use flotilla_kv::Args;
-use flotilla_kv::command::{Spec, until_nul};
+use crate::args::Args;
+use crate::command::{Spec, until_nul};
 
-/// What of a request is not allowed.
+/// The part of a request that is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The command itself.
@@ -50,7 +50,7 @@ impl Denied {
         format!("The user executing the script {reason}")
     }
 
-    /// What `ACL DRYRUN` says.
+    /// The reply of `ACL DRYRUN`.
     pub fn dry_run(self, spec: &Spec, args: Args<'_>) -> Vec<u8> {
         let denied = b"This user has no permissions to ";
         let (verb, kind): (&[u8], &[u8]) = match self {
@@ -61,7 +61,7 @@ impl Denied {
         [denied, verb, until_nul(self.object(spec, args)), kind].concat()
     }
 
-    /// What `ACL LOG` names: the command, the key or the channel.
+    /// The object that `ACL LOG` names: the command, the key or the channel.
     pub fn object<'a>(self, spec: &'a Spec, args: Args<'a>) -> &'a [u8] {
         match self {
             Self::Command => spec.name.as_bytes(),

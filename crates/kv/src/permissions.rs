@@ -1,0 +1,155 @@
+//! Permissions: the commands, keys and channels that a user may use.
+//!
+//! The rules of `ACL SETUSER` resolve to permissions, which have no categories and no passwords. A
+//! node checks its clients' commands with them. A call of a script carries them to its shard, so
+//! all replicas check the script's commands alike, whatever version of the users they know (P16).
+
+mod codec;
+mod command_set;
+mod denied;
+mod pattern;
+
+pub use command_set::CommandSet;
+pub use denied::Denied;
+pub use pattern::{KeyPattern, PATTERN_BYTES_MAX, Pattern};
+
+use crate::args::Args;
+use crate::command::{KeyUse, Spec};
+
+/// All permissions of a user. One grant must allow a request as a whole.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Permissions {
+    grants: Vec<Grant>,
+}
+
+/// Commands, with the keys and channels that they may name: one selector of an ACL user. The
+/// default allows nothing.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The allowed commands.
+    pub commands: CommandSet,
+    /// Whether all keys are allowed, for every use.
+    pub has_all_keys: bool,
+    /// The allowed keys.
+    pub keys: Vec<KeyPattern>,
+    /// Whether all channels are allowed.
+    pub has_all_channels: bool,
+    /// The allowed channels.
+    pub channels: Vec<Pattern>,
+}
+
+impl Permissions {
+    /// The permissions that these grants give together.
+    pub fn new(grants: Vec<Grant>) -> Self {
+        Self { grants }
+    }
+
+    /// Checks a request. Of several reasons for a denial, returns the most specific one.
+    pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+        let mut reason = Denied::Command;
+        for grant in &self.grants {
+            match grant.check(spec, args) {
+                Ok(()) => return Ok(()),
+                Err(denied) => reason = reason.max(denied),
+            }
+        }
+        Err(reason)
+    }
+
+    /// The error of a `SORT` that reads keys by a pattern, unless all keys may be read.
+    pub fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
+        if !matches!(spec.name, "sort" | "sort_ro") {
+            return None;
+        }
+        let option = option_with_pattern(args)?;
+        let text =
+            format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
+        (!self.allows_with_all_keys(spec, args)).then_some(text)
+    }
+
+    /// Whether one grant allows both this request and the reading of every key.
+    pub fn allows_with_all_keys(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.grants.iter().any(|it| it.reads_all_keys() && it.check(spec, args).is_ok())
+    }
+
+    /// Whether a channel is allowed, or the channels of a pattern.
+    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
+    }
+
+    /// Whether a key may be used in this way.
+    pub fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
+        self.grants.iter().any(|grant| grant.allows_key(key, wanted))
+    }
+}
+
+impl Grant {
+    /// The grant that allows everything.
+    pub fn everything() -> Self {
+        let commands = CommandSet::all();
+        Self { commands, has_all_keys: true, has_all_channels: true, ..Self::default() }
+    }
+
+    /// Whether the grant allows everything.
+    pub fn is_everything(&self) -> bool {
+        self.has_all_keys && self.has_all_channels && self.commands.is_all()
+    }
+
+    /// Checks a request, and returns the first reason for a denial.
+    fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+        if !self.commands.allows(spec, args) {
+            return Err(Denied::Command);
+        }
+        if !self.has_all_keys && spec.has_keys() {
+            let mut uses = spec.key_uses(args);
+            let denied = uses.find(|(_, key, wanted)| !self.allows_key(key, *wanted));
+            if let Some((at, ..)) = denied {
+                return Err(Denied::Key(at));
+            }
+        }
+        if !self.has_all_channels {
+            let mut uses = spec.channel_uses(args);
+            if let Some(it) = uses.find(|it| !self.allows_channel(it.name, it.is_pattern)) {
+                return Err(Denied::Channel(it.at));
+            }
+        }
+        Ok(())
+    }
+
+    fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
+        self.has_all_keys || self.keys.iter().any(|known| known.allows(key, wanted))
+    }
+
+    fn reads_all_keys(&self) -> bool {
+        let wanted = KeyUse { reads: true, writes: false };
+        let is_all = |it: &KeyPattern| it.pattern.text() == b"*" && it.allows_use(wanted);
+        self.has_all_keys || self.keys.iter().any(is_all)
+    }
+
+    /// A pattern is allowed only if the rules name it literally: another pattern may match more.
+    fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let allows = |it: &Pattern| if is_pattern { it.text() == name } else { it.matches(name) };
+        self.has_all_channels || self.channels.iter().any(allows)
+    }
+}
+
+/// The first option of a `SORT` that has it read keys by a pattern.
+fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
+    let mut words = args.iter().skip(2);
+    while let Some(word) = words.next() {
+        let option = word.to_ascii_lowercase();
+        // `GET #` counts too, as in Redis.
+        let operands = match option.as_slice() {
+            b"get" if words.len() > 0 => return Some("GET"),
+            b"limit" => 2,
+            b"by" | b"store" => 1,
+            _ => 0,
+        };
+        let operand = words.by_ref().take(operands).last();
+        if option == b"by" && operand.is_some_and(|pattern| pattern.contains(&b'*')) {
+            return Some("BY");
+        }
+    }
+    None
+}

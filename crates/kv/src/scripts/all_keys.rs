@@ -1,0 +1,154 @@
+//! The commands of a script that concern all keys, such as `KEYS`, `SCAN` and `FLUSHDB`.
+//!
+//! In a cluster of one shard they run like any other command. Otherwise the script runs on a node,
+//! which asks all shards for the names of their keys just before the script.
+
+use flotilla_resp::{Value, encode, parse_value};
+use flotilla_shard::slot_of;
+
+use super::run::Runner;
+use crate::args::{Args, ArgsBuf};
+use crate::command::{PartReply, Reach, Spec, find};
+use crate::execute;
+use crate::keyspace::{DATABASES, Keyspace};
+use crate::scope::Scope;
+
+/// The reply in a run that does not count.
+const NEEDS_ALL_KEYS: &str = "ERR this needs all keys";
+
+/// The result of one `KEYS` of all shards, as a keyspace that `SCAN` can walk.
+pub(super) struct Listing {
+    query: ArgsBuf,
+    names: Keyspace,
+}
+
+impl Runner<'_, '_> {
+    /// Executes a command without keys.
+    pub(super) fn execute_keyless(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
+        let is_scan = spec.reach == Reach::Scan;
+        if is_scan && self.context.level < 2 {
+            return self.scan_at_once(args, out);
+        }
+        if self.access.admits_all(self.context.keyspace) {
+            return self.execute_on_all(spec, args, out);
+        }
+        let done = match spec.name {
+            _ if is_scan => self.scan_listing(args, out),
+            "flushdb" => self.flush_listed(spec, args, args.database()..args.database() + 1, out),
+            "flushall" => self.flush_listed(spec, args, 0..DATABASES, out),
+            _ => self.access.reply_of_all_shards(spec, args).map(|reply| out.extend(reply)),
+        };
+        if done.is_none() {
+            encode::error(out, NEEDS_ALL_KEYS);
+        }
+    }
+
+    fn execute_on_all(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
+        let Some(merge) = spec.merge_of_shards().filter(|_| spec.reach != Reach::Scan) else {
+            return self.execute_in(None, args, out);
+        };
+        let mut reply = Vec::new();
+        self.execute_in(None, args, &mut reply);
+        merge.replies(&[PartReply { reply: &reply, positions: &[] }], out);
+    }
+
+    /// Empties databases of a node's keyspace, after borrowing all keys that the shards list.
+    fn flush_listed(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        databases: std::ops::Range<u8>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        for database in databases {
+            let listed = self.keys_of_all_shards(&keys_query(b"*", database))?;
+            let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };
+            for key in keys.iter().filter_map(Value::as_bytes) {
+                self.access.admits(self.context.keyspace, database, key);
+            }
+        }
+        self.execute_on_all(spec, args, out);
+        Some(())
+    }
+
+    /// Answers a `SCAN` from the names that the shards list. Cursors are those of the shards.
+    fn scan_listing(&mut self, args: Args<'_>, out: &mut Vec<u8>) -> Option<()> {
+        let query = keys_query(option(args, b"match").unwrap_or(b"*"), args.database());
+        if self.listing.as_ref().is_none_or(|listing| listing.query != query) {
+            let listed = self.keys_of_all_shards(&query)?;
+            let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };
+            let mut names = self.context.keyspace.empty_twin();
+            for key in keys.iter().filter_map(Value::as_bytes) {
+                names.set(slot_of(key), key, b"", None);
+            }
+            self.listing = Some(Box::new(Listing { query, names }));
+        }
+        // The listing holds strings in database 0, so it can't select by type.
+        let (mut words, options): (Vec<&[u8]>, Vec<&[u8]>) =
+            (args.iter().take(2).collect(), args.iter().skip(2).collect());
+        let is_type = |pair: &&[&[u8]]| pair.len() == 2 && pair[0].eq_ignore_ascii_case(b"type");
+        words.extend(options.chunks(2).filter(|pair| !is_type(pair)).flatten());
+        let (now_ms, mut page) = (self.context.now_ms, Vec::new());
+        let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: self.context.slots };
+        let names = &self.listing.as_ref()?.names;
+        execute::read(names, &scope, ArgsBuf::from_slices(&words).as_args(), &mut page);
+        let Some(mut page) = elements_or_error(&page, out) else { return Some(()) };
+        if let (Some(kind), [_, Value::Array(keys)]) = (option(args, b"type"), &mut page[..]) {
+            keys.retain(|key| self.has_type(args.database(), key.as_bytes().unwrap_or(b""), kind));
+        }
+        encode::value(out, &Value::Array(page));
+        Some(())
+    }
+
+    fn has_type(&mut self, database: u8, key: &[u8], kind: &[u8]) -> bool {
+        let keyspace = &*self.context.keyspace;
+        self.access.admits(keyspace, database, key);
+        let found = keyspace.find(keyspace.table(slot_of(key), database), key, self.context.now_ms);
+        found.is_some_and(|entry| entry.value.type_name().as_bytes().eq_ignore_ascii_case(kind))
+    }
+
+    fn keys_of_all_shards(&mut self, query: &ArgsBuf) -> Option<Vec<u8>> {
+        self.access.reply_of_all_shards(keys_spec(), query.as_args())
+    }
+
+    /// Below level 2, `SCAN` returns all keys at once.
+    fn scan_at_once(&mut self, args: Args<'_>, out: &mut Vec<u8>) {
+        if option(args, b"type").is_some() || args.len() % 2 == 1 {
+            return encode::error(out, "ERR SCAN in a script takes MATCH and COUNT alone");
+        }
+        let pattern = option(args, b"match").unwrap_or(b"*");
+        let keys = ArgsBuf::from_slices(&[b"KEYS", pattern]).with_context_of(args);
+        let mut found = Vec::new();
+        self.execute_keyless(keys_spec(), keys.as_args(), &mut found);
+        if found.first() != Some(&b'-') {
+            encode::array_header(out, 2);
+            encode::bulk(out, b"0");
+        }
+        out.append(&mut found);
+    }
+}
+
+fn keys_spec() -> &'static Spec {
+    find(b"keys").expect("KEYS is in the command table")
+}
+
+fn keys_query(pattern: &[u8], database: u8) -> ArgsBuf {
+    let mut query = ArgsBuf::from_slices(&[b"KEYS", pattern]);
+    query.set_database(database);
+    query
+}
+
+/// The value of the first option of a `SCAN` with this name.
+fn option<'a>(args: Args<'a>, name: &[u8]) -> Option<&'a [u8]> {
+    let is_named = |at: &usize| args.get(*at).is_some_and(|it| it.eq_ignore_ascii_case(name));
+    args.get((2..args.len()).step_by(2).find(is_named)? + 1)
+}
+
+/// The elements of an array reply. Any other reply is an error, and is appended to `out`.
+fn elements_or_error(reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<Value>> {
+    if let Ok(Some((Value::Array(elements), _))) = parse_value(reply) {
+        return Some(elements);
+    }
+    out.extend_from_slice(reply);
+    None
+}

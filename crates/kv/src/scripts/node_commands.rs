@@ -1,0 +1,94 @@
+//! The commands of a script that concern a node and not a shard, such as `TIME`, `PUBLISH` and
+//! `INFO`. Their replies must be equal on all replicas, so they come from the shard's state or from
+//! the call's [setting](super::setting).
+
+use flotilla_lua::Command;
+use flotilla_resp::{Value, parse_value};
+
+use super::Message;
+use super::run::Runner;
+use crate::args::ArgsBuf;
+use crate::command::Spec;
+use crate::execute::parse_i64;
+use crate::keyspace::DATABASES;
+
+const NOT_POSSIBLE: &str =
+    "ERR This command is not possible in a script: it is about a node or a connection";
+
+impl Runner<'_, '_> {
+    /// Answers a node-local command.
+    pub(super) fn answer(
+        &mut self,
+        spec: &Spec,
+        command: &Command<'_>,
+    ) -> Result<Value, &'static str> {
+        let words = command.args;
+        Ok(match spec.name {
+            "time" => self.time(),
+            "ping" if words.len() == 1 => Value::Simple("PONG".to_owned()),
+            "ping" | "echo" => Value::Bulk(words[1].to_vec()),
+            "select" => {
+                let index =
+                    parse_i64(words[1]).ok_or("ERR value is not an integer or out of range")?;
+                let database = u8::try_from(index).ok().filter(|database| *database < DATABASES);
+                self.context.database = database.ok_or("ERR DB index is out of range")?;
+                Value::Simple("OK".to_owned())
+            }
+            "publish" => self.publish(words, false),
+            "spublish" => self.publish(words, true),
+            _ if self.context.level < 2 || !is_question(spec) => return Err(NOT_POSSIBLE),
+            _ => self.ask(ArgsBuf::from_slices(words)).ok_or("ERR this needs the node's reply")?,
+        })
+    }
+
+    /// The time stands still during a script. From level 2 on each script sees a later time.
+    fn time(&mut self) -> Value {
+        let (keyspace, now_ms) = (&mut *self.context.keyspace, self.context.now_ms);
+        let micros = match self.context.level {
+            ..2 => now_ms * 1_000,
+            2.. => *self.time_micros.get_or_insert_with(|| keyspace.scripts.next_micros(now_ms)),
+        };
+        let micros = micros.saturating_sub(keyspace.ahead_ms * 1_000);
+        let parts = [micros / 1_000_000, micros % 1_000_000];
+        Value::Array(parts.map(|it| Value::Bulk(it.to_string().into())).into())
+    }
+
+    /// Keeps a message for the client's node to publish, and replies with its receivers.
+    fn publish(&mut self, words: &[&[u8]], is_sharded: bool) -> Value {
+        let (channel, message) = (words[1].to_vec(), words[2].to_vec());
+        self.run.to_publish.push(Message { is_sharded, channel, message });
+        self.published_bytes += words[1].len() + words[2].len() + size_of::<Message>();
+        if let Some(receivers) = self.setting.receivers(words[1], is_sharded) {
+            return Value::Integer(receivers as i64);
+        }
+        let question = receivers_question(words[1], is_sharded);
+        let may_ask = self.setting.may_ask_for_receivers
+            || self.setting.answer_to(question.as_args()).is_some();
+        may_ask.then(|| self.ask(question)).flatten().unwrap_or(Value::Integer(0))
+    }
+
+    /// The node's reply to a command. If the call lacks that reply, the run does not count.
+    fn ask(&mut self, question: ArgsBuf) -> Option<Value> {
+        let Some(reply) = self.setting.answer_to(question.as_args()) else {
+            self.run.notes.ask(question);
+            return None;
+        };
+        Some(parse_value(reply).ok()??.0)
+    }
+}
+
+/// Whether a script that calls this command needs the reply of its client's node.
+pub fn is_question(spec: &Spec) -> bool {
+    let is_own = matches!(spec.name, "time" | "ping" | "echo" | "select" | "publish" | "spublish");
+    spec.is_of_node() && !is_own && !spec.has_flag("admin") && is_allowed(spec, 2)
+}
+
+/// Whether scripts may call a command. Redis allows `WAIT` and `WAITAOF` since version 7.2.
+pub(super) fn is_allowed(spec: &Spec, level: u8) -> bool {
+    !spec.has_flag("noscript") || (level >= 2 && matches!(spec.name, "wait" | "waitaof"))
+}
+
+/// The question for the receivers of a message: its command without the message.
+pub fn receivers_question(channel: &[u8], is_sharded: bool) -> ArgsBuf {
+    ArgsBuf::from_slices(&[if is_sharded { b"SPUBLISH" } else { b"PUBLISH" }, channel])
+}

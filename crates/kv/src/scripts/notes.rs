@@ -1,0 +1,107 @@
+//! The notes of a script for its client's node: questions, and the denials for `ACL LOG`.
+//!
+//! Notes wrap a shard's [answer](super::needs) in a RESP3 push: `NOTE`, the answer, and then a tag
+//! and a text for each note.
+//!
+//! | tag | text |
+//! |---|---|
+//! | `Q` | a node-local command whose reply the script lacks; nothing has changed |
+//! | `C`, `K`, `H` | the command, key or channel that the user was denied |
+
+use flotilla_resp::{Value, encode, parse_value};
+
+use crate::args::{Args, ArgsBuf};
+use crate::permissions::Denied;
+
+/// One run keeps at most this many questions, and as many denials.
+const NOTES_MAX: usize = 128;
+
+const DENIALS: [(Denied, &[u8]); 3] =
+    [(Denied::Command, b"C"), (Denied::Key(0), b"K"), (Denied::Channel(0), b"H")];
+
+/// The notes of one run of a script.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScriptNotes {
+    /// The node-local commands whose replies the script lacks. With any, the run does not count.
+    pub questions: Vec<ArgsBuf>,
+    /// The denied commands, keys and channels. Argument positions are not kept.
+    pub denials: Vec<(Denied, Vec<u8>)>,
+}
+
+impl ScriptNotes {
+    /// Splits a shard's answer into the notes and the rest; `None` if the answer has no notes.
+    pub fn read(answer: &[u8]) -> Option<(Self, Vec<u8>)> {
+        let (header, rest) = answer.split_at(answer.iter().position(|byte| *byte == b'$')?);
+        if !header.starts_with(b">") || !rest.starts_with(b"$4\r\nNOTE") {
+            return None;
+        }
+        let Ok(Some((Value::Push(elements), _))) = parse_value(answer) else { return None };
+        let mut words = elements.iter().skip(1).filter_map(Value::as_bytes);
+        let (mut notes, inner) = (Self::default(), words.next()?.to_vec());
+        while let (Some(tag), Some(text)) = (words.next(), words.next()) {
+            match DENIALS.iter().find(|(_, known)| *known == tag) {
+                Some((denied, _)) => notes.denials.push((*denied, text.to_vec())),
+                None => notes.questions.push(Args::parse(text).ok()?.into()),
+            }
+        }
+        Some((notes, inner))
+    }
+
+    /// Adds the notes of another run.
+    pub fn extend(&mut self, other: Self) {
+        other.questions.into_iter().for_each(|question| self.ask(question));
+        other.denials.iter().for_each(|(denied, object)| self.deny(*denied, object));
+    }
+
+    pub(super) fn ask(&mut self, question: ArgsBuf) {
+        if self.questions.len() < NOTES_MAX && !self.questions.contains(&question) {
+            self.questions.push(question);
+        }
+    }
+
+    pub(super) fn deny(&mut self, denied: Denied, object: &[u8]) {
+        if self.denials.len() < NOTES_MAX {
+            self.denials.push((denied, object.to_vec()));
+        }
+    }
+
+    /// Appends the answer that `write` gives, with the notes if there are any.
+    pub(crate) fn write_around(&self, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
+        let count = self.questions.len() + self.denials.len();
+        if count == 0 {
+            return write(out);
+        }
+        let mut inner = Vec::new();
+        write(&mut inner);
+        encode::push_header(out, 2 + 2 * count);
+        let mut put = |words: [&[u8]; 2]| words.into_iter().for_each(|it| encode::bulk(out, it));
+        put([b"NOTE", &inner]);
+        self.questions.iter().for_each(|question| put([b"Q", question.as_args().bytes()]));
+        for (denied, object) in &self.denials {
+            let kind = std::mem::discriminant(denied);
+            let tag = DENIALS.iter().find(|(known, _)| std::mem::discriminant(known) == kind);
+            put([tag.map_or(b"C", |(_, tag)| tag), object]);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_are_read_as_they_were_written() {
+        let written = |notes: &ScriptNotes| {
+            let mut out = Vec::new();
+            notes.write_around(|out| encode::bulk(out, b"NOTE"), &mut out);
+            out
+        };
+        let mut notes = ScriptNotes::default();
+        assert_eq!(ScriptNotes::read(&written(&notes)), None, "the script's own reply");
+        (0..2).for_each(|_| notes.ask(ArgsBuf::from_slices(&[b"INFO"])));
+        DENIALS.iter().for_each(|(denied, tag)| notes.deny(*denied, tag));
+        assert_eq!(notes.questions.len(), 1);
+        assert_eq!(ScriptNotes::read(&written(&notes)), Some((notes, b"$4\r\nNOTE\r\n".to_vec())));
+    }
+}

@@ -1,0 +1,218 @@
+//! The knowledge of a client's node that a script needs: the user's permissions, the room for more
+//! data, and the subscribers. From feature level 2 on a call carries this setting, so every replica
+//! runs the script alike.
+//!
+//! The setting follows the `W` or `R` of a [call](super::call): one byte of flags, then records of
+//! three words each, encoded as the arguments of a command.
+//!
+//! | flag | meaning |
+//! |--:|---|
+//! | 1 | the script is long |
+//! | 2 | the script may ask for a channel's receivers |
+//! | 4 | the records name all subscriptions |
+//!
+//! | tag | second word | third word |
+//! |---|---|---|
+//! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
+//! | `G` | empty | the error for commands that add data |
+//! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
+//! | `A` | a node-local command | the node's reply |
+
+use flotilla_lua::sha1;
+
+use super::call::HOW_AT;
+use crate::args::{Args, ArgsBuf};
+use crate::execute::Glob;
+
+const IS_LONG: u8 = 1;
+const MAY_ASK: u8 = 2;
+const HAS_SUBSCRIPTIONS: u8 = 4;
+
+/// The setting of one call of a script.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScriptSetting<'a> {
+    /// Whether the script runs off the event loop, under its full limit.
+    pub is_long: bool,
+    /// Whether the script may begin anew to learn the receivers of a message. Otherwise an unknown
+    /// number of receivers counts as 0.
+    pub may_ask_for_receivers: bool,
+    /// The encoded permissions of the user; `None` if the user may do everything.
+    pub permissions: Option<Named<'a>>,
+    /// The error for a command that can add data, unless the script has written already.
+    pub growth_error: Option<&'a str>,
+    /// All subscriptions that the node knows, if the call names them.
+    pub subscriptions: Option<Vec<Subscription<'a>>>,
+    /// Node-local commands, each with the node's RESP3 reply. `PUBLISH` stands without its message.
+    pub answers: Vec<(Args<'a>, &'a [u8])>,
+}
+
+/// A text that shards cache by its SHA-1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Named<'a> {
+    /// The SHA-1 of the text.
+    pub sha1: [u8; 20],
+    /// The text; `None` if the shard has cached it.
+    pub text: Option<&'a [u8]>,
+}
+
+/// A channel or pattern with subscribers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Subscription<'a> {
+    /// The kind of name.
+    pub kind: SubscriptionKind,
+    /// The channel or pattern.
+    pub name: &'a [u8],
+    /// The number of subscribers on all nodes.
+    pub subscribers: u64,
+}
+
+/// The command that has made a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionKind {
+    /// `SUBSCRIBE`.
+    Channel,
+    /// `SSUBSCRIBE`.
+    ShardChannel,
+    /// `PSUBSCRIBE`.
+    Pattern,
+}
+
+const KINDS: [(SubscriptionKind, &[u8]); 3] = [
+    (SubscriptionKind::Channel, b"C"),
+    (SubscriptionKind::ShardChannel, b"S"),
+    (SubscriptionKind::Pattern, b"P"),
+];
+
+impl<'a> Named<'a> {
+    /// Names a text.
+    pub fn new(text: &'a [u8]) -> Self {
+        Self { sha1: sha1(text), text: Some(text) }
+    }
+}
+
+impl<'a> ScriptSetting<'a> {
+    /// The setting of an encoded call; the default if the call has none.
+    pub fn of(call: Args<'a>) -> Self {
+        let Some([_, flags, records @ ..]) = call.get(HOW_AT) else { return Self::default() };
+        let mut setting = Self {
+            is_long: flags & IS_LONG != 0,
+            may_ask_for_receivers: flags & MAY_ASK != 0,
+            subscriptions: (flags & HAS_SUBSCRIPTIONS != 0).then(Vec::new),
+            ..Self::default()
+        };
+        if let Ok(records) = Args::parse(records) {
+            let mut words = records.iter();
+            while let (Some(tag), Some(name), Some(value)) =
+                (words.next(), words.next(), words.next())
+            {
+                setting.read(tag, name, value);
+            }
+        }
+        setting
+    }
+
+    fn read(&mut self, tag: &[u8], name: &'a [u8], value: &'a [u8]) {
+        match tag {
+            b"U" => {
+                let sha1 = name.try_into().unwrap_or_default();
+                let text = Some(value).filter(|text| !text.is_empty());
+                self.permissions = Some(Named { sha1, text });
+            }
+            b"G" => self.growth_error = str::from_utf8(value).ok(),
+            b"A" => self.answers.extend(Args::parse(name).map(|question| (question, value))),
+            _ => {
+                if let Some(&(kind, _)) = KINDS.iter().find(|(_, known)| *known == tag)
+                    && let Some(subscriptions) = &mut self.subscriptions
+                {
+                    let subscribers = value.try_into().map_or(0, u64::from_le_bytes);
+                    subscriptions.push(Subscription { kind, name, subscribers });
+                }
+            }
+        }
+    }
+
+    /// Appends the encoded setting.
+    pub(super) fn write_to(&self, out: &mut Vec<u8>) {
+        let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
+        out.push(
+            flag(self.is_long, IS_LONG)
+                | flag(self.may_ask_for_receivers, MAY_ASK)
+                | flag(self.subscriptions.is_some(), HAS_SUBSCRIPTIONS),
+        );
+        let mut records: Option<ArgsBuf> = None;
+        let mut put = |words: [&[u8]; 3]| {
+            let records = records.get_or_insert_default();
+            words.into_iter().for_each(|word| records.push(word));
+        };
+        if let Some(Named { sha1, text }) = &self.permissions {
+            put([b"U", sha1, text.unwrap_or_default()]);
+        }
+        if let Some(error) = self.growth_error {
+            put([b"G", b"", error.as_bytes()]);
+        }
+        for Subscription { kind, name, subscribers } in self.subscriptions.iter().flatten() {
+            put([KINDS[*kind as usize].1, name, &subscribers.to_le_bytes()]);
+        }
+        for (question, reply) in &self.answers {
+            put([b"A", question.bytes(), reply]);
+        }
+        out.extend(records.map(ArgsBuf::into_bytes).unwrap_or_default());
+    }
+
+    /// The node's reply to a command, if the call has it.
+    pub(super) fn answer_to(&self, question: Args<'_>) -> Option<&'a [u8]> {
+        self.answers.iter().find(|(asked, _)| *asked == question).map(|(_, reply)| *reply)
+    }
+
+    /// The number of receivers of a message, if the call names all subscriptions.
+    pub(super) fn receivers(&self, channel: &[u8], is_sharded: bool) -> Option<u64> {
+        let receives = |it: &&Subscription<'_>| match it.kind {
+            SubscriptionKind::Channel => !is_sharded && it.name == channel,
+            SubscriptionKind::ShardChannel => is_sharded && it.name == channel,
+            SubscriptionKind::Pattern => {
+                !is_sharded && Glob::new(it.name, usize::MAX).is_some_and(|it| it.matches(channel))
+            }
+        };
+        Some(self.subscriptions.as_ref()?.iter().filter(receives).map(|it| it.subscribers).sum())
+    }
+}
+
+/// The feature level that an encoded call needs.
+pub(crate) fn level_of_call(call: Args<'_>) -> u8 {
+    if call.get(HOW_AT).is_some_and(|how| how.len() > 1) { 2 } else { 1 }
+}
+
+/// Whether an encoded call is marked as long.
+pub(crate) fn is_long(call: Args<'_>) -> bool {
+    matches!(call.get(HOW_AT), Some([_, flags, ..]) if flags & IS_LONG != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scripts::ScriptCall;
+
+    #[test]
+    fn a_setting_is_read_as_it_was_written() {
+        let question = ArgsBuf::from_slices(&[b"INFO"]);
+        let subscription = |(kind, _)| Subscription { kind, name: b"n*", subscribers: 7 };
+        let full = ScriptSetting {
+            is_long: true,
+            may_ask_for_receivers: true,
+            permissions: Some(Named::new(b"rules")),
+            growth_error: Some("OOM"),
+            subscriptions: Some(KINDS.map(subscription).into()),
+            answers: vec![(question.as_args(), b"+up\r\n")],
+        };
+        let call = ScriptCall { is_read_only: true, ..ScriptCall::new(b"return 1") };
+        for setting in [ScriptSetting::default(), full] {
+            let encoded = call.to_args_with(&setting);
+            assert_eq!(ScriptSetting::of(encoded.as_args()), setting);
+            assert_eq!(ScriptCall::of(encoded.as_args()), Some(call.clone()));
+            assert_eq!(level_of_call(encoded.as_args()), 2);
+            assert_eq!(is_long(encoded.as_args()), setting.is_long);
+        }
+        assert_eq!(level_of_call(call.to_args().as_args()), 1);
+    }
+}

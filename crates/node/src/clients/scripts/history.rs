@@ -1,0 +1,170 @@
+//! A node's memory of its scripts' runs: which shards have cached a text, and which scripts may be
+//! pipelined.
+//!
+//! A client's later commands must not overtake a script that begins anew. So a script is pipelined
+//! only if it will not have to: its texts are with the call or certainly in the shard's cache, it
+//! asks its node nothing, and it stays within its shard.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::command::find;
+use flotilla_kv::scripts::{Named, ScriptCall};
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+/// A text up to this many bytes is always sent.
+const SHORT_TEXT_BYTES: usize = 256;
+
+/// A shard certainly still caches a text this long after its last use; it keeps one a minute.
+const CACHED_MICROS: u64 = 30_000_000;
+
+/// With several shards, a script is pipelined after this many runs without a restart.
+const RUNS_BEFORE_PIPELINING: u32 = 16;
+
+/// The most texts whose history the node keeps.
+const TEXTS_MAX: usize = 10_000;
+
+/// The history of scripts, function libraries and permissions, by the SHA-1 of their texts.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    texts: BTreeMap<[u8; 20], TextHistory>,
+}
+
+#[derive(Debug, Default)]
+struct TextHistory {
+    /// The number of runs without a restart.
+    clean_runs: u32,
+    /// Whether the script has ever used undeclared keys.
+    uses_undeclared_keys: bool,
+    habits: Habits,
+    /// The shard that has last run the script.
+    last_shard: Option<ShardId>,
+    /// When each shard last used the text, and whether it did so from its cache.
+    used: BTreeMap<ShardId, (Time, bool)>,
+}
+
+/// The node-local commands that a script may call, by its text and its runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Habits {
+    /// `PUBLISH` or `SPUBLISH`.
+    pub(super) publishes: bool,
+    /// A command that only the node can answer, such as `INFO`.
+    pub(super) asks: bool,
+}
+
+/// The way in which a call names a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sending {
+    /// The call has the text.
+    Text,
+    /// The call has the name alone, and the shard may lack the text.
+    NameOnTrial,
+    /// The call has the name alone, and the shard has the text.
+    Name,
+}
+
+impl History {
+    /// The way in which the next call in a shard names this text.
+    pub(super) fn sending(&self, named: Named<'_>, shard: ShardId, now: Time) -> Sending {
+        if named.text.is_some_and(|text| text.len() <= SHORT_TEXT_BYTES) {
+            return Sending::Text;
+        }
+        let used = self.texts.get(&named.sha1).and_then(|text| text.used.get(&shard));
+        match used.filter(|(at, _)| now.since(*at) < CACHED_MICROS) {
+            None => Sending::Text,
+            Some((_, false)) => Sending::NameOnTrial,
+            Some((_, true)) => Sending::Name,
+        }
+    }
+
+    /// Whether a script has a record of staying within the shard of its declared keys.
+    pub(super) fn stays_in_shard(&self, name: &[u8; 20]) -> bool {
+        let stays =
+            |it: &TextHistory| !it.uses_undeclared_keys && it.clean_runs >= RUNS_BEFORE_PIPELINING;
+        self.texts.get(name).is_some_and(stays)
+    }
+
+    /// The shard that has last run a script.
+    pub(super) fn last_shard(&self, name: &[u8; 20]) -> Option<ShardId> {
+        self.texts.get(name)?.last_shard
+    }
+
+    /// The habits of a script in this call. A library may pass a command's name as an argument.
+    pub(super) fn habits(&self, call: &ScriptCall<'_>) -> Habits {
+        let known = self.texts.get(&call.sha1).map(|text| text.habits);
+        let mut habits = known.unwrap_or_else(|| Habits::of(call.text.unwrap_or_default()));
+        habits.publishes |= call.args.iter().any(|arg| is_publish(arg));
+        habits
+    }
+
+    /// Records the habits of a script, and keeps those that it has shown before.
+    pub(super) fn record_habits(&mut self, name: [u8; 20], habits: Habits) {
+        let known = &mut self.entry(name).habits;
+        known.publishes |= habits.publishes;
+        known.asks |= habits.asks;
+    }
+
+    /// Records a run without a restart, which was sent at `at`.
+    pub(super) fn record_run(&mut self, name: [u8; 20], shard: ShardId, at: Time, how: Sending) {
+        let text = self.entry(name);
+        text.clean_runs = text.clean_runs.saturating_add(1);
+        text.last_shard = Some(shard);
+        text.used.insert(shard, (at, how != Sending::Text));
+    }
+
+    /// Records that a shard lacks a text.
+    pub(super) fn record_missing(&mut self, name: [u8; 20], shard: ShardId) {
+        self.entry(name).used.remove(&shard);
+    }
+
+    /// Records that a script uses undeclared keys, which may be in other shards next time.
+    pub(super) fn record_undeclared_keys(&mut self, name: [u8; 20]) {
+        self.entry(name).uses_undeclared_keys = true;
+    }
+
+    fn entry(&mut self, name: [u8; 20]) -> &mut TextHistory {
+        if self.texts.len() >= TEXTS_MAX && !self.texts.contains_key(&name) {
+            self.texts.clear();
+        }
+        self.texts.entry(name).or_default()
+    }
+}
+
+impl Habits {
+    /// Looks for the names of node-local commands among a script's string literals.
+    fn of(text: &[u8]) -> Self {
+        let pieces = || text.split(|byte| matches!(byte, b'\'' | b'"'));
+        let mut first_arguments = pieces()
+            .zip(pieces().skip(1))
+            .filter(|(before, _)| before.trim_ascii_end().ends_with(b"("));
+        Self {
+            publishes: pieces().any(is_publish),
+            asks: first_arguments.any(|(_, name)| is_question(name)),
+        }
+    }
+}
+
+fn is_publish(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish")
+}
+
+fn is_question(name: &[u8]) -> bool {
+    find(name).is_some_and(flotilla_kv::scripts::is_question)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn habits_are_read_from_string_literals() {
+        let of = |text: &str| {
+            let Habits { publishes, asks } = Habits::of(text.as_bytes());
+            (publishes, asks)
+        };
+        assert_eq!(of("return redis.call('hget', KEYS[1], 'info')"), (false, false));
+        assert_eq!(of("return rcall( \"INFO\", 'server')"), (false, true));
+        assert_eq!(of("local verb = 'Publish' redis.call('time')"), (true, false));
+        assert_eq!(of("return redis.call('pubsub', 'numsub', 'c')"), (false, true));
+    }
+}
