@@ -1,5 +1,5 @@
-//! Everything that the first released program offered is still there: verbs, flags, commands,
-//! fields and HTTP routes. The fixture lists them.
+//! Everything that the released programs offered is still there: verbs, flags, commands, fields and
+//! HTTP routes. The fixtures list them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -10,12 +10,21 @@ use crate::support::{Nodes, client, http, output_of, status, wait_for};
 
 /// The released names, by kind.
 static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("../fixtures/interface-5df4f5c.json"))
-        .expect("lists of names")
+    let mut released: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for text in [
+        include_str!("../fixtures/interface-5df4f5c.json"),
+        include_str!("../fixtures/interface-708b51f.json"),
+    ] {
+        let lists: BTreeMap<String, Vec<String>> = serde_json::from_str(text).expect("lists");
+        lists.into_iter().for_each(|(kind, names)| released.entry(kind).or_default().extend(names));
+    }
+    released
 });
 
 fn assert_offered(kind: &str, offered: &BTreeSet<String>) {
-    let missing: Vec<_> = RELEASED[kind].iter().filter(|name| !offered.contains(*name)).collect();
+    // As in Redis, `INFO` names only the errors that have occurred.
+    let is_missing = |name: &&String| !offered.contains(*name) && !name.starts_with("errorstat_");
+    let missing: Vec<_> = RELEASED[kind].iter().filter(is_missing).collect();
     assert!(missing.is_empty(), "{kind}: {missing:?} are gone");
 }
 
@@ -34,7 +43,7 @@ fn collect_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
 #[test]
 fn released_verbs_have_their_flags() {
     let verbs: Vec<&str> = RELEASED.keys().filter_map(|it| it.strip_prefix("flags of ")).collect();
-    assert_eq!(verbs.len(), 11);
+    assert_eq!(verbs.len(), 16);
     for verb in verbs {
         let help = output_of(&["help", verb]);
         let words = help.split(|letter: char| letter != '-' && !letter.is_ascii_alphanumeric());

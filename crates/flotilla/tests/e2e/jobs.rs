@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flotilla_resp::Value;
 
-use crate::support::{Nodes, Wire, wait_for};
+use crate::support::{Nodes, Wire, client, wait_for};
 
 /// Workers at each node.
 const WORKERS: usize = 4;
@@ -130,4 +130,27 @@ fn no_job_is_lost_or_done_twice_while_nodes_are_killed() {
     let ended = ended.into_inner() as usize;
     assert!(popped.len() <= ended, "{ended} connections ended, and BLPOP has lost {popped:?}");
     assert!(brought.len() > 1_000, "{} jobs", brought.len());
+}
+
+/// A scheduler's script takes all due jobs from a sorted set before it adds them to a list.
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn a_script_moves_70_000_jobs() {
+    const MOVE: &str = "local due = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', '+inf')
+        redis.call('ZREMRANGEBYRANK', KEYS[1], 0, #due - 1)
+        for i = 1, #due, 100 do
+            redis.call('RPUSH', KEYS[2], unpack(due, i, math.min(i + 99, #due)))
+        end
+        return #due";
+    let nodes = Nodes::start_sharing(3, 1);
+    let mut connection = client(nodes.port(2));
+    for first in (0..70_000).step_by(1_000) {
+        let jobs: Vec<(u32, String)> =
+            (first..first + 1_000).map(|id| (id, format!("{id:600}"))).collect();
+        redis::cmd("ZADD").arg("due").arg(jobs).exec(&mut connection).expect("jobs are added");
+    }
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("EVAL").arg(MOVE).arg(2).arg("due").arg("queue").zcard("due").llen("queue");
+    let counts: (u32, u32, u32) = pipeline.query(&mut connection).expect("the script runs");
+    assert_eq!(counts, (70_000, 0, 70_000));
 }

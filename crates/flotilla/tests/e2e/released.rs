@@ -1,7 +1,8 @@
-//! What the first released program has written opens, whole, and goes on.
+//! The data of the released programs opens, whole, and goes on.
 //!
-//! Its nodes are bound to their addresses, so that they run in a network namespace of their own.
+//! Their nodes are bound to their addresses, so that they run in a network namespace of their own.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -10,6 +11,34 @@ use tempfile::TempDir;
 use crate::support::{program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
+
+/// Returns 48 bits of the SHA-1 of a key's name, value and expiries.
+const DIGEST: &str = "local key, parts = KEYS[1], {}
+    local function add(it)
+        if type(it) == 'table' then for _, each in ipairs(it) do add(each) end
+        elseif type(it) == 'number' then parts[#parts + 1] = string.format('%.17g', it)
+        else parts[#parts + 1] = tostring(it) end
+    end
+    local function call(verb, ...) return redis.call(verb, key, ...) end
+    local function sorted(list) table.sort(list) return list end
+    local kind = call('TYPE').ok
+    add({key, kind, call('PEXPIRETIME')})
+    if kind == 'string' then add(call('GET'))
+    elseif kind == 'list' then add(call('LRANGE', 0, -1))
+    elseif kind == 'set' then add(sorted(call('SMEMBERS')))
+    elseif kind == 'zset' then add(call('ZRANGE', 0, -1, 'WITHSCORES'))
+    elseif kind == 'hash' then
+        for _, field in ipairs(sorted(call('HKEYS'))) do
+            add({field, call('HGET', field), call('HPEXPIRETIME', 'FIELDS', 1, field)})
+        end
+    else
+        add({call('XRANGE', '-', '+'), call('XPENDING', 'workers')})
+        add(redis.call('XINFO', 'GROUPS', key))
+    end
+    return tonumber(redis.sha1hex(table.concat(parts, '|')):sub(1, 12), 16)";
+
+/// The keys of commit `708b51f`, and their digest as that program computes it.
+const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
 
 /// A network namespace with a loopback of its own; gone when the test ends, with all that runs in
 /// it.
@@ -47,23 +76,62 @@ impl Network {
         self.ask("redis-cli", &[&["-p", &port][..], words].concat())
     }
 
+    /// Starts three nodes with the data of commit `5df4f5c`.
     fn start(&mut self, data: &Path) {
+        self.start_nodes(data, 5951, |port| format!("run 127.0.0.1 {port} {ADDRESSES}"));
+        self.wait_for_key(5951, "key:1", "value 1 ");
+    }
+
+    /// Starts three nodes with the command line of the data of commit `708b51f`.
+    fn serve(&mut self, data: &Path) {
+        let seeds = "127.0.0.1:5961,127.0.0.1:5962,127.0.0.1:5963";
+        let line = |port| format!("serve --seeds {seeds} --advertise 127.0.0.1:{port} --insecure");
+        self.start_nodes(data, 5961, line);
+        self.wait_for_key(5961, "absent", "\n");
+        self.ask(program(), &["status", "--wait", "--at", "127.0.0.1:5961"]);
+    }
+
+    fn start_nodes(&mut self, data: &Path, first_port: u16, line: impl Fn(u16) -> String) {
         for node in 1..=3 {
-            let (port, data) = (format!("595{node}"), data.join(format!("n{node}")));
             let mut command = self.command(program());
-            command.args(["run", "127.0.0.1", &port, ADDRESSES, "--data"]).arg(data);
+            command.args(line(first_port + node - 1).split(' '));
+            command.arg("--data").arg(data.join(format!("n{node}")));
             let command = command.stdout(Stdio::null()).stderr(Stdio::null());
             self.nodes.push(command.spawn().expect("it starts"));
         }
+    }
+
+    fn wait_for_key(&self, first_port: u16, key: &str, start: &str) {
         wait_for("all nodes serve", || {
             // Until a node listens, some versions of `redis-cli` end with an error, others don't.
             let serves = |port: u16| {
                 let mut command = self.command("redis-cli");
-                let asked = command.args(["-p", &port.to_string(), "GET", "key:1"]).output();
-                asked.expect("it is there").stdout.starts_with(b"value 1 ")
+                let asked = command.args(["-p", &port.to_string(), "GET", key]).output();
+                asked.expect("it is there").stdout.starts_with(start.as_bytes())
             };
-            (5951..=5953).all(serves).then_some(())
+            (first_port..first_port + 3).all(serves).then_some(())
         });
+    }
+
+    /// The number of keys in databases 0 and 3, and the sum of their digests.
+    fn digest(&self, port: u16) -> (usize, u64) {
+        let (port, script) = (port.to_string(), DIGEST.replace('\n', " "));
+        let (mut count, mut sum) = (0, 0);
+        for database in ["0", "3"] {
+            let keys =
+                self.ask("redis-cli", &["-p", &port, "-n", database, "--no-raw", "KEYS", "*"]);
+            let mut lines = tempfile::NamedTempFile::new().expect("a file for the test");
+            for (_, quoted) in keys.lines().filter_map(|line| line.split_once(") ")) {
+                writeln!(lines, "EVAL_RO \"{script}\" 1 {quoted}").expect("there is room");
+            }
+            let mut command = self.command("redis-cli");
+            command.args(["-p", &port, "-n", database]).stdin(lines.reopen().expect("it is there"));
+            let output = command.output().expect("it is there").stdout;
+            for line in String::from_utf8_lossy(&output).lines() {
+                (count, sum) = (count + 1, sum + line.parse::<u64>().expect(line));
+            }
+        }
+        (count, sum)
     }
 
     fn stop(&mut self) {
@@ -132,4 +200,54 @@ fn data_of_the_first_release_opens_and_is_upgraded() {
         assert_eq!(network.redis(5953, &["HGET", "hash", "field"]), "1");
         assert_eq!(network.redis(5951, &["DBSIZE"]), (keys + 1).to_string());
     }
+}
+
+/// The command line names no number of shards, and the data has 16.
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn data_of_level_1_opens_in_namespaces_and_is_upgraded() {
+    let data = unpack("written-by-708b51f.tar.xz");
+    let mut network = Network::new("level-1");
+    for level in [1, 2] {
+        network.serve(data.path());
+        let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5961"]);
+        assert!(said.starts_with(&format!("feature level {level}")), "{said}");
+        assert_eq!(network.digest(5962), CONTENTS_OF_708B51F);
+        for age in ["old", "new"] {
+            let (function, key) = (format!("{age}_get"), format!("{age}:account:19"));
+            assert_eq!(network.redis(5963, &["FCALL_RO", &function, "1", &key]), "1019");
+            let name = flotilla_kv::scripts::Named::new(
+                format!("return 'loaded when {age}' .. ARGV[1]").as_bytes(),
+            )
+            .sha1;
+            let name = name.map(|byte| format!("{byte:02x}")).concat();
+            assert_eq!(
+                network.redis(5963, &["EVALSHA", &name, "0", "!"]),
+                format!("loaded when {age}!")
+            );
+            let (user, password) = (format!("{age}-user"), format!("{age}-password"));
+            let as_user = |key: &str| {
+                network.redis(5961, &["--user", &user, "--pass", &password, "GET", key])
+            };
+            assert_eq!(as_user(&format!("{age}:string:0")), "value 0");
+            assert!(as_user("churn:0").starts_with("NOPERM"));
+        }
+        network.ask(program(), &["upgrade", "--finish", "--at", "127.0.0.1:5961"]);
+        network.stop();
+    }
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_backup_of_level_1_is_restored_in_namespaces_into_the_one_shard_of_a_new_cluster() {
+    let data = unpack("backup-by-708b51f.tar.xz");
+    let mut network = Network::new("backup-1");
+    network.serve(data.path());
+    let status = network.ask(program(), &["status", "--json", "--at", "127.0.0.1:5961"]);
+    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    assert_eq!(status["shards"].as_array().map(Vec::len), Some(2), "shard 0 and one more");
+    let backup = data.path().join("backup");
+    let backup = backup.to_str().expect("the path is text");
+    network.ask(program(), &["restore", "--from", backup, "--at", "127.0.0.1:5961"]);
+    assert_eq!(network.digest(5962), CONTENTS_OF_708B51F);
 }

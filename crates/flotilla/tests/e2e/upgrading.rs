@@ -147,3 +147,71 @@ fn a_cluster_of_up_is_founded_at_the_latest_level() {
     let said: i64 = client(up.port(4)).hset("hash", "field", 1).expect("it is known");
     assert_eq!(said, 1);
 }
+
+/// A script whose effects show the seed of `math.random`, the order of `pairs`, the time and the
+/// form of numbers, all of which differ between levels 1 and 2.
+const TELLTALE: &str = "local seen, names = {}, {}
+    for i = 1, 40 do seen[string.rep('k', 70) .. i .. string.rep('k', 70)] = i end
+    for _, i in pairs(seen) do names[#names + 1] = i end
+    redis.call('RPUSH', KEYS[1], math.random(1e9), table.concat(names, ','),
+        redis.call('TIME')[2], 1e17)
+    redis.call('PUBLISH', 'news', 1)
+    return redis.call('INCR', KEYS[#KEYS])";
+
+/// Calls scripts through all nodes, in one shard and in several, also as a restricted user. A
+/// replica that runs them differently halts at the next checkpoint, every 1,024 entries.
+fn run_scripts(nodes: &Nodes, calls: &mut i64) {
+    for node in nodes.running() {
+        let mut connection = client(nodes.port(node));
+        if node == 2 {
+            redis::cmd("AUTH").arg("ann").arg("secret").exec(&mut connection).expect("ann exists");
+        }
+        for keys in [&["{a}log", "{a}calls"][..], &["b", "c", "d", "{a}calls"]].repeat(4) {
+            let mut call = redis::cmd("EVAL");
+            let count: i64 = call
+                .arg(TELLTALE)
+                .arg(keys.len())
+                .arg(keys)
+                .query(&mut connection)
+                .expect("it runs");
+            *calls += 1;
+            assert_eq!(count, *calls);
+        }
+    }
+    let mut connection = client(nodes.port(1));
+    for _ in 0..1_100 {
+        let _: i64 = connection.incr("{a}entries", 1).expect("a write is answered");
+    }
+    output_of(&["status", "--wait", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
+}
+
+/// `FLOTILLA_LEVEL_1` may name the real program of that level, built from commit `708b51f`.
+#[test]
+fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
+    let (mut nodes, mut calls) = (Nodes::blank_sharing(3, 3), 0);
+    let former = std::env::var("FLOTILLA_LEVEL_1").ok();
+    nodes.use_program(former.clone());
+    nodes.know_level(1);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    nodes.wait_until_ready();
+    let mut user = redis::cmd("ACL");
+    user.arg(&["SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all", "-flushall"]);
+    user.exec(&mut client(nodes.port(2))).expect("a user is made");
+    run_scripts(&nodes, &mut calls);
+    for steps in [&[(1, 2)][..], &[(2, 2), (1, 1)], &[(1, 2), (3, 2)]] {
+        for &(node, level) in steps {
+            nodes.use_program(former.clone().filter(|_| level == 1));
+            replace(&mut nodes, node, level);
+        }
+        run_scripts(&nodes, &mut calls);
+    }
+    let text = output_of(&["upgrade", "--finish", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
+    assert!(text.starts_with("feature level 2"), "{text}");
+    replace(&mut nodes, 3, 2);
+    run_scripts(&nodes, &mut calls);
+
+    let log: Vec<String> = client(nodes.port(3)).lrange("{a}log", 0, -1).expect("a list");
+    let numbers: Vec<&String> = log.iter().step_by(4).collect();
+    assert_eq!(numbers[0], numbers[1], "level 1 seeds every script alike");
+    assert_ne!(numbers[numbers.len() - 1], numbers[numbers.len() - 2]);
+}

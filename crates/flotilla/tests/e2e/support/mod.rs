@@ -10,6 +10,7 @@ mod wire;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use flotilla_server::Status;
@@ -52,6 +53,8 @@ pub(crate) struct Nodes {
     memory: Option<u64>,
     /// The highest feature level that a node knows which is started from now on.
     known_level: Option<u8>,
+    /// Another program for the nodes that are started from now on.
+    program: Option<String>,
     ports: PortRange,
     directory: TempDir,
 }
@@ -87,6 +90,7 @@ impl Nodes {
             descriptors: None,
             memory: None,
             known_level: None,
+            program: None,
             ports,
             directory: tempfile::tempdir().expect("a directory for the test"),
         }
@@ -106,6 +110,14 @@ impl Nodes {
     /// Nodes that share `shards` shards, ready to serve; each has a replica of every shard. They
     /// end with the thread that calls this.
     pub(crate) fn start_sharing(count: usize, shards: usize) -> Self {
+        let mut nodes = Self::blank_sharing(count, shards);
+        (1..=count).for_each(|node| nodes.start_node(node));
+        nodes.wait_until_ready();
+        nodes
+    }
+
+    /// The same, not started yet.
+    pub(crate) fn blank_sharing(count: usize, shards: usize) -> Self {
         let mut nodes = Self::blank(count);
         let addresses: Vec<_> =
             (1..=count).map(|node| format!("127.0.0.1:{}", nodes.port(node))).collect();
@@ -117,8 +129,6 @@ impl Nodes {
         let path = nodes.directory.path().join("cluster.json");
         std::fs::write(&path, file.to_string()).expect("a file in the test's directory");
         nodes.cluster = Cluster::File(path);
-        (1..=count).for_each(|node| nodes.start_node(node));
-        nodes.wait_until_ready();
         nodes
     }
 
@@ -132,15 +142,20 @@ impl Nodes {
         self.memory = Some(most);
     }
 
-    /// Nodes that are started from now on know this feature level and the one below.
+    /// Nodes that are started from now on know the feature levels up to this one.
     pub(crate) fn know_level(&mut self, level: u8) {
         self.known_level = Some(level);
+    }
+
+    /// Nodes that are started from now on run this program, or else the one under test.
+    pub(crate) fn use_program(&mut self, program: Option<String>) {
+        self.program = program;
     }
 
     /// Starts (again) a node, counted from 1.
     pub(crate) fn start_node(&mut self, node: usize) {
         let mut command = match self.descriptors {
-            None => flotilla(),
+            None => self.program.as_ref().map_or_else(flotilla, Command::new),
             Some(most) => flotilla_limited(most),
         };
         match &self.cluster {
