@@ -48,6 +48,6 @@ pub const SHORT_INSTRUCTIONS_MAX: u64 = 3_000_000;
 /// A script is also long if one of its commands processes more elements.
 pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
 
-/// The instruction limit of a long script: about three times the work that Redis does in the five
-/// seconds after which it calls a script busy.
-pub const LONG_INSTRUCTIONS_MAX: u64 = 5_000_000_000;
+/// The instruction limit of a long script: four to a hundred times the work that Redis does in the
+/// five seconds after which it calls a script busy. An empty loop reaches the limit in 40 s.
+pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;

@@ -35,6 +35,8 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 const PUBLISHED_BYTES_MAX: usize = execute::MAX_REPLY_BYTES;
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
+const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
+
 thread_local! {
     /// The engine keeps no state from earlier scripts.
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
@@ -277,9 +279,14 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
+        if level >= 2 && spec.group == "geo" && !command.is_resp3 {
+            // Coordinates have more digits than a parsed double keeps.
+            let resp3 = mem::take(&mut out);
+            flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
+        }
         match parse_value(&out) {
             Ok(Some((value, _))) => Ok(value),
-            _ => Err("ERR a command gave a reply of an unexpected form"),
+            _ => Err(UNEXPECTED_REPLY),
         }
     }
 

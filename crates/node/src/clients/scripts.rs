@@ -446,7 +446,8 @@ impl Clients {
         self.run_scripts_here(cx, shards, (job, gather), needs.keys);
     }
 
-    /// Sends a job again. A client that has gone has no request queue, so this node runs its job.
+    /// Sends a job again. This node itself ends a job whose script was deleted meanwhile, and runs
+    /// the job of a client that has gone, which has no request queue.
     fn resend_scripts(
         &mut self,
         cx: &mut Context,
@@ -455,7 +456,12 @@ impl Clients {
         job: ScriptJob,
         mut gather: Gather,
     ) {
-        if self.callers.get(conn).is_none() {
+        self.catalog.refresh(documents(shards));
+        let is_deleted = |request: &Request| {
+            resolve(request.args()).is_ok_and(is_script)
+                && self.catalog.call(documents(shards), request.args()).is_err()
+        };
+        if self.callers.get(conn).is_none() || job.requests.iter().any(is_deleted) {
             return self.run_scripts_here(cx, shards, (job, gather), Vec::new());
         }
         gather.reset();
@@ -471,6 +477,7 @@ impl Clients {
         more_keys: Vec<(u8, Vec<u8>)>,
     ) {
         let ScriptJob { client: Some(client), requests, watched, .. } = job else { return };
+        self.catalog.refresh(documents(shards));
         match self.localize_scripts((cx, shards), &client.user, requests) {
             Ok(requests) => {
                 gather.remove_leading_check();

@@ -28,6 +28,7 @@ use crate::clients::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::forward::NOT_SERVED;
+use crate::clients::script_catalog::documents;
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -72,6 +73,7 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) -> bool {
+        self.catalog.refresh(documents(shards));
         self.cache_queued_scripts(conn);
         if let Some(caller) = self.callers.get_mut(conn) {
             caller.client.check_queued();

@@ -213,3 +213,30 @@ fn sort_gives_a_script_the_members_of_a_set_in_order() {
         assert_eq!(reply, "*4 $1 a $2 aa $1 b $1 c ");
     }
 }
+
+#[test]
+fn a_transaction_calls_the_functions_of_its_moment() {
+    let library = |number: u8| {
+        let padding = "-".repeat(300);
+        format!(
+            "#!lua name=l\nredis.register_function('f', function() return {number} end){padding}"
+        )
+    };
+    for mut host in hosts() {
+        for number in 1..=2 {
+            host.ask_args(&["FUNCTION", "LOAD", "REPLACE", &library(number)]);
+            let reply = ask(&mut host, "MULTI\nFCALL f 1 k\nEXEC");
+            assert!(reply.ends_with(&format!("*1 :{number} ")), "{reply}");
+        }
+        let reply = ask(&mut host, "FUNCTION DELETE l\nMULTI\nFCALL f 1 k\nEXEC");
+        assert!(reply.ends_with("*1 -ERR Function not found "), "{reply}");
+    }
+}
+
+#[test]
+fn a_script_gets_the_coordinates_that_a_client_gets() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    ask(&mut host, "GEOADD g 10.5 20.5 place");
+    let alone = ask(&mut host, "GEOPOS g place");
+    assert_eq!(eval(&mut host, "return redis.call('GEOPOS', 'g', 'place')", &[]), alone);
+}
