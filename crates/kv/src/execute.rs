@@ -70,7 +70,8 @@ use flotilla_shard::{Slot, slot_of};
 use random::Random;
 pub(crate) use work::take_work;
 use work::{
-    BYTES_PER_ELEMENT, WORK_MAX, check_lowered_limit, check_work, record_work, reply_max, work_max,
+    BYTES_PER_ELEMENT, LARGE_WORK_LEVEL, SMALL_WORK_MAX, check_lowered_limit, check_work,
+    has_large_limit, record_work, reply_max, work_max,
 };
 
 /// The longest string that a command may build up in place, in bytes (P15).
@@ -151,6 +152,7 @@ fn write_without_events(
     out: &mut Vec<u8>,
 ) {
     let start = out.len();
+    work::set_level(keyspace.level);
     let done = match admit(scope, args) {
         None => Err(rejection_error(args)),
         Some(spec) => match spec.run {
@@ -159,7 +161,7 @@ fn write_without_events(
             }),
             Run::Read(run) => {
                 let seed = keyspace.next_seed();
-                run_read(run, keyspace, scope, spec, args, seed, out)
+                run_read(run, keyspace, scope, spec, args, (seed, true), out)
             }
             Run::Node => Err(Failure::NotExecutableHere),
         },
@@ -170,6 +172,7 @@ fn write_without_events(
 /// Executes a read at its read index and appends its reply to `out`; a write is refused.
 pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let start = out.len();
+    work::set_level(keyspace.level);
     finish_reply(admit_and_read(keyspace, scope, args, out), start, out);
 }
 
@@ -184,6 +187,8 @@ pub(crate) fn try_read(
     out: &mut Vec<u8>,
 ) -> bool {
     let start = out.len();
+    // Every feature level allows this much, so the attempt need not select one.
+    let elements = elements.min(SMALL_WORK_MAX);
     let Some(done) = work::try_within(elements, || admit_and_read(keyspace, scope, args, out))
     else {
         out.truncate(start);
@@ -202,7 +207,7 @@ fn admit_and_read(
 ) -> Result<(), Failure> {
     let spec = admit(scope, args).ok_or_else(|| rejection_error(args))?;
     let Run::Read(run) = spec.run else { return Err(Failure::NotExecutableHere) };
-    run_read(run, keyspace, scope, spec, args, keyspace.seed_of_read(), out)
+    run_read(run, keyspace, scope, spec, args, (keyspace.seed_of_read(), false), out)
 }
 
 /// Whether the reply of a logged command can be as long as a value; all other replies are short.
@@ -244,14 +249,14 @@ fn run_read(
     scope: &Scope<'_>,
     spec: &'static Spec,
     args: Args<'_>,
-    seed: u64,
+    (seed, is_logged): (u64, bool),
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
     if spec.has_one_key() && spec.one_slot(args) != Ok(scope.slot) {
         return Err(Failure::CrossSlot);
     }
     let has_several_slots = several_slots(scope, spec, args)?;
-    run(&ReadCall { keyspace, scope, args, spec, seed, has_several_slots }, out)
+    run(&ReadCall { keyspace, scope, args, spec, seed, is_logged, has_several_slots }, out)
 }
 
 /// Whether a command's keys are in several slots, all owned by this shard. The first key must be in
@@ -307,6 +312,8 @@ pub(crate) struct ReadCall<'a> {
     spec: &'static Spec,
     /// The seed of random choices: equal on all replicas for a read in the log.
     seed: u64,
+    /// Whether the read is in the log, so that every replica executes the read.
+    is_logged: bool,
     has_several_slots: bool,
 }
 

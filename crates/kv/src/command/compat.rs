@@ -85,7 +85,8 @@ const LIMITS: &str = "\
 |---|---|
 | value; request; reply of `MGET`, `KEYS` or `SCAN` | 16 MiB; 64 MiB; 64 MiB |
 | arguments of a command; length of a pattern | 1,000,000; 1 KiB |
-| keys of a shard for `KEYS`; elements that a command goes through | 1,000,000 each |
+| elements that a command goes through | 100,000,000 |
+| keys of a shard for `KEYS` in a script, or in a transaction that writes | 1,000,000 |
 | old values that writes such as `GETDEL` return, not yet taken by a node from a shard | 64 MiB |
 | replies that a client has not read; then it is closed | 256 MiB |
 ";

@@ -55,7 +55,7 @@ pub(crate) enum Failure {
     TooLong,
     /// The reply would be longer than [`super::MAX_REPLY_BYTES`].
     ReplyTooLong,
-    /// The command would process more than [`super::WORK_MAX`] elements.
+    /// The command would process more than [`super::work_max`] elements.
     TooMuchWork,
     /// KEYS: the shard has more than [`super::whole::KEYS_MAX`] keys.
     TooManyKeys,
@@ -118,6 +118,10 @@ impl Failure {
             Self::GtWithLt => b"ERR GT and LT options at the same time are not compatible",
             Self::OffsetOutOfRange => b"ERR offset is out of range",
             Self::TooLong => b"ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+            Self::TooMuchWork if super::has_large_limit() => {
+                b"ERR the command was not executed: it would process over 100 million elements; \
+                  use fewer or smaller keys"
+            }
             Self::TooMuchWork => {
                 b"ERR over a million elements would hold up everybody: ask for fewer at once"
             }

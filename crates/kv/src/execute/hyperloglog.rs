@@ -22,6 +22,8 @@ const SINGLE_CHANGES_MAX: usize = 64;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
 const KEYS_MAX: usize = SOURCES_MAX / REGISTERS;
+const TOO_MANY: Failure =
+    Failure::Text(b"ERR too many HyperLogLogs for one command: merge fewer at once");
 
 /// `PFADD key [element [element ...]]`
 pub(crate) fn pfadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -102,7 +104,7 @@ fn union_of<'a>(
     keys: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> Result<(Registers, bool), Failure> {
     if keys.len() > KEYS_MAX {
-        return Err(Failure::TooMuchWork);
+        return Err(if super::has_large_limit() { TOO_MANY } else { Failure::TooMuchWork });
     }
     let (mut union, mut is_dense) = (Registers::default(), false);
     for key in keys {

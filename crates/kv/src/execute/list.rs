@@ -8,7 +8,8 @@ use super::failure::Failure;
 use super::number::{at_least, integer, not_lowest};
 use super::options::Keyword;
 use super::{
-    Lookup, ReadCall, WriteCall, check_work, null_array, record_work, work_max, write_all,
+    Lookup, ReadCall, WriteCall, check_work, has_large_limit, null_array, record_work, reply_max,
+    work_max, write_all,
 };
 use crate::args::Args;
 use crate::values::{Element, ListEdit, Rows, removal_work};
@@ -211,14 +212,18 @@ pub(crate) fn ltrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     if let Some(list) = call.list(key)? {
         let len = list.len();
         let kept = range(len, start, stop);
-        let through = |border: usize| border.min(len - border);
-        if !kept.is_empty() {
-            check_work(through(kept.start) + through(kept.end))?;
-        }
+        check_work(trimming_work(len, start, stop))?;
         call.edit(key, |list: &mut ListEdit| list.keep(kept.start, kept.end))?;
     }
     encode::ok(out);
     Ok(())
+}
+
+/// The number of elements that `LTRIM` passes in a list of `len` elements.
+pub(crate) fn trimming_work(len: usize, start: i64, stop: i64) -> usize {
+    let kept = range(len, start, stop);
+    let through = |border: usize| border.min(len - border);
+    through(kept.start) + through(kept.end)
 }
 
 /// The positions from `start` to `stop`, both included; negative ones count from the end.
@@ -348,9 +353,13 @@ pub(crate) fn lpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     }
     match (count, positions.first()) {
         (Some(_), _) => {
+            let end = out.len() + reply_max();
             encode::array_header(out, positions.len());
             for &position in &positions {
                 encode::integer(out, position as i64);
+                if out.len() > end {
+                    return Err(Failure::ReplyTooLong);
+                }
             }
         }
         (None, Some(&position)) => encode::integer(out, position as i64),
@@ -370,17 +379,23 @@ fn search(
 ) -> Result<(), Failure> {
     let (len, wanted) = (list.len(), Element::new(text));
     let first = at_most.min(work_max());
-    record_work(first.min(len));
+    let mut examined = 0;
+    let mut examine = |element: Element<'_>, position| {
+        examined += 1;
+        element != wanted || visitor(position)
+    };
     let wants_more = match side {
         Side::Left => {
             let mut elements = list.elements(0).take(first).zip(0..);
-            elements.all(|(element, position)| element != wanted || visitor(position))
+            elements.all(|(element, position)| examine(element, position))
         }
         Side::Right => {
             let mut elements = list.entries_back(len).take(first).zip(1..);
-            elements.all(|((_, [element]), number)| element != wanted || visitor(len - number))
+            elements.all(|((_, [element]), number)| examine(element, len - number))
         }
     };
+    // Earlier feature levels count the whole list, wherever the search ends.
+    record_work(if has_large_limit() { examined } else { first.min(len) });
     if wants_more && len.min(at_most) > first { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 

@@ -43,7 +43,9 @@ impl Random {
             return Ok(self.distinct_below(len, count as usize));
         }
         let count = count.unsigned_abs();
-        if count > work_max() as u64 {
+        super::check_lowered_limit(usize::try_from(count).unwrap_or(usize::MAX))?;
+        // No reply has room for more elements.
+        if count > work_max().min(super::MAX_REPLY_BYTES / 6) as u64 {
             return Err(Failure::OutOfRange);
         }
         Ok((0..count).map(|_| self.below(len)).collect())

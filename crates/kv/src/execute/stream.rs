@@ -15,8 +15,8 @@ use super::failure::Failure;
 use super::number::integer;
 use super::{Lookup, ReadCall, WriteCall};
 use crate::command::until_nul;
-use crate::values::StreamEdit;
 use crate::values::stream::{Head, StreamId};
+use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
 use ids::{NewId, strict_id};
 use trimming::Trimming;
@@ -60,6 +60,11 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     })?;
     encode::bulk(out, id.to_string());
     Ok(())
+}
+
+/// The number of entries that an `XADD` visits to trim this stream.
+pub(crate) fn xadd_work(args: crate::Args<'_>, stream: &StreamTree) -> usize {
+    Trimming::of_xadd(args).map_or(0, |(trimming, _)| trimming.work(stream.entries()))
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`

@@ -4,7 +4,9 @@ use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
 use super::pages::PageSize;
-use super::{Glob, ReadCall, WriteCall, check_lowered_limit, reply_max};
+use super::{
+    Glob, LARGE_WORK_LEVEL, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max,
+};
 use crate::command::until_nul;
 use crate::keyspace::{DATABASES, KeyPage, SHORT_CURSOR_LEVEL};
 use flotilla_resp::encode;
@@ -12,8 +14,8 @@ use flotilla_resp::encode;
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
 
-/// Maximum number of keys that KEYS scans at once. More would take longer than an election timeout,
-/// and the command would then be retried on the next leader.
+/// Maximum number of keys for a `KEYS` that may run on the event loop: in the log, or below
+/// feature level 2. More would take longer than an election timeout.
 pub(super) const KEYS_MAX: u64 = 1_000_000;
 
 /// `DBSIZE`
@@ -69,10 +71,14 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 /// `KEYS pattern`
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
-    if call.keyspace.len() > KEYS_MAX {
+    let is_limited = call.is_logged || call.keyspace.level < LARGE_WORK_LEVEL;
+    if is_limited && call.keyspace.len() > KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
     check_lowered_limit(call.keyspace.len() as usize)?;
+    if call.keyspace.level >= LARGE_WORK_LEVEL {
+        check_work(call.keyspace.len() as usize)?;
+    }
     let mut listed = KeyList::default();
     call.keyspace.keys_of_database(call.args.database(), call.scope.now_ms, &mut |key| {
         if !listed.is_too_long() && pattern.matches(key) {

@@ -2,15 +2,23 @@
 //!
 //! A command that would exceed a limit fails before it changes anything. A host may first try a
 //! read under lower limits ([`try_within`]), and repeat the read off its event loop if they are too
-//! low. Commands from the log always run under the full limits, so all replicas agree.
+//! low. Commands from the log always run under the full limits of their entry's feature level, so
+//! all replicas agree.
 
 use std::cell::Cell;
 
 use super::MAX_REPLY_BYTES;
 use super::failure::Failure;
 
-/// The maximum number of elements that one command may process.
-pub(crate) const WORK_MAX: usize = 1_000_000;
+/// The maximum number of elements that one command may process. A host runs such a command off its
+/// event loop; the limit only keeps a single command from stopping a shard for minutes.
+pub(crate) const WORK_MAX: usize = 100_000_000;
+
+/// That maximum below feature level [`LARGE_WORK_LEVEL`].
+pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
+
+/// The first feature level with the limit [`WORK_MAX`].
+pub(super) const LARGE_WORK_LEVEL: u8 = 2;
 
 /// The number of string bytes that count as the same work as one element of a collection.
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
@@ -20,8 +28,21 @@ const REPLY_BYTES_PER_ELEMENT: usize = 100;
 
 thread_local! {
     static WORK: Cell<u64> = const { Cell::new(0) };
-    /// The present limit on elements; below [`WORK_MAX`] only within [`try_within`].
-    static LIMIT: Cell<usize> = const { Cell::new(WORK_MAX) };
+    /// The limit on elements at the running command's feature level.
+    static FULL_LIMIT: Cell<usize> = const { Cell::new(SMALL_WORK_MAX) };
+    /// The lowered limit on elements, within [`try_within`].
+    static LOWERED_LIMIT: Cell<usize> = const { Cell::new(usize::MAX) };
+}
+
+/// Selects the limits and the way to count work for the next command.
+#[inline]
+pub(super) fn set_level(level: u8) {
+    FULL_LIMIT.set(if level >= LARGE_WORK_LEVEL { WORK_MAX } else { SMALL_WORK_MAX });
+}
+
+/// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.
+pub(super) fn has_large_limit() -> bool {
+    FULL_LIMIT.get() == WORK_MAX
 }
 
 /// Runs a read with its work limited to `elements`. Returns `None` if the read exceeds that limit.
@@ -30,24 +51,21 @@ pub(super) fn try_within(
     elements: usize,
     read: impl FnOnce() -> Result<(), Failure>,
 ) -> Option<Result<(), Failure>> {
-    LIMIT.set(elements.min(WORK_MAX));
+    LOWERED_LIMIT.set(elements);
     let done = read();
-    LIMIT.set(WORK_MAX);
+    LOWERED_LIMIT.set(usize::MAX);
     (!matches!(done, Err(Failure::TooMuchWork | Failure::ReplyTooLong))).then_some(done)
 }
 
 /// The number of elements that the running command may process.
 pub(super) fn work_max() -> usize {
-    LIMIT.get()
+    FULL_LIMIT.get().min(LOWERED_LIMIT.get())
 }
 
 /// The length in bytes that the reply of the running command may have.
 #[inline]
 pub(super) fn reply_max() -> usize {
-    match LIMIT.get() {
-        WORK_MAX => MAX_REPLY_BYTES,
-        elements => MAX_REPLY_BYTES.min(elements * REPLY_BYTES_PER_ELEMENT),
-    }
+    LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT).min(MAX_REPLY_BYTES)
 }
 
 /// Counts elements that a command examines, beyond those in its reply.
@@ -68,5 +86,41 @@ pub(super) fn check_work(elements: usize) -> Result<(), Failure> {
 
 /// Fails if a lowered limit is below `elements`. For reads that have a full limit of their own.
 pub(super) fn check_lowered_limit(elements: usize) -> Result<(), Failure> {
-    if elements.min(WORK_MAX) > work_max() { Err(Failure::TooMuchWork) } else { Ok(()) }
+    if elements > LOWERED_LIMIT.get() { Err(Failure::TooMuchWork) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_shard::{SLOTS, Slot, slot_of};
+
+    use super::*;
+    use crate::scope::{Scope, SlotSet};
+    use crate::{ArgsBuf, Keyspace, execute};
+
+    fn answer(keyspace: &mut Keyspace, words: &[&[u8]]) -> String {
+        let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
+        let scope = Scope { slot: Some(slot_of(b"l")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
+        let mut out = Vec::new();
+        execute::write(keyspace, &scope, ArgsBuf::from_slices(words).as_args(), &mut out);
+        String::from_utf8_lossy(&out).trim_end().to_owned()
+    }
+
+    #[test]
+    fn the_feature_level_selects_the_limit_and_the_counted_work() {
+        let mut keyspace = Keyspace::new(1);
+        let push = [vec![&b"RPUSH"[..], b"l", b"first"], vec![b"1"; SMALL_WORK_MAX], vec![b"last"]];
+        answer(&mut keyspace, &push.concat());
+        let mut run = |level, line: &str| {
+            keyspace.level = level;
+            take_work();
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            (answer(&mut keyspace, &words), take_work())
+        };
+        assert_eq!(run(1, "LPOS l first"), (":0".to_owned(), SMALL_WORK_MAX as u64));
+        assert_eq!(run(2, "LPOS l first"), (":0".to_owned(), 1));
+        assert!(run(1, "LREM l 1 last").0.starts_with("-ERR over a million elements"));
+        assert_eq!(run(2, "LPOS l last").0, ":1000001");
+        assert_eq!(run(2, "LINSERT l AFTER last x").0, ":1000003");
+        assert_eq!(run(2, "LREM l 1 last").0, ":1");
+    }
 }

@@ -154,7 +154,7 @@ impl Keyspace {
         }
         let mut copy = Self::new(self.hash_seed);
         (copy.index, copy.seed, copy.ahead_ms) = (self.index, self.seed, self.ahead_ms);
-        copy.databases = self.databases;
+        (copy.databases, copy.level) = (self.databases, self.level);
         copy.documents.clone_from(&self.documents);
         for item in &keys {
             copy.put(item);

@@ -5,12 +5,16 @@ use flotilla_shard::slot_of;
 
 use super::Machine;
 use crate::args::Args;
-use crate::command::{Cost, entry_of};
+use crate::command::{Cost, Spec, entry_of};
 use crate::entry::{Chunk, ChunkCommand, EntryView};
+use crate::execute::list::trimming_work;
 use crate::execute::parse_i64;
+use crate::execute::stream::xadd_work;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
 use crate::values::Value;
+use crate::values::list::rows_of;
+use crate::values::stream::stream_of;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
 const ELEMENT_BYTES: usize = 5;
@@ -43,7 +47,8 @@ impl Machine {
             || self.elements_in(args, spec.keys(args).into_iter().flatten().map(|it| it.1));
         args.len()
             + match spec.cost {
-                Cost::Arguments | Cost::Page => 0,
+                Cost::Arguments if spec.group == "string" => 0,
+                Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values => values(),
                 Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
@@ -58,6 +63,27 @@ impl Machine {
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
                 Cost::Shard => self.keyspace.len() as usize,
             }
+    }
+
+    /// The work of the commands that are nearly always cheap, and go through much of a large
+    /// collection only with certain arguments.
+    fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
+        let value = || {
+            let key = args.get(1)?;
+            let at = self.keyspace.table(slot_of(key), args.database());
+            Some(self.keyspace.find(at, key, self.clock_ms)?.value)
+        };
+        let number = |at| parse_i64(args.get(at)?);
+        match spec.name {
+            "ltrim" => Some(trimming_work(rows_of(value()?)?.len(), number(2)?, number(3)?)),
+            "xadd" => Some(xadd_work(args, stream_of(value()?)?)),
+            "hscan" | "sscan" | "zscan" | "xpending" => {
+                let count = args.iter().skip(3).filter_map(parse_i64).max()?;
+                let len = self.elements_in(args, args.get(1).into_iter());
+                Some(len.min(usize::try_from(count).ok()?))
+            }
+            _ => None,
+        }
     }
 
     /// The number of elements in the large collections at these keys.

@@ -3,7 +3,7 @@
 use super::compact::{Reader, intset, listpack, ziplist};
 use super::stream::{self, Stream};
 use crate::execute::failure::Failure;
-use crate::execute::{MAX_REPLY_BYTES, MAX_VALUE_BYTES, WORK_MAX};
+use crate::execute::{MAX_REPLY_BYTES, MAX_VALUE_BYTES, work_max};
 
 /// The value types that `DUMP` writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<Content>, Failure> {
     if longest > MAX_VALUE_BYTES {
         return Err(Failure::TooLong);
     }
-    if count > WORK_MAX { Err(Failure::TooMuchWork) } else { Ok(Some(content)) }
+    if count > work_max() { Err(Failure::TooMuchWork) } else { Ok(Some(content)) }
 }
 
 impl Payload<'_> {

@@ -7,7 +7,7 @@ use crate::command::until_nul;
 use crate::execute::failure::Failure;
 use crate::execute::number::integer;
 use crate::execute::{
-    Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, check_work, null_array,
+    Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, null_array, work_max,
 };
 use crate::values::StreamEdit;
 use crate::values::stream::{Group, StreamId, StreamTree};
@@ -235,7 +235,7 @@ impl<'a> PendingRange<'a> {
         let (mut seen, mut is_too_long) = (0, false);
         let mut append = |(id, delivery): (StreamId, crate::values::stream::Delivery)| {
             seen += 1;
-            if id > self.last || list.len == self.count || seen > WORK_MAX {
+            if id > self.last || list.len == self.count || seen > work_max() {
                 return false;
             }
             // This clock may be behind the clock that recorded the delivery.

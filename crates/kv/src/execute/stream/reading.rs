@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::execute::failure::Failure;
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Lookup, MAX_REPLY_BYTES, ReadCall, WORK_MAX, WriteCall, null_array, reply_max, timeout,
+    Lookup, MAX_REPLY_BYTES, ReadCall, SMALL_WORK_MAX, WriteCall, null_array, reply_max, timeout,
 };
 use crate::readiness::Readiness;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
@@ -14,7 +14,7 @@ use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
 
 /// Maximum entries that `XREADGROUP` delivers per stream: a delivery costs as much as many reads.
-const DELIVERED_MAX: usize = WORK_MAX / 16;
+const DELIVERED_MAX: usize = SMALL_WORK_MAX / 16;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {

@@ -152,7 +152,12 @@ impl Trimming {
     /// Fails if trimming would visit too many entries; ignores an entry that `XADD` is about to
     /// add.
     pub(super) fn check_work(self, entries: &Entries) -> Result<(), Failure> {
+        check_work(self.work(entries))
+    }
+
+    /// The number of entries that trimming visits.
+    pub(super) fn work(self, entries: &Entries) -> usize {
         let excess = self.excess(entries);
-        check_work(excess.min(entries.len() - excess))
+        excess.min(entries.len() - excess)
     }
 }
