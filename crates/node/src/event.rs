@@ -84,6 +84,16 @@ pub enum Event<'a> {
         /// Whether many bytes wait to be sent.
         congested: bool,
     },
+    /// The number of bytes that a connection's socket has not taken has changed. For a link, the
+    /// driver may report a small number as 0.
+    Unsent {
+        /// The connection.
+        conn: ConnId,
+        /// The bytes in the driver's buffer.
+        bytes: usize,
+        /// Whether the socket has taken any bytes since the last report.
+        has_progressed: bool,
+    },
     /// A client has too many unread replies. The node sends the replies that are due and an error,
     /// then closes the connection.
     Overrun {
@@ -242,6 +252,11 @@ pub enum Output {
     },
     /// Close once all earlier bytes are sent, or at once if they cannot be sent.
     Close {
+        /// The connection.
+        conn: ConnId,
+    },
+    /// Close at once, and drop the unsent bytes.
+    Abort {
         /// The connection.
         conn: ConnId,
     },

@@ -44,9 +44,13 @@ impl Node {
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
+            Event::Closed { conn } if clients.outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
             Event::Ended { conn } => clients.on_ended(cx, shards, conn),
             Event::Congested { conn, congested } => clients.on_congested(conn, congested),
+            Event::Unsent { conn, bytes, has_progressed } => {
+                clients.on_unsent(cx, conn, (bytes, has_progressed), now.time);
+            }
             Event::Overrun { conn } => clients.on_overrun(conn),
             Event::Wake => self.run_timers(now),
             Event::Written { sequence, durable_through } => {
@@ -79,6 +83,9 @@ impl Node {
         let mut write = None;
         self.cx.last_now = now;
         if !self.cx.stopped {
+            if self.clients.output_buffers.has_any() {
+                self.limit_output_buffers(now);
+            }
             let Self { cx, shards, .. } = self;
             shards.apply_backlog(cx, now);
             shards.apply_budget = APPLIED_PER_TURN;
@@ -95,7 +102,7 @@ impl Node {
             if clients.may_deliver_messages() {
                 clients.deliver_peer_messages();
             }
-            clients.flush(cx);
+            clients.flush(cx, shards);
             if cx.is_draining {
                 clients.close_idle(cx, shards);
             }

@@ -288,7 +288,7 @@ impl Host {
             }
             Output::Send { conn, bytes } => *self.sent.entry(conn).or_default() += bytes.len(),
             Output::Dial { conn, .. } => self.dialed.push(conn),
-            Output::Close { conn } => self.closed.push(conn),
+            Output::Close { conn } | Output::Abort { conn } => self.closed.push(conn),
             Output::Notice(Notice::Loading { percent }) => self.loading_percents.push(percent),
             Output::Notice(Notice::Warning(text)) if self.may_warn => self.warnings.push(text),
             Output::Notice(Notice::Warning(text) | Notice::Fatal(text)) => panic!("{text}"),

@@ -93,6 +93,8 @@ pub(crate) struct Connection {
     pub(crate) dirty: bool,
     /// Whether the node was notified that replies are piling up.
     pub(crate) congested: bool,
+    /// The number of unsent bytes that the node was last told.
+    pub(crate) reported_unsent: usize,
     /// Whether the node was notified that the client exceeds the limit of unread replies.
     pub(crate) overrun: bool,
     /// Whether the node has paused reading.
@@ -136,6 +138,7 @@ impl Connection {
             queued: false,
             dirty: false,
             congested: false,
+            reported_unsent: 0,
             overrun: false,
             paused: false,
             unanswered: false,

@@ -4,6 +4,7 @@
 //! block. Invariants: a connection is in `index_by_id` exactly while the node knows the connection;
 //! a readable connection that is not blocked is in one of the two `ready` lists; a connection with
 //! unsent bytes is in one of the two `dirty` lists or waits for its socket to become writable.
+//! These lists may also name removed connections, so that a close walks no list.
 
 mod encryption;
 mod inputs;
@@ -12,7 +13,7 @@ mod readiness;
 mod resolver;
 mod silence;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,6 +36,8 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 const CLIENT_CONGESTED_BYTES: usize = 1 << 20;
 /// The number of checks of a link within the time for which its host may be silent.
 const LINK_CHECKS: u32 = 6;
+/// The interval between checks of the connections' deadlines, which are seconds long.
+const DEADLINE_CHECK: Duration = Duration::from_millis(50);
 /// The most events per poll.
 const EVENTS: usize = 1_024;
 
@@ -60,7 +63,9 @@ pub(crate) struct Network {
     /// Sent buffers that the lane has not yet returned to the buffer pool.
     spent: Vec<Vec<u8>>,
     /// The indexes of connections with a deadline; some deadlines may have been cleared.
-    timed: Vec<usize>,
+    timed: BTreeSet<usize>,
+    /// The time of the next check of those deadlines.
+    check_timed_at: Instant,
     /// The events that arose while outputs were executed.
     pending_events: VecDeque<Event<'static>>,
     buffer: Box<[u8]>,
@@ -110,7 +115,8 @@ impl Network {
             dirty_peers: Vec::new(),
             dirty_clients: Vec::new(),
             spent: Vec::new(),
-            timed: Vec::new(),
+            timed: BTreeSet::new(),
+            check_timed_at: Instant::now(),
             pending_events: VecDeque::new(),
             buffer: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
             tls: None,
@@ -220,7 +226,7 @@ impl Network {
     /// Returns the next time at which work is due even if no socket becomes ready.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
-        let phases = self.timed.iter().filter_map(|&at| self.connections[at].as_ref()?.deadline);
+        let phases = (!self.timed.is_empty()).then_some(self.check_timed_at);
         retries.chain(phases).chain(self.resolver.deadline()).min()
     }
 
@@ -277,7 +283,7 @@ impl Network {
         }
     }
 
-    /// Removes a connection from the table and from all lists, and closes its socket.
+    /// Removes a connection from the table, and closes its socket.
     fn remove(&mut self, at: usize) {
         let Some(connection) = self.connections[at].take() else { return };
         self.index_by_id.remove(&connection.id);
@@ -287,15 +293,7 @@ impl Network {
         if connection.id < ConnId::FIRST_DIALED {
             self.accepted_open -= 1;
         }
-        self.timed.retain(|&timed| timed != at);
-        if connection.queued {
-            self.ready_peers.retain(|&ready| ready != at);
-            self.ready_clients.retain(|&ready| ready != at);
-        }
-        if connection.dirty {
-            self.dirty_peers.retain(|&dirty| dirty != at);
-            self.dirty_clients.retain(|&dirty| dirty != at);
-        }
+        self.timed.remove(&at);
         self.free.push(at);
     }
 
@@ -311,7 +309,7 @@ impl Network {
             self.free.pop();
         }
         if connection.deadline.is_some() {
-            self.timed.push(at);
+            self.timed.insert(at);
         }
         self.index_by_id.insert(connection.id, at);
         self.connections[at] = Some(connection);
@@ -321,7 +319,7 @@ impl Network {
     fn set_deadline(&mut self, at: usize, deadline: Instant) {
         let Some(connection) = self.connections[at].as_mut() else { return };
         if connection.deadline.replace(deadline).is_none() {
-            self.timed.push(at);
+            self.timed.insert(at);
         }
     }
 }

@@ -126,6 +126,7 @@ impl Clients {
                 {
                     return Some(spec);
                 }
+                "publish" | "spublish" if self.delays_publisher(conn) => return Some(spec),
                 // These commands reply only when the whole cluster knows the change.
                 "acl|setuser" | "acl|deluser" | "config|set"
                     if self.callers.get(conn).is_some_and(|it| it.client.pending() > 0) =>

@@ -16,6 +16,7 @@ pub(crate) mod idle_clients;
 pub(crate) mod long_requests;
 pub(crate) mod monitors;
 pub(crate) mod node_actions;
+pub(crate) mod output_buffers;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod pubsub;
@@ -48,6 +49,7 @@ use crate::clients::idle_clients::IdleClients;
 use crate::clients::long_requests::LongRequests;
 use crate::clients::monitors::Monitors;
 use crate::clients::node_actions::NodeAction;
+use crate::clients::output_buffers::OutputBuffers;
 use crate::clients::pause::Pause;
 use crate::clients::pubsub::Channels;
 use crate::clients::ready_queue::ReadyQueue;
@@ -62,6 +64,9 @@ use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
 use crate::status::turn_times::TurnTimes;
 
+/// No limit on a client's unread bytes applies below this many, which every socket takes.
+const SOCKET_BYTES: usize = 4 << 10;
+
 /// The clients of a node, and their pending requests.
 #[derive(Debug)]
 pub(crate) struct Clients {
@@ -71,6 +76,9 @@ pub(crate) struct Clients {
     /// The clients with output to send.
     pub(crate) answered: ReadyQueue,
     pub(crate) long_requests: LongRequests,
+    pub(crate) output_buffers: OutputBuffers,
+    /// The clients whose connections broke before all their commands had started, and when.
+    pub(crate) gone: BTreeMap<ConnId, Time>,
     /// The long replies that wait for a job, which converts them to RESP2.
     pub(crate) conversions: VecDeque<(ConnId, Conversion)>,
     /// The throttled clients, which wait for capacity in a request queue.
@@ -120,6 +128,8 @@ impl Clients {
             ready: ReadyQueue::default(),
             answered: ReadyQueue::default(),
             long_requests: LongRequests::default(),
+            output_buffers: OutputBuffers::default(),
+            gone: BTreeMap::new(),
             conversions: VecDeque::new(),
             throttled: BTreeSet::new(),
             first_throttled: ConnId(0),
@@ -185,6 +195,7 @@ impl Clients {
                 self.remove_blocked(cx, shards, number);
             }
             self.throttled.remove(&conn);
+            self.output_buffers.remove(conn);
             self.release_long_request(&mut caller);
             self.forget_watches(cx, &mut caller);
             self.remove_subscriptions(conn, &caller.subscriptions);
@@ -219,10 +230,7 @@ impl Clients {
     pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
         let should_close = |caller: &&Caller| match caller.blocked_id {
             Some(number) => self.blocked.is_waiting(number),
-            None => {
-                (caller.is_refused || caller.subscriptions.names().next().is_some())
-                    && !self.waits(caller)
-            }
+            None => (caller.is_refused || caller.subscriptions.has_any()) && !self.waits(caller),
         };
         let conns =
             self.callers.iter().filter(should_close).map(|it| ConnId(it.client.id())).collect();
@@ -237,7 +245,7 @@ impl Clients {
     }
 
     /// Emits the clients' replies and closes finished connections.
-    pub(crate) fn flush(&mut self, cx: &mut Context) {
+    pub(crate) fn flush(&mut self, cx: &mut Context, shards: &mut Shards) {
         let unread_max = cx.options.max_unread_bytes;
         self.flush_monitors();
         while let Some(conn) = self.answered.next(ConnId(0)) {
@@ -267,18 +275,22 @@ impl Clients {
                     // The client's reply buffer was full and has capacity again.
                     self.ready.insert(conn);
                 }
+                if caller.client.unsent() + bytes.len() > SOCKET_BYTES
+                    && self.exceeds_hard_limit(conn, bytes.len())
+                {
+                    self.abort(cx, shards, conn, "see client-output-buffer-limit");
+                    continue;
+                }
                 self.activity.output_bytes += bytes.len() as u64;
                 cx.outputs.push(Output::Send { conn, bytes });
             }
             if close {
-                if let Some(mut caller) = self.callers.remove(conn) {
-                    self.release_long_request(&mut caller);
-                    self.forget_watches(cx, &mut caller);
-                    self.remove_subscriptions(conn, &caller.subscriptions);
-                    self.monitors.remove(conn);
-                }
+                self.on_closed(cx, shards, conn);
                 cx.outputs.push(Output::Close { conn });
             }
+        }
+        if !self.gone.is_empty() {
+            self.drop_output_of_gone(cx, shards);
         }
     }
 }

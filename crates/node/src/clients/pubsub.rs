@@ -57,6 +57,11 @@ impl Subscriptions {
         was_there
     }
 
+    /// Whether the client has any subscription.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.names.is_empty()
+    }
+
     /// All subscribed names.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
         self.names.iter()

@@ -1,5 +1,7 @@
 //! Handles clients that read too slowly, stop sending or are idle (P15).
 
+use flotilla_raft::Time;
+
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
@@ -27,6 +29,43 @@ impl Clients {
             self.ready.insert(conn);
         } else if cx.links.forget(conn) {
             cx.outputs.push(Output::Close { conn });
+        }
+    }
+
+    /// Handles a broken connection whose client has sent commands that have not started. As in
+    /// Redis, those commands still run. Returns false if the client can be dropped at once.
+    pub(crate) fn outlives_connection(&mut self, conn: ConnId, now: Time) -> bool {
+        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let has_commands = caller.parked.is_some() || caller.client.unread() > 0;
+        if !has_commands || caller.congested || caller.blocked_id.is_some() {
+            return false;
+        }
+        caller.ended = true;
+        caller.client.set_unsent(0);
+        self.output_buffers.remove(conn);
+        self.gone.insert(conn, now);
+        self.ready.insert(conn);
+        true
+    }
+
+    /// Drops the outputs for clients whose connections have broken, and those clients themselves
+    /// after the request timeout: a command must not start long after its client has given up.
+    #[cold]
+    pub(crate) fn drop_output_of_gone(&mut self, cx: &mut Context, shards: &mut Shards) {
+        cx.outputs.retain(|output| match output {
+            Output::Send { conn, .. }
+            | Output::Close { conn }
+            | Output::Abort { conn }
+            | Output::Pause { conn }
+            | Output::Resume { conn } => !self.gone.contains_key(conn),
+            _ => true,
+        });
+        let (now, timeout) = (cx.last_now.time, cx.options.request_timeout_ms * 1_000);
+        let is_over = |conn: &ConnId, since: &mut Time| {
+            now.since(*since) >= timeout || self.callers.get(*conn).is_none()
+        };
+        for (conn, _) in self.gone.extract_if(.., is_over).collect::<Vec<_>>() {
+            self.on_closed(cx, shards, conn);
         }
     }
 

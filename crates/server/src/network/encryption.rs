@@ -121,7 +121,7 @@ impl Network {
             self.handshakes_left = self.handshakes_left.saturating_sub(1);
             if is_open && !connection.over_limit {
                 connection.deadline = None;
-                self.timed.retain(|&timed| timed != at);
+                self.timed.remove(&at);
             }
             if is_open && connection.phase == Phase::Handshake {
                 connection.phase = Phase::Open;

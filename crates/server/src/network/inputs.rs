@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::encryption::HANDSHAKES_PER_TURN;
-use super::{Network, READ_BUFFER_BYTES, token};
+use super::{DEADLINE_CHECK, Network, READ_BUFFER_BYTES, token};
 use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
 
@@ -131,7 +131,7 @@ impl Network {
                 }
                 if std::mem::take(&mut connection.over_limit) {
                     connection.deadline = None;
-                    self.timed.retain(|&timed| timed != at);
+                    self.timed.remove(&at);
                 }
                 connection.enable_keepalive();
                 if self.readiness.make_urgent(&mut connection.socket, token(at)).is_err() {
@@ -212,7 +212,7 @@ impl Network {
                 connection.deadline = None;
                 self.pending_events
                     .push_back(Event::Dialed { conn: connection.id, connected: true });
-                self.timed.retain(|&timed| timed != at);
+                self.timed.remove(&at);
                 self.queue(at);
             }
         }
@@ -296,6 +296,10 @@ impl Network {
             return;
         }
         let now = Instant::now();
+        if now < self.check_timed_at {
+            return;
+        }
+        self.check_timed_at = now + DEADLINE_CHECK;
         let due = |at: &usize| {
             self.connections[*at]
                 .as_ref()

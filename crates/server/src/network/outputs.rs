@@ -15,23 +15,15 @@ use crate::ports::begin_to_connect;
 /// A client with more unsent bytes than this is closed after its earlier replies and an error. With
 /// twice as many, the client is closed at once.
 const CLIENT_UNSENT_MAX_BYTES: usize = 256 << 20;
-/// Links between nodes have no limit, but more unsent bytes than this cause a warning.
-const PEER_UNSENT_WARNING_BYTES: usize = 256 << 20;
+/// Fewer unsent bytes of a link are reported as none: a busy link often has some.
+const LINK_UNSENT_MIN_BYTES: usize = 1 << 20;
 
 impl Network {
     /// Queues bytes for the next [`Network::flush_peers`] or [`Network::flush_clients`].
     pub(crate) fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
         let Some(&at) = self.index_by_id.get(&conn) else { return };
         let Some(connection) = self.connections[at].as_mut() else { return };
-        let before = connection.outbox.len();
         connection.outbox.push(bytes, &mut self.spent);
-        let limit = PEER_UNSENT_WARNING_BYTES;
-        if connection.kind == Kind::Peer && before <= limit && connection.outbox.len() > limit {
-            log_line(
-                Level::Warning,
-                format_args!("a node does not keep up: its link has {limit} unsent bytes"),
-            );
-        }
         if connection.awaits_answer() {
             self.readiness.on_reply(conn);
         }
@@ -101,9 +93,26 @@ impl Network {
         } else if !connection.has_unsent() && connection.phase == Phase::Flushing {
             connection.shut_down();
         } else {
+            if unsent > 0 || connection.reported_unsent > 0 {
+                self.notify_unsent(at, matches!(result, Ok(true)));
+            }
             self.notify_congestion(at);
             self.notify_overrun(at);
             self.queue(at);
+        }
+    }
+
+    /// Reports a connection's unsent bytes to the node, which enforces the limits on them.
+    #[cold]
+    fn notify_unsent(&mut self, at: usize, has_progressed: bool) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        let least = if connection.kind == Kind::Peer { LINK_UNSENT_MIN_BYTES } else { 0 };
+        let bytes = Some(connection.outbox.len()).filter(|bytes| *bytes >= least).unwrap_or(0);
+        let is_news = bytes != connection.reported_unsent || (bytes > 0 && has_progressed);
+        if is_news && matches!(connection.phase, Phase::Open | Phase::HalfClosed) {
+            connection.reported_unsent = bytes;
+            let conn = connection.id;
+            self.pending_events.push_back(Event::Unsent { conn, bytes, has_progressed });
         }
     }
 
@@ -160,6 +169,13 @@ impl Network {
         self.queue(at);
     }
 
+    /// Closes a connection at once, and drops its unsent bytes.
+    pub(crate) fn abort(&mut self, conn: ConnId) {
+        if let Some(&at) = self.index_by_id.get(&conn) {
+            self.remove(at);
+        }
+    }
+
     /// Drops the queued events of a connection that the node has closed.
     fn drop_pending(&mut self, closed: ConnId) {
         self.pending_events.retain(|event| match event {
@@ -167,6 +183,7 @@ impl Network {
             | Event::Ended { conn }
             | Event::Dialed { conn, .. }
             | Event::Overrun { conn }
+            | Event::Unsent { conn, .. }
             | Event::Congested { conn, .. } => *conn != closed,
             _ => true,
         });

@@ -19,6 +19,7 @@ struct Delivered {
     closed: Vec<ConnId>,
     ended: Vec<ConnId>,
     congested: Vec<bool>,
+    unsent: Vec<usize>,
     dialed: Vec<(ConnId, bool)>,
 }
 
@@ -32,6 +33,7 @@ impl Delivered {
             Event::Closed { conn } => self.closed.push(conn),
             Event::Ended { conn } => self.ended.push(conn),
             Event::Congested { conn: FIRST, congested } => self.congested.push(congested),
+            Event::Unsent { bytes, .. } => self.unsent.push(bytes),
             Event::Dialed { conn, connected } => self.dialed.push((conn, connected)),
             other => panic!("unexpected event {other:?}"),
         }
@@ -145,6 +147,20 @@ fn a_congested_client_is_reported_and_still_read_from() {
     }
     reading.join().expect("the reader succeeds").expect("everything arrives");
     assert_eq!(world.delivered.congested, [true, false]);
+    let unsent = &world.delivered.unsent;
+    assert!(unsent[0] > sent / 2 && unsent.last() == Some(&0), "{unsent:?}");
+}
+
+#[test]
+fn an_aborted_connection_is_gone_with_its_unsent_bytes() {
+    let mut world = World::new(10);
+    let _client = world.client();
+    world.until(|delivered| delivered.accepted == [FIRST]);
+    world.network.send(FIRST, vec![0; 64 << 20]);
+    world.network.abort(FIRST);
+    world.turn();
+    assert!(world.network.connections.iter().all(Option::is_none));
+    assert_eq!(world.delivered.closed, []);
 }
 
 /// A connection mistaken for a node would have no limits at all.

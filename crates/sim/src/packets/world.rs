@@ -356,7 +356,7 @@ impl World {
                 }
                 None => {}
             },
-            Output::Close { conn } => {
+            Output::Close { conn } | Output::Abort { conn } => {
                 self.dials.retain(|dial| (dial.0, dial.1) != (at, conn));
                 if let Some(Party::Wire(id, side)) = self.parties.remove(&(at, conn))
                     && let Some(wire) = self.wires.get_mut(&id)

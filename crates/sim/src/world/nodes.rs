@@ -363,7 +363,7 @@ impl World {
                     self.tell_congestion(id, side, (at, boot, conn));
                 }
             }
-            Output::Close { conn } => self.close_of_node(at, boot, conn),
+            Output::Close { conn } | Output::Abort { conn } => self.close_of_node(at, boot, conn),
             Output::Pause { conn } => {
                 self.counters.marks.reach(Mark::ReaderPaused);
                 self.pause(at, boot, conn, true);

@@ -78,6 +78,6 @@ fn diagnosis(view: &dyn View) -> String {
 impl Client {
     /// The memory of the connection's buffers, bytes.
     pub(super) fn memory(&self) -> usize {
-        self.buffer.capacity() + self.reply_bytes()
+        self.buffer.capacity() + self.reply_bytes() + self.unsent
     }
 }

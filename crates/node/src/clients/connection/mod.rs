@@ -205,6 +205,8 @@ pub struct Client {
     /// The number of subscribed channels, patterns and shard channels.
     subscription_counts: [usize; 3],
     is_monitor: bool,
+    /// The bytes that wait in the driver's send buffer.
+    unsent: usize,
     closing: bool,
 }
 
@@ -291,6 +293,7 @@ impl Client {
             is_subscribed: false,
             subscription_counts: [0; 3],
             is_monitor: false,
+            unsent: 0,
             closing: false,
         };
         client.limit_requests();
@@ -407,6 +410,16 @@ impl Client {
     /// Whether the client is a subscriber or a monitor.
     pub(crate) fn is_listening(&self) -> bool {
         self.is_subscribed || self.is_monitor
+    }
+
+    /// Records the number of bytes in the driver's send buffer.
+    pub(crate) fn set_unsent(&mut self, bytes: usize) {
+        self.unsent = bytes;
+    }
+
+    /// The number of bytes in the driver's send buffer.
+    pub(crate) fn unsent(&self) -> usize {
+        self.unsent
     }
 
     /// The client's type for `CLIENT LIST TYPE`.

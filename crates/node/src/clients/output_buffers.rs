@@ -1,0 +1,270 @@
+//! Bounds the bytes that wait in the driver's send buffers (P15).
+//!
+//! A client is closed beyond the limit of its class, as in Redis. If the buffers of all clients
+//! together take more than a share of the memory limit, the largest ones go first: a full memory
+//! would stop the writes of the whole cluster.
+//!
+//! On a link, only published messages have no flow control of their own. So publishers wait while a
+//! link is congested. The link is closed if its peer has stopped, or if messages that can't wait,
+//! such as keyspace events, pile up.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use flotilla_raft::Time;
+
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::event::{ConnId, Notice, Now, Output};
+use crate::node::Node;
+use crate::shards::Shards;
+use crate::transport::peers::SILENT_MICROS;
+
+/// The buffers of all clients may take one part in this many of the memory limit.
+const MEMORY_SHARE: u64 = 4;
+/// A client that only has replies unread counts as stuck after this long without progress,
+/// microseconds. Back pressure bounds the buffer of such a client while the client reads.
+const STUCK_MICROS: u64 = 1_000_000;
+/// The interval between checks of the limits that depend on time, microseconds.
+const CHECK_MICROS: u64 = 50_000;
+/// A link with more unsent bytes than this is congested.
+const LINK_CONGESTED_BYTES: usize = 4 << 20;
+/// The most bytes of messages for a link that stays congested.
+const LINK_MESSAGE_BYTES_MAX: usize = 32 << 20;
+
+/// The connections whose sockets have not taken all bytes.
+#[derive(Debug, Default)]
+pub(crate) struct OutputBuffers {
+    clients: BTreeMap<ConnId, Backlog>,
+    /// The sum over `clients`, bytes.
+    total: usize,
+    /// The congested links.
+    links: BTreeMap<ConnId, Backlog>,
+    /// Whether a buffer has grown since the last check.
+    has_grown: bool,
+    checked_at: Time,
+}
+
+/// The unsent bytes of one connection.
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    /// For a client, all unsent bytes; for a link, the messages since the congestion began.
+    bytes: usize,
+    /// When the socket last took bytes.
+    progress_at: Time,
+    /// Since when a client exceeds its soft limit.
+    over_since: Option<Time>,
+}
+
+impl OutputBuffers {
+    /// Forgets a connection that has closed.
+    pub(crate) fn remove(&mut self, conn: ConnId) {
+        self.total -= self.clients.remove(&conn).map_or(0, |backlog| backlog.bytes);
+    }
+
+    /// Counts a message for a link.
+    pub(crate) fn note_message(&mut self, link: ConnId, bytes: usize) {
+        if let Some(backlog) = self.links.get_mut(&link) {
+            backlog.bytes += bytes;
+            self.has_grown = true;
+        }
+    }
+
+    /// Whether any connection has a backlog.
+    #[inline]
+    pub(crate) fn has_any(&self) -> bool {
+        !self.clients.is_empty() || !self.links.is_empty()
+    }
+}
+
+impl Clients {
+    /// Records the driver's report of a connection's unsent bytes.
+    pub(crate) fn on_unsent(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        (bytes, has_progressed): (usize, bool),
+        now: Time,
+    ) {
+        let buffers = &mut self.output_buffers;
+        let new = Backlog { bytes: 0, progress_at: now, over_since: None };
+        let backlog = if let Some(caller) = self.callers.get_mut(conn) {
+            caller.client.set_unsent(bytes);
+            if bytes == 0 {
+                return buffers.remove(conn);
+            }
+            let backlog = buffers.clients.entry(conn).or_insert(new);
+            buffers.has_grown |= bytes > backlog.bytes;
+            buffers.total = buffers.total + bytes - std::mem::replace(&mut backlog.bytes, bytes);
+            backlog
+        } else if bytes > LINK_CONGESTED_BYTES
+            && cx.peers.map.values().any(|it| it.link == Some(conn))
+        {
+            buffers.links.entry(conn).or_insert(new)
+        } else {
+            if buffers.links.remove(&conn).is_some() {
+                self.release_throttled();
+            }
+            return;
+        };
+        if has_progressed {
+            backlog.progress_at = now;
+        }
+    }
+
+    /// Whether a publisher must wait for a congested link. If so, the client resumes later.
+    pub(crate) fn delays_publisher(&mut self, conn: ConnId) -> bool {
+        let is_congested = !self.output_buffers.links.is_empty();
+        if is_congested {
+            self.throttle(conn);
+        }
+        is_congested
+    }
+
+    /// Whether `bytes` more would take a client beyond the hard limit of its class.
+    pub(crate) fn exceeds_hard_limit(&self, conn: ConnId, bytes: usize) -> bool {
+        self.callers.get(conn).is_some_and(|caller| {
+            let limit = self.settings.output_limit(caller.subscriptions.has_any()).hard_bytes;
+            limit > 0 && (caller.client.unsent() + bytes) as u64 >= limit
+        })
+    }
+
+    /// Closes a client at once, and drops its unsent bytes.
+    pub(crate) fn abort(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId, why: &str) {
+        if let Some(caller) = self.callers.get(conn) {
+            let (remote, bytes) = (caller.client.remote(), caller.client.unsent());
+            cx.notice(Notice::Warning(format!(
+                "closing client {remote}, which has not read {bytes} bytes: {why}"
+            )));
+        }
+        self.on_closed(cx, shards, conn);
+        cx.outputs.push(Output::Abort { conn });
+    }
+
+    /// Closes the clients that have exceeded their soft limit for too long.
+    fn enforce_soft_limits(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+        let mut late = Vec::new();
+        for (conn, backlog) in &mut self.output_buffers.clients {
+            let is_subscriber =
+                self.callers.get(*conn).is_some_and(|it| it.subscriptions.has_any());
+            let limit = self.settings.output_limit(is_subscriber);
+            if limit.soft_bytes == 0 || (backlog.bytes as u64) < limit.soft_bytes {
+                backlog.over_since = None;
+            } else if now.since(*backlog.over_since.get_or_insert(now))
+                > limit.soft_seconds.saturating_mul(1_000_000)
+            {
+                late.push(*conn);
+            }
+        }
+        for conn in late {
+            self.abort(cx, shards, conn, "see the soft limit of client-output-buffer-limit");
+        }
+    }
+
+    /// Closes clients, the largest buffer first, until all buffers fit into their share of memory.
+    fn enforce_total_limit(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+        let limit = shards.growth.memory.map_or(0, |memory| memory.max_bytes / MEMORY_SHARE);
+        let fits = |clients: &Self| limit == 0 || clients.output_buffers.total as u64 <= limit;
+        if fits(self) {
+            return;
+        }
+        let may_grow = |(conn, backlog): &(&ConnId, &Backlog)| {
+            now.since(backlog.progress_at) >= STUCK_MICROS
+                || self.callers.get(**conn).is_some_and(|it| it.client.is_listening())
+        };
+        let behind = self.output_buffers.clients.iter().filter(may_grow);
+        let mut behind: Vec<_> = behind.map(|(conn, it)| (Reverse(it.bytes), *conn)).collect();
+        behind.sort_unstable();
+        for (_, conn) in behind {
+            if !fits(self) {
+                let why = "all clients' unread bytes exceed a quarter of the memory limit";
+                self.abort(cx, shards, conn, why);
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Closes the clients and links whose buffers are beyond their limits.
+    #[cold]
+    pub(crate) fn limit_output_buffers(&mut self, now: Now) {
+        let Self { cx, shards, clients, .. } = self;
+        let buffers = &mut clients.output_buffers;
+        let is_due = now.time.since(buffers.checked_at) >= CHECK_MICROS;
+        if !std::mem::take(&mut buffers.has_grown) && !is_due {
+            return;
+        }
+        if is_due {
+            buffers.checked_at = now.time;
+            clients.enforce_soft_limits(cx, shards, now.time);
+        }
+        clients.enforce_total_limit(cx, shards, now.time);
+        for (conn, backlog) in clients.output_buffers.links.clone() {
+            let peer = self.cx.peers.map.values().find(|peer| peer.link == Some(conn));
+            if let Some(peer) = peer {
+                let idle = now.time.since(backlog.progress_at.max(peer.heard_at));
+                if idle < SILENT_MICROS && backlog.bytes <= LINK_MESSAGE_BYTES_MAX {
+                    continue;
+                }
+                self.cx.outputs.push(Output::Abort { conn });
+                self.drop_link(conn, "the peer does not read what this node sends", now);
+            }
+            self.clients.output_buffers.links.remove(&conn);
+            self.clients.release_throttled();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::event::{Event, MemoryUse};
+    use crate::single_node::Host;
+
+    const READERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];
+
+    fn host_with(command: &str) -> Host {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        host.may_warn = true;
+        for conn in READERS {
+            host.ask_as(conn, command);
+        }
+        host
+    }
+
+    fn set_unsent(host: &mut Host, conn: ConnId, bytes: usize) {
+        host.tell(Event::Unsent { conn, bytes, has_progressed: false });
+    }
+
+    #[test]
+    fn a_subscriber_is_closed_at_the_limits_of_its_class() {
+        let mut host = host_with("SUBSCRIBE news");
+        set_unsent(&mut host, READERS[0], (32 << 20) - 10);
+        set_unsent(&mut host, READERS[1], 9 << 20);
+        host.ask("CLIENT LIST ID 3");
+        assert!(host.take_answer().contains(" omem=9437184 "));
+        host.ask("PUBLISH news x");
+        assert_eq!(host.closed, READERS[..1]);
+        host.ask_args(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 32mb 8mb 1"]);
+        host.wait(900_000);
+        assert_eq!(host.closed, READERS[..1]);
+        host.wait(300_000);
+        assert_eq!(host.closed, READERS[..2]);
+        assert_eq!(host.node.clients.output_buffers.total, 0);
+    }
+
+    #[test]
+    fn the_largest_buffers_go_when_all_together_are_too_large() {
+        for (command, grace) in [("SUBSCRIBE news", 0), ("MONITOR", 0), ("PING", 1_100_000)] {
+            let mut host = host_with(command);
+            host.tell(Event::Memory(MemoryUse { used_bytes: 0, max_bytes: 100 << 20 }));
+            for (conn, megabytes) in READERS.into_iter().zip([7, 13, 6]) {
+                assert_eq!(host.closed, []);
+                set_unsent(&mut host, conn, megabytes << 20);
+            }
+            assert_eq!(host.closed.is_empty(), grace > 0, "{command}");
+            host.wait(grace);
+            assert_eq!(host.closed, [READERS[1]], "{command}");
+        }
+    }
+}
