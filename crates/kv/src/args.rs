@@ -3,7 +3,7 @@
 //! | bytes | field |
 //! |---|---|
 //! | 3 | number of arguments, the name included |
-//! | 1 | number of the database (4 bits); plus 16 for a RESP2 client, if the reply differs |
+//! | 1 | database (4 bits); plus 16 for a RESP2 client, if the reply differs; plus 32 if quiet |
 //! | per argument: 4 | its length |
 //! | … | its bytes |
 //!
@@ -34,6 +34,8 @@ const DATABASE_SHIFT: u32 = 24;
 const DATABASE: u32 = 0xF << DATABASE_SHIFT;
 /// The bit for a client that speaks RESP2.
 const RESP2: u32 = 1 << 28;
+/// The bit for a command without keyspace events; from feature level 2 on.
+const QUIET: u32 = 1 << 29;
 
 /// A command: its name and arguments, as a view of encoded bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +48,7 @@ impl<'a> Args<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let first = reader.u32("argument count")?;
-        if first & !(COUNT | DATABASE | RESP2) != 0 {
+        if first & !(COUNT | DATABASE | RESP2 | QUIET) != 0 {
             return Err(Malformed::new("argument count"));
         }
         let count = first & COUNT;
@@ -83,6 +85,11 @@ impl<'a> Args<'a> {
     /// ([`Spec::replies_by_protocol`](crate::command::Spec::replies_by_protocol)).
     pub fn is_resp2(&self) -> bool {
         u32_at(self.bytes, 0) & RESP2 != 0
+    }
+
+    /// Whether the command has no keyspace events.
+    pub(crate) fn is_quiet(&self) -> bool {
+        u32_at(self.bytes, 0) & QUIET != 0
     }
 
     /// Whether the command lacks even a name, which only the view of an empty [`ArgsBuf`] does.
@@ -233,6 +240,12 @@ impl ArgsBuf {
     /// Marks the command as coming from a RESP2 client.
     pub fn set_resp2(&mut self) {
         self.set_bits(RESP2, RESP2);
+    }
+
+    /// Turns off the command's keyspace events, because its sender publishes others instead. Needs
+    /// feature level 2.
+    pub fn set_quiet(&mut self) {
+        self.set_bits(QUIET, QUIET);
     }
 
     /// Copies the database and protocol of another command.

@@ -220,6 +220,11 @@ impl Keyspace {
         self.generated_bytes += work as usize;
     }
 
+    /// Sets the feature level at which commands are executed; 0 at first.
+    pub fn set_level(&mut self, level: u8) {
+        self.level = level;
+    }
+
     /// Seeds the following random choices with this number.
     pub fn set_random_seed(&mut self, number: u64) {
         self.seed = (number, 0);
@@ -586,6 +591,9 @@ impl Keyspace {
             }
             if self.has_listeners() {
                 self.emit_event(at, &key, if is_gone { "expired" } else { "hexpired" });
+                if !is_gone && self.find(at, &key, 0).is_none() {
+                    self.emit_event(at, &key, "del");
+                }
             }
         }
         at_most

@@ -235,7 +235,7 @@ impl Machine {
     /// Sets the feature level for the reads that follow. Each entry names its own level, and an
     /// idle shard has no entry of the cluster's present level.
     pub fn set_read_level(&mut self, level: u8) {
-        self.keyspace.level = level;
+        self.keyspace.set_level(level);
     }
 
     /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the

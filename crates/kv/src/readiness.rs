@@ -61,6 +61,16 @@ impl Machine {
         self.keyspace.set_listeners(any);
     }
 
+    /// Whether the recorded events include `new`, for each key that a command creates.
+    pub fn has_new_key_events(&self) -> bool {
+        self.keyspace.has_new_key_events()
+    }
+
+    /// Adds `new` to the events that are being recorded, or leaves that event out.
+    pub fn set_new_key_events(&mut self, are_wanted: bool) {
+        self.keyspace.set_new_key_events(are_wanted);
+    }
+
     /// Takes the keyspace events since the last call.
     pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
         self.keyspace.take_events()

@@ -5,6 +5,8 @@
 //! borrows the lower ones for a call and knows none above it. A part leaves notifications for
 //! higher parts here, and the node dispatches them after the call.
 
+use std::collections::VecDeque;
+
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
@@ -94,7 +96,7 @@ pub(crate) struct Notifications {
     /// Wakeups for blocked clients whose keys now have data.
     pub(crate) woken: Vec<(ShardId, BlockedId)>,
     /// Keyspace events of the shards led here, if any client subscribes to them.
-    pub(crate) key_events: Vec<KeyEvent>,
+    pub(crate) key_events: VecDeque<KeyEvent>,
     /// The links to close, with the reasons.
     pub(crate) refused_links: Vec<(ConnId, &'static str)>,
 }

@@ -99,6 +99,8 @@ impl Node {
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
             clients.release_idle_buffers(now);
+            clients.publish_committed(cx);
+            clients.channels.renew_budget();
             if clients.may_deliver_messages() {
                 clients.deliver_peer_messages();
             }
@@ -139,8 +141,9 @@ impl Node {
             }
             shards.wake_blocked_clients(cx, now.time);
             if clients.may_deliver_messages() {
-                clients.publish_key_events(cx);
+                clients.publish_key_events(cx, shards);
             }
+            clients.publish_committed(cx);
             clients.reregister_wakeups(cx, shards);
             clients.process_wakeups(cx, shards);
             clients.answer_scripts(cx, shards, cluster, now);
@@ -150,7 +153,10 @@ impl Node {
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
-            if !self.has_work() || served >= SERVED_BYTES_PER_TURN {
+            if !self.has_work()
+                || served >= SERVED_BYTES_PER_TURN
+                || !self.clients.channels.has_budget()
+            {
                 break;
             }
         }
@@ -166,6 +172,7 @@ impl Node {
             || self.clients.blocked.has_replies()
             || self.clients.documents.has_news()
             || !self.cx.notifications.woken.is_empty()
+            || (!self.cx.notifications.key_events.is_empty() && self.clients.may_deliver_messages())
             || self.shards.has_local_work(&self.cx)
     }
 

@@ -1,5 +1,7 @@
 //! Keyspace notifications: derives Redis's event names from the keys that a command changed.
 
+use std::collections::BTreeSet;
+
 use flotilla_shard::slot_of;
 
 use super::write_without_events;
@@ -7,10 +9,11 @@ use crate::args::Args;
 use crate::command::{Spec, entry_of};
 use crate::keyspace::{Entry, Keyspace, TableId};
 use crate::scope::Scope;
+use crate::scripts::key_in_other_database;
 use crate::values::stream::stream_of;
 
 /// Events that may empty a collection; these events are emitted even if the key is then removed.
-const MAY_EMPTY_KEY: [&str; 12] = [
+const MAY_EMPTY_KEY: [&str; 13] = [
     "hdel",
     "lpop",
     "lrem",
@@ -21,6 +24,7 @@ const MAY_EMPTY_KEY: [&str; 12] = [
     "zpopmax",
     "zpopmin",
     "zrem",
+    "zremrangebylex",
     "zremrangebyrank",
     "zremrangebyscore",
 ];
@@ -35,6 +39,8 @@ struct KeyState<'a> {
     at: TableId,
     key: &'a [u8],
     existed: bool,
+    /// Whether the key had expired, but was not removed yet.
+    had_expired: bool,
     stream: StreamCounts,
 }
 
@@ -63,28 +69,43 @@ pub(super) fn write_and_notify(
     args: Args<'_>,
     out: &mut Vec<u8>,
 ) {
-    let Some(spec) = entry_of(args) else {
+    let Some(spec) = entry_of(args).filter(|_| !args.is_quiet()) else {
         return write_without_events(keyspace, scope, args, out);
     };
+    let other = key_in_other_database(args).filter(|_| spec.name == "copy");
     let mut named: Vec<KeyState<'_>> = Vec::new();
     for (arg_index, key) in spec.keys(args).into_iter().flatten() {
-        let at = keyspace.table(slot_of(key), args.database());
+        let database = other.filter(|_| arg_index == 2).map_or(args.database(), |it| it.0);
+        let at = keyspace.table(slot_of(key), database);
         let found = keyspace.find(at, key, scope.now_ms);
         let (existed, stream) = (found.is_some(), StreamCounts::of(found));
-        if !existed && keyspace.find(at, key, 0).is_some() {
-            keyspace.emit_event(at, key, "expired");
-        }
-        named.push(KeyState { arg_index, at, key, existed, stream });
+        let had_expired = !existed && keyspace.find(at, key, 0).is_some();
+        named.push(KeyState { arg_index, at, key, existed, had_expired, stream });
     }
     keyspace.note_touched();
     write_without_events(keyspace, scope, args, out);
-    let touched = keyspace.take_touched();
-    named.retain(|it| touched.contains(&(it.at, keyspace.hasher().hash(it.key))));
+    let mut touched = keyspace.take_touched();
+    touched.sort_unstable();
+    let mut seen = BTreeSet::new();
+    named.retain(|it| {
+        let key = (it.at, keyspace.hasher().hash(it.key));
+        // A command may name a key twice, and `DEL` removes the key only once.
+        let is_repeated = matches!(spec.name, "del" | "unlink") && !seen.insert(key);
+        let is_source = it.arg_index != destination_of(spec).unwrap_or(it.arg_index);
+        touched.binary_search(&key).is_ok() && !is_repeated && !is_source
+    });
+    for it in named.iter().filter(|it| it.had_expired) {
+        keyspace.emit_event(it.at, it.key, "expired");
+    }
     if is_move(spec) {
         // The destination list's event comes before the source list's.
         named.reverse();
     }
     for it in named {
+        let is_new = || !it.existed && keyspace.find(it.at, it.key, scope.now_ms).is_some();
+        if keyspace.has_new_key_events() && is_new() {
+            keyspace.emit_event(it.at, it.key, "new");
+        }
         if spec.group == "stream" {
             notify_stream(keyspace, scope.now_ms, spec, &it);
             continue;
@@ -138,6 +159,15 @@ fn notify(
         let database = args.get(2).and_then(|word| str::from_utf8(word).ok()?.parse().ok());
         let to = keyspace.table(slot_of(key), database.unwrap_or_default());
         keyspace.emit_event(to, key, "move_to");
+    }
+}
+
+/// The index of the argument that names the destination, if the command stores a result. A source
+/// may be the same key, which still has only one event.
+fn destination_of(spec: &Spec) -> Option<usize> {
+    match spec.name {
+        "bitop" => Some(2),
+        name => (name.ends_with("store") || name == "pfmerge").then_some(1),
     }
 }
 
@@ -207,6 +237,7 @@ fn event_of(spec: &Spec, args: Args<'_>, arg_index: usize) -> &'static str {
             }
         }
         ("geoadd", _) => "zadd",
+        ("georadius" | "georadiusbymember", _) => "georadiusstore",
         ("pfmerge", _) => "pfadd",
         ("sort", _) => "sortstore",
         ("rename" | "renamenx", 2) => "rename_to",

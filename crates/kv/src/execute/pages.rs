@@ -1,8 +1,8 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`: a collection page by page.
 //!
 //! A packed string is returned whole, with cursor 0. A tree's entries are ordered by the hashes of
-//! their keys, and the cursor is a prefix of a hash. A page ends between two such prefixes, so every
-//! member that exists during the whole scan is returned.
+//! their keys, and the cursor is a prefix of a hash. A page ends between two such prefixes, so
+//! every member that exists during the whole scan is returned.
 //!
 //! From feature level 2 on a cursor has 31 bits, since some clients keep only a signed 32-bit
 //! integer. Earlier cursors have 53 bits, and stay valid.

@@ -19,6 +19,8 @@ pub(super) struct Observers {
     pub(super) undo: Option<Undo>,
     /// Pending keyspace events, if any client has subscribed to them.
     pub(super) events: Option<Vec<KeyEvent>>,
+    /// Whether the events include `new`, for each key that a command creates.
+    has_new_key_events: bool,
     /// The keys that the current command has changed, while they are being recorded.
     touched: Option<Vec<Watched>>,
 }
@@ -129,8 +131,26 @@ impl super::Keyspace {
         }
     }
 
+    /// Starts recording keyspace events, `new` among them.
+    pub fn record_events(&mut self) {
+        self.set_listeners(true);
+        self.set_new_key_events(true);
+    }
+
+    /// Whether the recorded events include `new`.
+    pub(crate) fn has_new_key_events(&self) -> bool {
+        self.observers.as_ref().is_some_and(|observers| observers.has_new_key_events)
+    }
+
+    /// Adds `new` to the events that are being recorded, or leaves that event out.
+    pub(crate) fn set_new_key_events(&mut self, are_wanted: bool) {
+        if let Some(observers) = &mut self.observers {
+            observers.has_new_key_events = are_wanted;
+        }
+    }
+
     /// Takes the keyspace events since the last call.
-    pub(crate) fn take_events(&mut self) -> Vec<KeyEvent> {
+    pub fn take_events(&mut self) -> Vec<KeyEvent> {
         let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
         events.map(std::mem::take).unwrap_or_default()
     }

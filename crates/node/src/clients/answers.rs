@@ -87,6 +87,7 @@ impl Clients {
 
     /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+        self.channels.on_final_reply(conn, place, reply);
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if caller.changes_documents && !reply.starts_with(b"-") {
             return self.documents.hold_reply(conn, place, reply);

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use crate::clients::connection::Client;
 use crate::clients::documents::gate::Hold;
 use crate::clients::long_requests::LongRequest;
-use crate::clients::pubsub::{Publication, Subscriptions};
+use crate::clients::pubsub::Subscriptions;
 use crate::clients::requests::queue::RequestKind;
 use crate::event::{ConnId, Now};
 use crate::small_map::SmallMap;
@@ -45,8 +45,6 @@ pub(crate) struct Caller {
     /// The client's number among the blocked clients, while blocked on a key.
     pub(crate) blocked_id: Option<u64>,
     pub(crate) subscriptions: Subscriptions,
-    /// Messages to publish when the client's transaction commits.
-    pub(crate) pending_publishes: Vec<Publication>,
 }
 
 impl Caller {
@@ -67,7 +65,6 @@ impl Caller {
             long_request: LongRequest::default(),
             blocked_id: None,
             subscriptions: Subscriptions::default(),
-            pending_publishes: Vec::new(),
         }
     }
 

@@ -62,11 +62,11 @@ impl Clients {
                 return;
             }
             if spec.reach == Reach::Node
-                && self.local_bytes >= LOCAL_BYTES_PER_TURN
+                && (self.local_bytes >= LOCAL_BYTES_PER_TURN || !self.channels.has_budget())
                 && let Some(caller) = self.callers.get_mut(conn)
             {
-                // The client resumes once its replies so far have been sent.
                 caller.stalled = true;
+                self.next_turn.push(conn);
                 return;
             }
         }
@@ -110,7 +110,7 @@ impl Clients {
         now: Now,
     ) -> Option<&'static Spec> {
         if spec.reach == Reach::Node {
-            self.publish_after_transaction(cx, conn);
+            self.publish_committed(cx);
             let awaits_transaction =
                 self.callers.get_mut(conn).and_then(|caller| caller.client.awaits_transaction());
             if let Some(waits) = awaits_transaction {

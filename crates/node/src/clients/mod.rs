@@ -73,6 +73,8 @@ pub(crate) struct Clients {
     pub(crate) callers: Callers,
     /// The clients with input to decode or a command to resume.
     pub(crate) ready: ReadyQueue,
+    /// The clients that have used up a budget of this turn, and resume in the next.
+    pub(crate) next_turn: Vec<ConnId>,
     /// The clients with output to send.
     pub(crate) answered: ReadyQueue,
     pub(crate) long_requests: LongRequests,
@@ -126,6 +128,7 @@ impl Clients {
         Self {
             callers: Callers::default(),
             ready: ReadyQueue::default(),
+            next_turn: Vec::new(),
             answered: ReadyQueue::default(),
             long_requests: LongRequests::default(),
             output_buffers: OutputBuffers::default(),
@@ -248,6 +251,9 @@ impl Clients {
     pub(crate) fn flush(&mut self, cx: &mut Context, shards: &mut Shards) {
         let unread_max = cx.options.max_unread_bytes;
         self.flush_monitors();
+        while let Some(conn) = self.next_turn.pop() {
+            self.ready.insert(conn);
+        }
         while let Some(conn) = self.answered.next(ConnId(0)) {
             let Some(caller) = self.callers.get_mut(conn) else { continue };
             while let Some(conversion) = caller.client.take_conversion() {

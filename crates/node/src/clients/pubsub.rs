@@ -9,22 +9,38 @@
 //! requests the counts on each new link and repeats the request until it is answered, because a
 //! newly founded peer ignores nodes that it does not yet know as members.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod key_events;
+mod patterns;
+mod subscribers;
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use flotilla_kv::Args;
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
-use flotilla_kv::{Args, KeyEvent};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::NodeId;
 
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::event::ConnId;
+use crate::event::{ConnId, PortKind};
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
     ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Topic, put_channel,
 };
+use key_events::{EventClasses, key_of_event};
+use subscribers::Subscribers;
+
+/// The first feature level whose links carry the items for keyspace events.
+pub(crate) const EVENTS_LEVEL: u8 = 2;
+
+/// The bytes of messages that a turn delivers and sends, after which further messages wait.
+const BYTES_PER_TURN: usize = 4 << 20;
+/// The fixed cost of a message for one receiver, in bytes.
+const MESSAGE_COST_BYTES: usize = 128;
+/// With more waiting bytes of peers' messages, a turn delivers them whatever its budget.
+const ARRIVED_BYTES_MAX: usize = 16 << 20;
 
 /// The most subscriptions per client.
 const SUBSCRIPTIONS_MAX: usize = 1 << 20;
@@ -74,6 +90,9 @@ impl Subscriptions {
     }
 }
 
+/// The topics, in the order of [`index_of`].
+const TOPICS: [Topic; 3] = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
+
 /// A topic's index in the arrays of counts.
 fn index_of(topic: Topic) -> usize {
     match topic {
@@ -83,144 +102,138 @@ fn index_of(topic: Topic) -> usize {
     }
 }
 
-/// The subscriptions of another node's clients.
+/// The state of the request for another node's subscriber counts.
 #[derive(Debug, Default)]
-struct PeerSubscriptions {
-    /// The subscriber count of each channel and pattern.
-    names: BTreeMap<Name, u64>,
+struct CountRequest {
     /// Whether that node has sent all its counts on the current link.
     has_counts: bool,
     /// When this node last requested the counts.
     requested_at: Option<Time>,
 }
 
-/// All subscriptions, local and remote.
+/// The subscribers of a node that get a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Audience {
+    All,
+    /// No client of the cluster port.
+    PlainPort,
+}
+
+/// All subscriptions, local and remote, and the messages on their way.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    local: BTreeMap<Name, BTreeSet<ConnId>>,
-    /// The local patterns, compiled.
-    patterns: BTreeMap<Vec<u8>, Option<Glob>>,
-    remote: SmallMap<NodeId, PeerSubscriptions>,
+    subscribers: Subscribers,
+    requests: SmallMap<NodeId, CountRequest>,
     /// The names whose changed counts have not been sent to peers yet.
     changed: BTreeSet<Name>,
-    /// Whether any subscription is for keyspace notifications.
+    classes: EventClasses,
+    /// Whether any subscriber may get a keyspace notification.
     want_key_events: bool,
-    /// The messages received from peers in this turn.
-    arrived: Vec<Publication>,
+    /// The messages from peers that are not delivered yet, and their cost in bytes.
+    arrived: VecDeque<(Audience, Publication)>,
+    arrived_bytes: usize,
+    /// The messages of open transactions, by connection and place of the reply. They outlast the
+    /// connection, as the transaction does.
+    uncommitted: BTreeMap<(ConnId, u64), Vec<Publication>>,
+    /// The messages of transactions that have just committed.
+    committed: Vec<Publication>,
+    /// The cost of this turn's messages, bytes.
+    spent: usize,
 }
 
 impl Channels {
-    /// The number of subscribers to `name` on all nodes.
-    fn count(&self, name: &Name) -> u64 {
-        let local = self.local.get(name).map_or(0, |conns| conns.len() as u64);
-        local + self.remote.values().filter_map(|node| node.names.get(name)).sum::<u64>()
-    }
-
-    /// The names of one kind that have a subscriber on any node.
-    fn names(&self, topic: Topic) -> BTreeSet<&[u8]> {
-        let remote = self.remote.values().flat_map(|node| node.names.keys());
-        let all = self.local.keys().chain(remote);
-        all.filter(|(of, _)| *of == topic).map(|(_, name)| name.as_slice()).collect()
-    }
-
     /// The number of receivers of a message, on all nodes.
     pub(crate) fn receiver_count(&self, topic: Topic, name: &[u8]) -> u64 {
-        let exact = self.count(&(topic, name.to_vec()));
-        if topic != Topic::Channel {
-            return exact;
-        }
-        let matches = |pattern: &&[u8]| matches(pattern, name);
-        let patterns = self.names(Topic::Pattern).into_iter().filter(matches);
-        exact + patterns.map(|it| self.count(&(Topic::Pattern, it.to_vec()))).sum::<u64>()
+        let patterns = self.subscribers.patterns_for(topic, name).into_iter();
+        let by_pattern = patterns.map(|pattern| self.subscribers.count(Topic::Pattern, pattern));
+        self.subscribers.count(topic, name) + by_pattern.sum::<u64>()
     }
 
-    /// The known subscriptions with their subscriber counts. A name may occur once for each node.
+    /// The known subscriptions with their subscriber counts.
     pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (Topic, &[u8], u64)> {
-        let local = self.local.iter().map(|(name, conns)| (name, conns.len() as u64));
-        let remote = self.remote.values().flat_map(|node| &node.names);
-        let all = local.chain(remote.map(|(name, count)| (name, *count)));
-        all.map(|((topic, name), count)| (*topic, name.as_slice(), count))
+        TOPICS.into_iter().flat_map(|topic| {
+            let totals = self.subscribers.totals(topic).iter();
+            totals.map(move |(name, count)| (topic, name.as_slice(), *count))
+        })
     }
 
-    /// Whether a client on any node subscribes to keyspace notifications.
-    pub(crate) fn want_key_events(&self) -> bool {
-        self.want_key_events
+    /// Whether leaders record keyspace events, and whether those include `new`.
+    pub(crate) fn want_key_events(&self) -> (bool, bool) {
+        (self.want_key_events, self.want_key_events && self.classes.has_new_keys())
     }
 
     /// Recomputes `want_key_events`.
     fn update_want_key_events(&mut self) {
-        let of_others = self.remote.values();
-        self.want_key_events = has_key_events(&self.local)
-            || of_others.into_iter().any(|it| has_key_events(&it.names));
+        self.want_key_events = self.classes.are_wanted_by(&self.subscribers);
     }
 
     /// The number of channels, patterns and shard channels with a local subscriber.
     pub(crate) fn local_counts(&self) -> [usize; 3] {
-        let mut counts = [0; 3];
-        self.local.keys().for_each(|(topic, _)| counts[index_of(*topic)] += 1);
-        counts
+        TOPICS.map(|topic| self.subscribers.local(topic).len())
+    }
+
+    /// Whether this turn may deliver more messages.
+    pub(crate) fn has_budget(&self) -> bool {
+        self.spent < BYTES_PER_TURN
+    }
+
+    /// Renews the budget: once for a turn's own messages, and once for those of peers.
+    pub(crate) fn renew_budget(&mut self) {
+        self.spent = 0;
+    }
+
+    /// Keeps a transaction's messages until its reply, which has this place.
+    pub(crate) fn hold(&mut self, conn: ConnId, place: u64, messages: Vec<Publication>) {
+        self.uncommitted.insert((conn, place), messages);
+    }
+
+    /// Releases the messages of the transaction with this reply if it has committed, and drops them
+    /// otherwise.
+    #[inline]
+    pub(crate) fn on_final_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+        if let Some(mut messages) = self.uncommitted.remove(&(conn, place))
+            && reply.starts_with(b"*")
+        {
+            self.committed.append(&mut messages);
+        }
     }
 
     fn add(&mut self, name: &Name, conn: ConnId) {
-        if name.0 == Topic::Pattern && !self.patterns.contains_key(&name.1) {
-            self.patterns.insert(name.1.clone(), Glob::new(&name.1, usize::MAX));
-        }
-        self.local.entry(name.clone()).or_default().insert(conn);
+        self.subscribers.add(name.0, &name.1, conn);
         self.changed.insert(name.clone());
     }
 
     fn remove(&mut self, name: &Name, conn: ConnId) {
-        let Some(conns) = self.local.get_mut(name) else { return };
-        conns.remove(&conn);
-        if conns.is_empty() {
-            self.local.remove(name);
-            if name.0 == Topic::Pattern {
-                self.patterns.remove(&name.1);
-            }
-        }
+        self.subscribers.remove(name.0, &name.1, conn);
         self.changed.insert(name.clone());
     }
 }
 
-/// The prefix of the keyspace notification channels.
-const KEY_EVENTS: &[u8] = b"__key";
-
-/// Whether any channel or pattern in `names` begins with that prefix, or any pattern with at least
-/// its underscores and a wildcard. A pattern such as `*` does not count: Redis sends no
-/// notifications by default, so such a subscriber expects none.
-fn has_key_events<V>(names: &BTreeMap<Name, V>) -> bool {
-    let has = |topic: Topic, prefix: &[u8]| {
-        let mut from = names.range((topic, prefix.to_vec())..).map(|(name, _)| name);
-        from.next().is_some_and(|(of, name)| *of == topic && name.starts_with(prefix))
-    };
-    let has_wildcard_at = |at: usize| {
-        b"*?[".iter().any(|sign| has(Topic::Pattern, &[&KEY_EVENTS[..at], &[*sign]].concat()))
-    };
-    has(Topic::Channel, KEY_EVENTS)
-        || has(Topic::Pattern, KEY_EVENTS)
-        || (has(Topic::Pattern, b"__") && (2..KEY_EVENTS.len()).any(has_wildcard_at))
+/// The message of a `PUBLISH` or `SPUBLISH`.
+pub(crate) fn publication_of(args: Args<'_>) -> Publication {
+    let is_sharded = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"spublish"));
+    let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
+    let [name, message] = [1, 2].map(|at| args.get(at).unwrap_or_default().to_vec());
+    (topic, name, message)
 }
 
-/// The key that a message is about, if the channel is one of keyspace notifications.
-fn key_of_event<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<&'a [u8]> {
-    if channel.starts_with(b"__keyevent@") {
-        return Some(message);
-    }
-    channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
+/// The cost of a message for one receiver, bytes.
+fn cost_of(name: &[u8], message: &[u8]) -> usize {
+    name.len() + message.len() + MESSAGE_COST_BYTES
 }
 
 /// Sends an item to all connected peers, if the feature level supports pub/sub.
 fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {
     let nodes = if cx.level > 0 { cx.linked_nodes() } else { Vec::new() };
     for node in nodes {
-        if let Some(outbox) = cx.peers.outbox(node) {
-            outbox.add(PacketKind::Channels, |out| put_channel(out, item));
-        }
+        send_to(cx, node, item);
     }
 }
 
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    Glob::new(pattern, usize::MAX).is_some_and(|glob| glob.matches(name))
+fn send_to(cx: &mut Context, node: NodeId, item: ChannelItem<'_>) {
+    if let Some(outbox) = cx.peers.outbox(node) {
+        outbox.add(PacketKind::Channels, |out| put_channel(out, item));
+    }
 }
 
 /// A topic's command prefix and message type.
@@ -271,46 +284,35 @@ impl Clients {
         name: &[u8],
         message: &[u8],
     ) {
-        self.deliver_message(topic, name, message);
-        send_to_peers(cx, (topic, name, ChannelUpdate::Message(message)));
+        self.broadcast_to(cx, |_| Audience::All, (topic, name, message));
     }
 
-    /// Queues a message to publish when the client's transaction commits. Returns the reply.
-    pub(crate) fn publish_later(&mut self, conn: ConnId, args: Args<'_>) -> Vec<u8> {
-        let is_sharded = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"spublish"));
-        let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
-        let [name, message] = [1, 2].map(|at| args.get(at).unwrap_or_default().to_vec());
-        let mut reply = Vec::new();
-        encode::integer(&mut reply, self.channels.receiver_count(topic, &name) as i64);
-        if let Some(caller) = self.callers.get_mut(conn) {
-            caller.pending_publishes.push((topic, name, message));
-        }
-        reply
-    }
-
-    /// Publishes a finished transaction's messages if it committed, and drops them otherwise.
-    pub(crate) fn publish_after_transaction(&mut self, cx: &mut Context, conn: ConnId) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
-        if caller.pending_publishes.is_empty() {
-            return;
-        }
-        match caller.client.has_committed() {
-            Some(true) => self.publish_queued(cx, conn),
-            Some(false) => caller.pending_publishes.clear(),
-            None => {}
+    fn broadcast_to(
+        &mut self,
+        cx: &mut Context,
+        audience_of: impl Fn(NodeId) -> Audience,
+        (topic, name, message): (Topic, &[u8], &[u8]),
+    ) {
+        self.deliver_message(audience_of(cx.me), topic, name, message);
+        for node in if cx.level > 0 { cx.linked_nodes() } else { Vec::new() } {
+            let update = match audience_of(node) {
+                Audience::All => ChannelUpdate::Message(message),
+                Audience::PlainPort => ChannelUpdate::ForeignEvent(message),
+            };
+            send_to(cx, node, (topic, name, update));
+            if let Some(link) = cx.peers.link(node) {
+                self.output_buffers.note_message(link, name.len() + message.len());
+            }
         }
     }
 
-    /// Publishes the messages that a transaction has queued.
-    pub(crate) fn publish_queued(&mut self, cx: &mut Context, conn: ConnId) {
-        let pending_publishes =
-            self.callers.get_mut(conn).map(|caller| std::mem::take(&mut caller.pending_publishes));
-        self.broadcast_all(cx, pending_publishes.unwrap_or_default());
-    }
-
-    pub(crate) fn broadcast_all(&mut self, cx: &mut Context, to_publish: Vec<Publication>) {
-        for (topic, name, message) in to_publish {
-            self.broadcast(cx, topic, &name, &message);
+    /// Publishes the messages of the transactions that have committed.
+    #[inline]
+    pub(crate) fn publish_committed(&mut self, cx: &mut Context) {
+        if !self.channels.committed.is_empty() {
+            for (topic, name, message) in std::mem::take(&mut self.channels.committed) {
+                self.broadcast(cx, topic, &name, &message);
+            }
         }
     }
 
@@ -324,32 +326,26 @@ impl Clients {
 
     /// Delivers a message to the local subscribers; a keyspace notification only to those whose
     /// user has a right to the key.
-    fn deliver_message(&mut self, topic: Topic, name: &[u8], message: &[u8]) {
-        let exact = (topic, name.to_vec());
-        let mut pushes: Vec<(Vec<ConnId>, Vec<u8>)> = Vec::new();
-        let mut tell = |conns: &BTreeSet<ConnId>, topic, pattern: Option<&[u8]>| {
-            let mut push = Vec::with_capacity(name.len() + message.len() + 64);
+    fn deliver_message(&mut self, audience: Audience, topic: Topic, name: &[u8], message: &[u8]) {
+        let Channels { subscribers, spent, .. } = &mut self.channels;
+        *spent += cost_of(name, message);
+        let key = key_of_event(name, message).filter(|_| topic == Topic::Channel);
+        let patterns = subscribers.patterns_for(topic, name).into_iter();
+        let mut push = Vec::new();
+        for (topic, subscribed) in
+            [(topic, name)].into_iter().chain(patterns.map(|it| (Topic::Pattern, it)))
+        {
+            let Some(conns) = subscribers.local(topic).get(subscribed) else { continue };
+            let pattern = (topic == Topic::Pattern).then_some(subscribed);
+            push.clear();
             encode::push_header(&mut push, 3 + usize::from(pattern.is_some()));
             encode::bulk(&mut push, names_of(topic).1);
             let words = pattern.into_iter().chain([name, message]);
             words.for_each(|word| encode::bulk(&mut push, word));
-            pushes.push((conns.iter().copied().collect(), push));
-        };
-        if let Some(conns) = self.channels.local.get(&exact) {
-            tell(conns, topic, None);
-        }
-        let patterns = self.channels.patterns.iter().filter(|_| topic == Topic::Channel);
-        for (pattern, _) in
-            patterns.filter(|(_, it)| it.as_ref().is_some_and(|it| it.matches(name)))
-        {
-            if let Some(conns) = self.channels.local.get(&(Topic::Pattern, pattern.clone())) {
-                tell(conns, Topic::Pattern, Some(pattern));
-            }
-        }
-        let key = key_of_event(name, message).filter(|_| topic == Topic::Channel);
-        for (conns, push) in pushes {
-            for conn in conns {
+            *spent += conns.len() * cost_of(name, message);
+            for &conn in conns {
                 if let Some(caller) = self.callers.get_mut(conn)
+                    && (audience == Audience::All || caller.client.port_kind() == PortKind::Plain)
                     && key.is_none_or(|key| caller.client.user().may_know_of(key))
                 {
                     caller.client.push(&push);
@@ -427,11 +423,14 @@ impl Clients {
     /// Answers `PUBSUB`.
     fn answer_introspection(&self, verb: &str, args: Args<'_>, out: &mut Vec<u8>) -> Option<()> {
         let topic = if verb.contains("shard") { Topic::ShardChannel } else { Topic::Channel };
+        let subscribers = &self.channels.subscribers;
         match verb.strip_prefix("pubsub|")? {
             "channels" | "shardchannels" => {
-                let is_wanted = |name: &&[u8]| args.get(2).is_none_or(|it| matches(it, name));
-                let names = self.channels.names(topic).into_iter().filter(is_wanted);
-                let names: Vec<&[u8]> = names.collect();
+                let glob = args.get(2).map(|pattern| Glob::new(pattern, usize::MAX));
+                let is_wanted = |name: &&Vec<u8>| {
+                    glob.as_ref().is_none_or(|it| it.as_ref().is_some_and(|it| it.matches(name)))
+                };
+                let names: Vec<_> = subscribers.totals(topic).keys().filter(is_wanted).collect();
                 encode::array_header(out, names.len());
                 for name in names {
                     encode::bulk(out, name);
@@ -441,10 +440,10 @@ impl Clients {
                 encode::array_header(out, 2 * (args.len() - 2));
                 for name in args.iter().skip(2) {
                     encode::bulk(out, name);
-                    encode::integer(out, self.channels.count(&(topic, name.to_vec())) as i64);
+                    encode::integer(out, subscribers.count(topic, name) as i64);
                 }
             }
-            "numpat" => encode::integer(out, self.channels.names(Topic::Pattern).len() as i64),
+            "numpat" => encode::integer(out, subscribers.totals(Topic::Pattern).len() as i64),
             _ => return None,
         }
         Some(())
@@ -460,22 +459,25 @@ impl Clients {
         let mut counts_changed = false;
         for item in ChannelItems::new(body) {
             let (topic, name, news) = item?;
-            counts_changed |= !matches!(news, ChannelUpdate::Message(_));
-            let remote = self.channels.remote.get_or_insert(node, PeerSubscriptions::default);
+            let is_message =
+                matches!(news, ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_));
+            counts_changed |= !is_message;
+            let channels = &mut self.channels;
+            let mut arrive = |audience, message: &[u8]| {
+                channels.arrived_bytes += cost_of(name, message);
+                channels.arrived.push_back((audience, (topic, name.to_vec(), message.to_vec())));
+            };
             match news {
-                ChannelUpdate::Message(message) => {
-                    self.channels.arrived.push((topic, name.to_vec(), message.to_vec()));
-                }
-                ChannelUpdate::Subscribers(0) => {
-                    remote.names.remove(&(topic, name.to_vec()));
-                }
+                ChannelUpdate::Message(message) => arrive(Audience::All, message),
+                ChannelUpdate::ForeignEvent(message) => arrive(Audience::PlainPort, message),
                 ChannelUpdate::Subscribers(count) => {
-                    remote.names.insert((topic, name.to_vec()), count);
+                    channels.subscribers.set_remote(node, topic, name, count);
                 }
                 ChannelUpdate::Reset => {
-                    remote.names.clear();
-                    remote.has_counts = true;
+                    channels.subscribers.forget(node);
+                    channels.requests.get_or_insert(node, CountRequest::default).has_counts = true;
                 }
+                ChannelUpdate::EventClasses(version) => self.on_event_classes(name, version),
                 ChannelUpdate::RequestCounts => self.send_all_counts(cx, node),
             }
         }
@@ -485,34 +487,35 @@ impl Clients {
         Ok(())
     }
 
-    /// Publishes keyspace notifications: the event on the key's channel, and the key on the event's
-    /// channel.
-    pub(crate) fn publish_key_events(&mut self, cx: &mut Context) {
-        for KeyEvent { database, key, event } in std::mem::take(&mut cx.notifications.key_events) {
-            let of_key = [format!("__keyspace@{database}__:").as_bytes(), &key].concat();
-            self.broadcast(cx, Topic::Channel, &of_key, event.as_bytes());
-            let of_event = format!("__keyevent@{database}__:{event}");
-            self.broadcast(cx, Topic::Channel, of_event.as_bytes(), &key);
+    /// Delivers the messages from peers, within the turn's budget. Local requests run first,
+    /// because a client may subscribe and have another client publish without waiting for the
+    /// confirmation.
+    pub(crate) fn deliver_peer_messages(&mut self) {
+        while (self.channels.has_budget() || self.channels.arrived_bytes > ARRIVED_BYTES_MAX)
+            && let Some((audience, (topic, name, message))) = self.channels.arrived.pop_front()
+        {
+            self.channels.arrived_bytes -= cost_of(&name, &message);
+            self.deliver_message(audience, topic, &name, &message);
         }
+        self.channels.renew_budget();
     }
 
-    /// Delivers this turn's messages from peers. Local requests run first, because a client may
-    /// subscribe and have another client publish without waiting for the confirmation.
-    pub(crate) fn deliver_peer_messages(&mut self) {
-        for (topic, name, message) in std::mem::take(&mut self.channels.arrived) {
-            self.deliver_message(topic, &name, &message);
-        }
+    /// The time of the next delivery of messages from peers: now, if a turn has left some.
+    pub(crate) fn next_delivery_at(&self, cx: &Context) -> Time {
+        let is_due = !self.channels.arrived.is_empty() && self.may_deliver_messages();
+        if is_due { cx.last_now.time } else { Time::NEVER }
     }
 
     /// Drops the subscriber counts of a node whose link has closed.
     pub(crate) fn forget_subscribers(&mut self, node: NodeId) {
-        self.channels.remote.remove(&node);
+        self.channels.requests.remove(&node);
+        self.channels.subscribers.forget(node);
         self.channels.update_want_key_events();
     }
 
     /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
     pub(crate) fn request_subscriber_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
-        let remote = self.channels.remote.get_or_insert(node, PeerSubscriptions::default);
+        let remote = self.channels.requests.get_or_insert(node, CountRequest::default);
         let pause = cx.options.election_timeout_ms * 1_000;
         if cx.level == 0
             || remote.has_counts
@@ -521,20 +524,14 @@ impl Clients {
             return;
         }
         remote.requested_at = Some(now);
-        if let Some(outbox) = cx.peers.outbox(node) {
-            let item = (Topic::Channel, &b""[..], ChannelUpdate::RequestCounts);
-            outbox.add(PacketKind::Channels, |out| put_channel(out, item));
-        }
+        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::RequestCounts));
     }
 
     fn send_all_counts(&self, cx: &mut Context, node: NodeId) {
-        let Some(outbox) = cx.peers.outbox(node) else { return };
-        let anew: ChannelItem<'_> = (Topic::Channel, b"", ChannelUpdate::Reset);
-        outbox.add(PacketKind::Channels, |out| put_channel(out, anew));
-        for ((topic, name), conns) in &self.channels.local {
-            let item: ChannelItem<'_> =
-                (*topic, name, ChannelUpdate::Subscribers(conns.len() as u64));
-            outbox.add(PacketKind::Channels, |out| put_channel(out, item));
+        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::Reset));
+        self.channels.classes.item().inspect(|item| send_to(cx, node, *item));
+        for (topic, name, count) in self.channels.subscribers.local_counts() {
+            send_to(cx, node, (topic, name, ChannelUpdate::Subscribers(count)));
         }
     }
 
@@ -547,7 +544,8 @@ impl Clients {
         let changed = std::mem::take(&mut self.channels.changed);
         self.channels.update_want_key_events();
         for name in changed {
-            let count = self.channels.local.get(&name).map_or(0, |conns| conns.len() as u64);
+            let conns = self.channels.subscribers.local(name.0).get(&name.1);
+            let count = conns.map_or(0, |conns| conns.len() as u64);
             send_to_peers(cx, (name.0, &name.1, ChannelUpdate::Subscribers(count)));
         }
     }
@@ -592,7 +590,7 @@ mod tests {
         host.tell(Event::Closed { conn: LISTENER });
         host.ask("PUBLISH news e");
         assert_eq!(host.take_answer(), ":0\r\n");
-        assert!(host.node.clients.channels.local.is_empty());
+        assert_eq!(host.node.clients.channels.local_counts(), [0; 3]);
     }
 
     #[test]
@@ -612,6 +610,42 @@ mod tests {
         assert_eq!(alone, ("+OK +QUEUED *1 :1 ".to_owned(), 1));
         let vain = heard("WATCH a\nSET a 3\nMULTI\nGET a\nPUBLISH news x\nEXEC\nPING\n");
         assert_eq!(vain, ("+OK +OK +OK +QUEUED +QUEUED *-1 +PONG ".to_owned(), 0));
+    }
+
+    #[test]
+    fn commands_publish_although_their_client_has_gone() {
+        for shards in [1, 16] {
+            let mut host = Host::with_shards(shards, None, BTreeMap::new());
+            host.ask_as(LISTENER, "SUBSCRIBE news");
+            let lines = "MULTI\nSET a 1\nSET b 1\nPUBLISH news first\nEXEC\n";
+            host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
+            let mut outputs = Vec::new();
+            let write = host.node.end_turn(host.now, &mut outputs);
+            host.node.handle(host.now, Event::Closed { conn: CLIENT });
+            host.carry_out_all(outputs, write);
+            host.wait(50_000);
+            assert!(host.take_answer_of(LISTENER).contains("first"), "{shards} shards");
+
+            let conn = ConnId(3);
+            host.ask_as(conn, "PING");
+            let bytes = b"SET a 2\nPUBLISH news second\nSET a 3\nPUBLISH news third\n";
+            host.node.handle(host.now, Event::Received { conn, bytes });
+            host.tell(Event::Closed { conn });
+            host.wait(50_000);
+            let pushes = host.take_answer_of(LISTENER);
+            assert!(pushes.contains("second") && pushes.contains("third"), "{pushes}");
+            assert_eq!((host.node.clients.callers.len(), &host.closed[..]), (1, &[][..]));
+        }
+    }
+
+    #[test]
+    fn a_publisher_without_replies_goes_on_after_the_budget_of_a_turn() {
+        let mut host = Host::start(None, BTreeMap::new());
+        host.ask_as(LISTENER, "SUBSCRIBE news");
+        let publish = format!("PUBLISH news {}\n", "x".repeat(BYTES_PER_TURN / 100));
+        let lines = format!("CLIENT REPLY OFF\n{}", publish.repeat(120));
+        host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
+        assert_eq!(host.take_answer_of(LISTENER).matches("message").count(), 120);
     }
 
     #[test]
@@ -643,7 +677,6 @@ mod tests {
         host.ask("SET a x");
         host.ask_as(LISTENER, "PSUBSCRIBE __keyevent@0__:*");
         host.ask_as(LISTENER, "SUBSCRIBE __keyspace@0__:a");
-        host.ask("CONFIG SET notify-keyspace-events Ex");
         host.take_answer_of(LISTENER);
         host.ask("SET a x PX 20");
         host.wait(100_000);

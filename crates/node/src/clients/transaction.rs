@@ -26,6 +26,7 @@ use crate::clients::cross_shard::scan::count_of;
 use crate::clients::cross_shard::{WaitingClient, shards_of};
 use crate::clients::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
+use crate::clients::pubsub::publication_of;
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::forward::NOT_SERVED;
 use crate::clients::script_catalog::documents;
@@ -121,7 +122,7 @@ impl Clients {
         let publishes = caller.client.queued().unwrap_or_default().iter();
         let publishes = publishes.filter(|queued| is_publish(queued.spec)).count() > 0;
         let before = (is_watched || publishes).then(|| caller.client.save_session());
-        let mut is_held = false;
+        let (mut is_held, mut messages) = (false, Vec::new());
         for (queued, member) in caller.client.take_queued().into_iter().zip(&mut members) {
             self.commands.count(queued.spec);
             // The command was rejected or needs no shard.
@@ -130,7 +131,11 @@ impl Clients {
             }
             if is_publish(queued.spec) {
                 is_held = !requests.is_empty();
-                *member = Member::Answered(self.publish_later(conn, queued.args.as_args()));
+                let (message, mut reply) = (publication_of(queued.args.as_args()), Vec::new());
+                let receivers = self.channels.receiver_count(message.0, &message.1);
+                encode::integer(&mut reply, receivers as i64);
+                *member = Member::Answered(reply);
+                messages.push(message);
                 continue;
             }
             if queued.spec.is_of_node() && !queued.spec.has_keys() {
@@ -138,6 +143,9 @@ impl Clients {
                 *member =
                     Member::Answered(self.answer_queued(cx, shards, cluster, conn, queued, now));
             }
+        }
+        if !messages.is_empty() {
+            self.channels.hold(conn, place, messages);
         }
         let is_done = requests.is_empty();
         let starts_with_check = (is_watched || has_scripts) && !is_cross_shard;
@@ -168,7 +176,7 @@ impl Clients {
             let mut reply = Vec::new();
             gather.combined(&mut reply);
             self.answer_combined(conn, place, &reply);
-            self.publish_queued(cx, conn);
+            self.publish_committed(cx);
         } else {
             if let Some(caller) = self.callers.get_mut(conn)
                 && let Some(before) = before.filter(|_| is_held)

@@ -124,6 +124,7 @@ impl Clients {
             self.settings.change(settings);
             self.timing.configure(&self.settings);
             self.idle.start(now.time);
+            self.share_event_classes(cx);
         }
         change.users = change.users.or(default_user);
         if let Some(action) = change.action.take() {

@@ -2,13 +2,12 @@
 
 use super::{NODE, Spec};
 
-const EVENTS: &str = "Events of keys are sent while any client subscribes to a channel or pattern \
-                      that begins with `__key`, or to a pattern such as `__*`, whatever \
-                      `notify-keyspace-events` says. Patterns such as `*` and `*:foo` alone do \
-                      not turn events on. A user gets events only of keys that match its key \
-                      patterns. A command that brings values of several shards to one node, such \
-                      as `RENAME`, `COPY`, `SUNIONSTORE` or `EVAL`, sends `restore` or `del` for \
-                      each changed key in place of its own events.";
+const EVENTS: &str = "`notify-keyspace-events` selects the events of keys for the whole cluster; \
+                      `keymiss` is never sent. While the setting is empty, all events are sent if \
+                      any client subscribes to a channel or pattern that begins with `__key`, or \
+                      to a pattern such as `__*` (not `*`). A user gets events only of keys that \
+                      match its key patterns. The cluster port has the events of the shards that \
+                      its node leads.";
 
 const PUBSUB: Spec = Spec {
     flags: &["pubsub", "noscript", "loading", "stale"],

@@ -253,8 +253,8 @@ pub(crate) struct SavedSession(Session);
 enum PendingSession {
     /// The reply's place, and the session to adopt if the transaction commits.
     Waiting(u64, Session),
-    /// The reply has arrived; true if the transaction committed.
-    Resolved(bool),
+    /// The reply has arrived.
+    Resolved,
 }
 
 impl Client {
@@ -497,22 +497,11 @@ impl Client {
     pub(crate) fn resolve_session_change(&mut self, place: u64, resp3: &[u8]) {
         if let Some(pending_session) = &mut self.pending_session
             && matches!(**pending_session, PendingSession::Waiting(waited, _) if waited == place)
-            && let is_committed = resp3.starts_with(b"*")
             && let PendingSession::Waiting(_, after) =
-                std::mem::replace(&mut **pending_session, PendingSession::Resolved(is_committed))
-            && is_committed
+                std::mem::replace(&mut **pending_session, PendingSession::Resolved)
+            && resp3.starts_with(b"*")
         {
             self.set_session(after);
-        }
-    }
-
-    /// Whether the transaction with a pending session change committed; `None` if there is no such
-    /// transaction or its reply is outstanding.
-    pub(crate) fn has_committed(&self) -> Option<bool> {
-        if let PendingSession::Resolved(is_committed) = **self.pending_session.as_ref()? {
-            Some(is_committed)
-        } else {
-            None
         }
     }
 

@@ -11,7 +11,9 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::{
     Message, ScriptCall, ScriptContext, ScriptSetting, Stop, key_in_other_database, run_script_with,
 };
-use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, TransactionId, execute};
+use flotilla_kv::{
+    Args, ArgsBuf, KeyEvent, Keyspace, Scope, Slot, SlotSet, TransactionId, execute,
+};
 use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{META, SLOTS, ShardId, slot_of};
@@ -26,6 +28,7 @@ use crate::clients::Clients;
 use crate::clients::cross_shard::unreachable_error;
 use crate::clients::gather::Gather;
 use crate::clients::plan::Requests;
+use crate::clients::pubsub::EVENTS_LEVEL;
 use crate::clients::refusals::is_refusal;
 use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, RESTARTS_MAX, TOO_MANY_QUESTIONS};
 use crate::context::Context;
@@ -77,6 +80,8 @@ pub(super) struct Computation {
     bytes: usize,
     /// Messages that scripts publish.
     to_publish: Vec<Message>,
+    /// The keyspace events of the commands, if any client wants events.
+    events: Option<Vec<KeyEvent>>,
     retry_state: RetryState,
 }
 
@@ -169,16 +174,21 @@ impl BorrowedKey {
         (slot_of(&self.key).0, args)
     }
 
-    /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
-    fn write(&self, value: &[u8], expires_at: &[u8]) -> (u16, ArgsBuf) {
-        match parse_value(value) {
+    /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply. A quiet
+    /// command has no keyspace events.
+    fn write(&self, value: &[u8], expires_at: &[u8], is_quiet: bool) -> (u16, ArgsBuf) {
+        let (slot, mut args) = match parse_value(value) {
             Ok(Some((Value::Bulk(payload), _))) => {
                 let at = number(expires_at).unwrap_or(0).to_string();
                 let at = at.as_bytes();
                 self.command(&[b"RESTORE", &self.key, at, &payload, b"REPLACE", b"ABSTTL"])
             }
             _ => self.command(&[b"DEL", &self.key]),
+        };
+        if is_quiet {
+            args.set_quiet();
         }
+        (slot, args)
     }
 }
 
@@ -232,8 +242,11 @@ impl Clients {
         }
         retry_state.extra_keys.iter().for_each(|(database, key)| add_key(*database, key));
         let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
-        // Most commands that store a result store it in their first key.
-        let primary = shards.first().copied().unwrap_or(META);
+        // Most commands that store a result store it in their first key. The primary's events come
+        // first, and Redis announces a moved element's push before its pop.
+        let moves = Move::of(&requests);
+        let first = usize::from(matches!(moves, Some(Move::List { .. })));
+        let primary = shards.get(first).or(shards.first()).copied().unwrap_or(META);
         shards.extend(watched);
         shards.sort_unstable();
         shards.dedup();
@@ -245,7 +258,7 @@ impl Clients {
             id,
             client,
             gather,
-            moves: Move::of(&requests),
+            moves,
             is_pop: pops_first_nonempty(&requests),
             group_read: GroupRead::of(&requests),
             requests,
@@ -258,6 +271,7 @@ impl Clients {
             refused: Vec::new(),
             bytes: 0,
             to_publish: Vec::new(),
+            events: (cx.level >= EVENTS_LEVEL && self.channels.want_key_events().0).then(Vec::new),
             retry_state,
         };
         let has_keys = !computation.shards.is_empty();
@@ -436,6 +450,7 @@ impl Clients {
             is_committed: false,
             computed: Some((computation.requests, replies)),
             to_publish: computation.to_publish,
+            events: computation.events.unwrap_or_default(),
         };
         self.transactions.open.insert(number, attempt);
         self.prepare_or_commit(cx, number);
@@ -565,6 +580,7 @@ impl Computation {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.set_random_seed(seed);
+        keyspace.set_level(level);
         keyspace.advance_script_clock(after_micros);
         // The shards have already decided which keys expired, so none may expire here.
         let expiries = self.keys.iter().filter_map(BorrowedKey::expires_at_ms);
@@ -577,6 +593,10 @@ impl Computation {
             BorrowedKeys { borrowed: &borrowed, known, missing: MissingInput::default() };
         let may_ask_for_receivers = self.retry_state.runs < RESTARTS_FOR_RECEIVERS;
         let (to_publish, slots) = (&mut self.to_publish, &owned);
+        let has_events = self.events.is_some();
+        if has_events {
+            keyspace.record_events();
+        }
         let mut run = |slot: u16, args: Args<'_>| {
             let keyspace = &mut keyspace;
             if let Some(script) = ScriptCall::of(args) {
@@ -604,7 +624,7 @@ impl Computation {
             let (Some(value), Some(expires_at)) = (&borrowed.value, &borrowed.expires_at) else {
                 continue;
             };
-            let (slot, args) = borrowed.write(value, expires_at);
+            let (slot, args) = borrowed.write(value, expires_at, has_events);
             run(slot, args.as_args());
         }
         for (part, request) in self.requests.iter().enumerate() {
@@ -620,10 +640,11 @@ impl Computation {
             if Some(value) != borrowed.value.as_ref()
                 || Some(expires_at) != borrowed.expires_at.as_ref()
             {
-                let (slot, args) = borrowed.write(value, expires_at);
+                let (slot, args) = borrowed.write(value, expires_at, has_events);
                 writes.push((borrowed.shard, slot, args));
             }
         }
+        self.events = has_events.then(|| keyspace.take_events());
         (writes, access.missing)
     }
 }

@@ -28,7 +28,7 @@ use flotilla_access::User;
 use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
-use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_kv::{ArgsBuf, KeyEvent, TransactionId};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::{META, ShardId};
@@ -105,6 +105,8 @@ struct Attempt {
     computed: Option<(Requests, Vec<Vec<u8>>)>,
     /// Messages of scripts, published on commit.
     to_publish: Vec<Message>,
+    /// The keyspace events of a computation, published on commit.
+    events: Vec<KeyEvent>,
 }
 
 /// The client that waits for a transaction.
@@ -232,6 +234,7 @@ impl Clients {
             is_committed: false,
             computed: None,
             to_publish: Vec::new(),
+            events: Vec::new(),
         };
         self.attempt(cx, attempt);
     }
@@ -408,6 +411,7 @@ impl Clients {
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         if attempt.is_committed && attempt.gather.is_complete() {
             let to_publish = std::mem::take(&mut attempt.to_publish);
+            cx.notifications.key_events.extend(attempt.events.drain(..));
             let replies = match &mut attempt.computed {
                 Some((_, computed)) if !computed.is_empty() => std::mem::take(computed),
                 _ => attempt.gather.answers(),
@@ -466,6 +470,7 @@ impl Clients {
         let WaitingClient { conn, ref places, number, usual_bytes, is_write, .. } = *client;
         let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
         self.unwatch(cx, id, watched);
+        self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
             return;

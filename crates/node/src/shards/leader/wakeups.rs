@@ -284,21 +284,26 @@ impl Shards {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
                 send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, now));
-                cx.notifications.key_events.append(&mut machine.take_key_events());
+                cx.notifications.key_events.extend(machine.take_key_events());
             }
         }
     }
 
     /// Turns the recording of keyspace events on or off. Only leaders record them.
-    pub(crate) fn set_key_events(&mut self, are_wanted: bool) {
+    pub(crate) fn set_key_events(&mut self, (are_wanted, has_new_keys): (bool, bool)) {
         if !are_wanted && !self.replicas.summary().records_events {
             return;
         }
-        for shard in self.replicas.shards_of(|it| it.records_events != (are_wanted && it.leads)) {
-            let Some(replica) = self.replicas.get_mut(shard) else { continue };
+        for shard in self.replicas.shards_of(|it| it.records_events || it.leads) {
+            let Some(replica) = self.replicas.get(shard) else { continue };
             let leads = replica.lead.is_some();
-            if let Some(machine) = replica.machine_mut() {
-                machine.set_listeners(are_wanted && leads);
+            let wanted = (are_wanted && leads, has_new_keys && leads);
+            let is_stale = |it: &Machine| (it.has_listeners(), it.has_new_key_events()) != wanted;
+            if replica.machine().is_some_and(is_stale)
+                && let Some(machine) = self.replicas.get_mut(shard).and_then(Replica::machine_mut)
+            {
+                machine.set_listeners(wanted.0);
+                machine.set_new_key_events(wanted.1);
             }
         }
     }

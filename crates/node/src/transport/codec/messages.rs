@@ -19,11 +19,11 @@ pub(crate) enum Topic {
 ///
 /// | field | |
 /// |---|---|
-/// | verb | u8: 1 message, 2 subscribers, 3 reset, 4 request counts |
+/// | verb | u8: 1 message, 2 subscribers, 3 reset, 4 request counts, 5 event, 6 event classes |
 /// | topic | u8: 1 channel, 2 pattern, 3 shard channel |
 /// | name | bytes |
-/// | message | bytes, after 1 |
-/// | subscribers | number, after 2 |
+/// | message | bytes, after 1 and 5 |
+/// | subscribers or version | number, after 2 and 6 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelUpdate<'a> {
     /// A published message.
@@ -34,6 +34,10 @@ pub(crate) enum ChannelUpdate<'a> {
     Reset,
     /// Requests the receiver's subscriber counts. The name is unused.
     RequestCounts,
+    /// A keyspace event of a shard that the receiver does not lead. From feature level 2 on.
+    ForeignEvent(&'a [u8]),
+    /// The version of `notify-keyspace-events`; the name is the value. From feature level 2 on.
+    EventClasses(u64),
 }
 
 /// An update with its topic and name.
@@ -46,12 +50,18 @@ pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, update): ChannelItem<
         ChannelUpdate::Subscribers(_) => 2,
         ChannelUpdate::Reset => 3,
         ChannelUpdate::RequestCounts => 4,
+        ChannelUpdate::ForeignEvent(_) => 5,
+        ChannelUpdate::EventClasses(_) => 6,
     });
     out.push(topic as u8);
     put_bytes(out, name);
     match update {
-        ChannelUpdate::Message(message) => put_bytes(out, message),
-        ChannelUpdate::Subscribers(count) => put_number(out, count),
+        ChannelUpdate::Message(message) | ChannelUpdate::ForeignEvent(message) => {
+            put_bytes(out, message)
+        }
+        ChannelUpdate::Subscribers(number) | ChannelUpdate::EventClasses(number) => {
+            put_number(out, number)
+        }
         ChannelUpdate::Reset | ChannelUpdate::RequestCounts => {}
     }
 }
@@ -81,6 +91,8 @@ impl<'a> ChannelItems<'a> {
             2 => ChannelUpdate::Subscribers(reader.number("subscribers")?),
             3 => ChannelUpdate::Reset,
             4 => ChannelUpdate::RequestCounts,
+            5 if topic == Topic::Channel => ChannelUpdate::ForeignEvent(reader.bytes("event")?),
+            6 => ChannelUpdate::EventClasses(reader.number("version of a setting")?),
             _ => return Err(LinkError::Value { field: "verb about a channel" }),
         };
         Ok((topic, name, update))

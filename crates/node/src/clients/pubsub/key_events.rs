@@ -1,0 +1,252 @@
+//! Keyspace notifications: which events are wanted, and their messages (P18).
+//!
+//! `notify-keyspace-events` selects classes of events, as in Redis. From feature level 2 on the
+//! nodes share this setting, and the latest change wins. While the setting is empty, a subscription
+//! that names the events' channels asks for all events.
+
+use flotilla_kv::KeyEvent;
+use flotilla_shard::{NodeId, slot_of};
+
+use super::subscribers::Subscribers;
+use super::{Audience, EVENTS_LEVEL, send_to_peers};
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::transport::codec::{ChannelItem, ChannelUpdate, Topic};
+
+/// The name of the setting.
+const SETTING: &str = "notify-keyspace-events";
+/// The prefix of the events' channels.
+const PREFIX: &[u8] = b"__key";
+/// With more waiting events than this, a turn publishes them whatever its budget.
+const WAITING_MAX: usize = 1 << 20;
+
+/// The cluster's value of the setting.
+#[derive(Debug, Default)]
+pub(super) struct EventClasses {
+    /// The letters, as `CONFIG GET` shows them.
+    letters: String,
+    /// The number of changes so far. Of two concurrent changes, the greater text wins.
+    version: u64,
+}
+
+impl EventClasses {
+    /// The item that tells a peer of the setting, if anybody has set it.
+    pub(super) fn item(&self) -> Option<ChannelItem<'_>> {
+        let update = ChannelUpdate::EventClasses(self.version);
+        (self.version > 0).then_some((Topic::Channel, self.letters.as_bytes(), update))
+    }
+
+    /// Whether events of a class are published.
+    fn has(&self, class: char) -> bool {
+        let is_usual = class != 'n' && (self.letters.is_empty() || self.letters.contains('A'));
+        is_usual || self.letters.contains(class)
+    }
+
+    /// Whether the channels of keys (`K`) or of events (`E`) get messages.
+    fn uses(&self, channels: char) -> bool {
+        self.letters.is_empty() || self.letters.contains(channels)
+    }
+
+    /// Whether any subscriber may get an event. Without the setting, a pattern such as `*` does not
+    /// count: Redis then sends no events, so such a subscriber expects none.
+    pub(super) fn are_wanted_by(&self, subscribers: &Subscribers) -> bool {
+        let has = |topic: Topic, prefix: &[u8]| {
+            let mut from = subscribers.totals(topic).range(prefix.to_vec()..);
+            from.next().is_some_and(|(name, _)| name.starts_with(prefix))
+        };
+        let has_wildcard_at = |at: usize| {
+            b"*?[".iter().any(|sign| has(Topic::Pattern, &[&PREFIX[..at], &[*sign]].concat()))
+        };
+        let least_literal = if self.letters.is_empty() { 2 } else { 0 };
+        let may_match =
+            || has(Topic::Pattern, PREFIX) || (least_literal..PREFIX.len()).any(has_wildcard_at);
+        (self.uses('K') || self.uses('E'))
+            && (has(Topic::Channel, PREFIX)
+                || (!subscribers.totals(Topic::Pattern).is_empty() && may_match()))
+    }
+
+    /// Whether the event `new` is published.
+    pub(super) fn has_new_keys(&self) -> bool {
+        self.has('n')
+    }
+}
+
+/// The letter of an event's class, as in Redis.
+fn class_of(event: &str) -> char {
+    match event {
+        "new" => 'n',
+        "expired" => 'x',
+        "set" | "setrange" | "setbit" | "append" | "incrby" | "incrbyfloat" | "pfadd" => '$',
+        "rpush" | "rpop" | "sortstore" => 'l',
+        _ => match event.as_bytes().first() {
+            Some(b'l') => 'l',
+            Some(b's') => 's',
+            Some(b'h') => 'h',
+            Some(b'z' | b'g') => 'z',
+            Some(b'x') => 't',
+            _ => 'g',
+        },
+    }
+}
+
+/// The key that a message is about, if the channel is one of keyspace notifications.
+pub(super) fn key_of_event<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<&'a [u8]> {
+    if channel.starts_with(b"__keyevent@") {
+        return Some(message);
+    }
+    channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
+}
+
+impl Clients {
+    /// Makes this node's value of the setting the cluster's, after a `CONFIG SET`.
+    pub(crate) fn share_event_classes(&mut self, cx: &mut Context) {
+        let (letters, classes) = (self.settings.text(SETTING), &mut self.channels.classes);
+        if cx.level >= EVENTS_LEVEL && letters != classes.letters {
+            let version = classes.version.saturating_add(1).max(cx.last_now.wall_ms);
+            *classes = EventClasses { letters: letters.to_owned(), version };
+            classes.item().inspect(|item| send_to_peers(cx, *item));
+            self.channels.update_want_key_events();
+        }
+    }
+
+    /// Adopts a peer's value of the setting, if that value is newer.
+    pub(super) fn on_event_classes(&mut self, letters: &[u8], version: u64) {
+        let classes = &mut self.channels.classes;
+        if (version, letters) > (classes.version, classes.letters.as_bytes()) {
+            let letters = String::from_utf8_lossy(letters).into_owned();
+            self.settings.change(vec![(SETTING, letters.clone())]);
+            *classes = EventClasses { letters, version };
+        }
+    }
+
+    /// Publishes waiting events, within the turn's budget: the event on the key's channel, and the
+    /// key on the event's channel.
+    pub(crate) fn publish_key_events(&mut self, cx: &mut Context, shards: &Shards) {
+        while self.channels.has_budget() || cx.notifications.key_events.len() > WAITING_MAX {
+            let next = cx.notifications.key_events.pop_front();
+            let Some(KeyEvent { database, key, event }) = next else { return };
+            let classes = &self.channels.classes;
+            if !classes.has(class_of(event)) {
+                continue;
+            }
+            let (of_key, of_event) = (classes.uses('K'), classes.uses('E'));
+            let shard = cx.map.as_ref().and_then(|map| map.owner(slot_of(&key)));
+            let leader = shard.and_then(|shard| shards.target_of(cx, shard));
+            let home = leader.map_or(cx.me, |(_, node)| node);
+            if of_key {
+                let channel = [format!("__keyspace@{database}__:").as_bytes(), &key].concat();
+                self.broadcast_event(cx, home, &channel, event.as_bytes());
+            }
+            if of_event {
+                let channel = format!("__keyevent@{database}__:{event}");
+                self.broadcast_event(cx, home, channel.as_bytes(), &key);
+            }
+        }
+    }
+
+    /// Publishes an event on all nodes. A cluster client subscribes on each leader, so on the
+    /// cluster port only `home`, the leader of the key's shard, delivers the event.
+    fn broadcast_event(&mut self, cx: &mut Context, home: NodeId, channel: &[u8], message: &[u8]) {
+        let is_shared = cx.level < EVENTS_LEVEL;
+        let audience_of =
+            |node| if is_shared || node == home { Audience::All } else { Audience::PlainPort };
+        self.broadcast_to(cx, audience_of, (Topic::Channel, channel, message));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::event::{ConnId, Event, PortKind};
+    use crate::single_node::{CLIENT, Host, PEER};
+    use crate::transport::codec::put_channel;
+
+    const LISTENER: ConnId = ConnId(2);
+
+    fn host(shards: usize, classes: &str, pattern: &str) -> Host {
+        let mut host = Host::with_shards(shards, None, BTreeMap::new());
+        host.ask_args(&["CONFIG", "SET", SETTING, classes]);
+        host.ask_as(LISTENER, &format!("PSUBSCRIBE {pattern}"));
+        host.take_answer_of(LISTENER);
+        host
+    }
+
+    /// Sends commands, and returns the channel and the message of each push.
+    fn heard(host: &mut Host, lines: &str) -> String {
+        host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
+        host.wait(50_000);
+        let pushes = host.take_answer_of(LISTENER);
+        let words: Vec<&str> = pushes.lines().collect();
+        let shown = words.chunks(9).map(|push| format!("{} {}", push[6], push[8]));
+        shown.collect::<Vec<_>>().join(", ").replace("__keyevent@0__:", "")
+    }
+
+    #[test]
+    fn the_setting_selects_classes_and_channels() {
+        for (classes, pattern, expected) in [
+            ("EA", "*", "set a, expire a, rpush l, expired a"),
+            ("Ex", "__key*", "expired a"),
+            ("Kl", "*", "__keyspace@0__:l rpush"),
+            ("Eg$", "*", "set a, expire a"),
+            ("En", "*", "new a, new l"),
+            ("A", "__key*", ""),
+            ("", "*", ""),
+            ("", "__keyevent*", "set a, expire a, rpush l, expired a"),
+        ] {
+            let mut host = host(1, classes, pattern);
+            assert_eq!(heard(&mut host, "SET a x PX 20\nRPUSH l x"), expected, "{classes}");
+        }
+    }
+
+    #[test]
+    fn commands_over_several_shards_have_their_own_events() {
+        let [mut one, mut many] = [1, 16].map(|shards| host(shards, "EA", "*"));
+        for (lines, expected) in [
+            ("SET a 1\nRENAME a b", "set a, rename_from a, rename_to b"),
+            ("COPY b c\nCOPY b d DB 1", "copy_to c, __keyevent@1__:copy_to d"),
+            ("RPUSH l 1\nLMOVE l m LEFT RIGHT", "rpush l, rpush m, lpop l, del l"),
+            ("SADD s 1\nSMOVE s t 1", "sadd s, srem s, del s, sadd t"),
+            ("SUNIONSTORE u s t\nSUNIONSTORE u s t", "sunionstore u, sunionstore u"),
+            ("SINTERSTORE u s t", "del u"),
+            ("MULTI\nRENAME b a\nINCR a\nEXEC", "rename_from b, rename_to a, incrby a"),
+            ("RENAME nosuch a", ""),
+        ] {
+            assert_eq!(heard(&mut one, lines), expected);
+            assert_eq!(heard(&mut many, lines), expected);
+        }
+    }
+
+    fn tell_of_peer(host: &mut Host, item: ChannelItem<'_>) {
+        let mut body = Vec::new();
+        put_channel(&mut body, item);
+        host.node.clients.on_channels(&mut host.node.cx, PEER, &body).expect("a valid packet");
+        host.tell(Event::Wake);
+    }
+
+    #[test]
+    fn the_latest_setting_of_any_node_counts() {
+        let mut host = host(1, "El", "*");
+        tell_of_peer(&mut host, (Topic::Channel, b"gE", ChannelUpdate::EventClasses(1)));
+        assert_eq!(heard(&mut host, "RPUSH l x\nDEL l"), "rpush l");
+        tell_of_peer(&mut host, (Topic::Channel, b"gE", ChannelUpdate::EventClasses(1 << 60)));
+        assert_eq!(heard(&mut host, "RPUSH l x\nDEL l"), "del l");
+        assert_eq!(host.node.clients.settings.text(SETTING), "gE");
+    }
+
+    #[test]
+    fn a_cluster_port_has_only_the_events_of_the_shards_that_its_node_leads() {
+        let mut host = host(1, "E$", "*");
+        let (conn, remote, local) = (ConnId(3), "127.0.0.1:6".into(), "127.0.0.1:8001".into());
+        host.take_answer_of(conn);
+        host.tell(Event::Accepted { conn, port_kind: PortKind::Cluster, remote, local });
+        host.ask_as(conn, "SUBSCRIBE __keyevent@0__:set");
+        let event = ChannelUpdate::ForeignEvent(b"far");
+        tell_of_peer(&mut host, (Topic::Channel, b"__keyevent@0__:set", event));
+        assert_eq!(heard(&mut host, "SET near 1"), "set far, set near");
+        let pushes = host.take_answer_of(conn);
+        assert!(pushes.contains("near") && !pushes.contains("far"), "{pushes}");
+    }
+}
