@@ -303,16 +303,19 @@ impl Spec {
     }
 }
 
-/// The table entry of a request, or of its subcommand. Checks nothing else.
+/// The table entry of a request, or of its subcommand. Checks nothing else, and also finds the
+/// packs that only nodes send.
 #[inline]
-pub(crate) fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
+pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
     let spec = args.name().and_then(find)?;
     if spec.subcommands.is_empty() { Some(spec) } else { subcommand_of(spec, args) }
 }
 
 #[cold]
 fn subcommand_of(container: &Spec, args: Args<'_>) -> Option<&'static Spec> {
-    container.subcommand(args.get(1)?)
+    let verb = args.get(1)?;
+    let is_named = |pack: &&Spec| container.name == "flotilla" && pack.verb().as_bytes() == verb;
+    container.subcommand(verb).or_else(|| table::packs::PACKS.iter().find(is_named))
 }
 
 /// The entry of a command by its name in any case, without allocating.

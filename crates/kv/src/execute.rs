@@ -28,6 +28,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod lcs;
 pub(crate) mod list;
 pub(crate) mod object;
+pub mod pack;
 pub(crate) mod range;
 pub(crate) mod rename_copy;
 pub(crate) mod set;

@@ -10,6 +10,7 @@ mod hash;
 mod hyperloglog;
 mod list;
 mod monitoring;
+pub(super) mod packs;
 mod pubsub;
 mod scripting;
 mod server;

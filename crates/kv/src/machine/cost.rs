@@ -6,7 +6,7 @@ use flotilla_shard::slot_of;
 use super::Machine;
 use crate::args::Args;
 use crate::command::{Cost, Spec, entry_of};
-use crate::entry::{Chunk, ChunkCommand, EntryView};
+use crate::entry::{Chunk, EntryView};
 use crate::execute::list::trimming_work;
 use crate::execute::parse_i64;
 use crate::execute::stream::xadd_work;
@@ -29,16 +29,24 @@ impl Machine {
     pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
         let has_deferred = || self.keyspace.lock_queue().is_some_and(LockQueue::has_deferred);
         (self.keyspace.has_had_tree || entry.len() / ELEMENT_BYTES > elements || has_deferred())
-            && self.estimate(entry) > elements
+            && self.estimate(entry, elements) > elements
     }
 
     /// The entry's commands count, and all commands in the lock queue: the entry may release them.
-    fn estimate(&self, entry: &[u8]) -> usize {
+    /// Counting stops above `enough`, since the estimate runs on the event loop.
+    fn estimate(&self, entry: &[u8], enough: usize) -> usize {
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
         let queued = self.keyspace.lock_queue().into_iter().flat_map(LockQueue::groups);
         let batches = entry.chunks().chain(queued.map(Chunk::validated));
-        let cost = |command: ChunkCommand<'_>| self.cost_of(command.args);
-        batches.map(|batch| batch.commands().map(cost).sum::<usize>()).sum()
+        let mut sum = 0;
+        for command in batches.flat_map(|batch| batch.commands()) {
+            sum +=
+                if command.args.len() > enough { enough + 1 } else { self.cost_of(command.args) };
+            if sum > enough {
+                break;
+            }
+        }
+        sum
     }
 
     fn cost_of(&self, args: Args<'_>) -> usize {

@@ -2,7 +2,7 @@
 //! shards.
 
 use flotilla_kv::command::{Merge, PartReply};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
@@ -48,6 +48,8 @@ pub(crate) enum Member {
     /// The command consists of this many consecutive parts, with the rule to combine their replies,
     /// if any.
     Parts(usize, Option<Merge>),
+    /// Several commands in this many consecutive parts, which are packs; with each command's part.
+    Packed(usize, Vec<u16>),
 }
 
 #[derive(Debug)]
@@ -222,7 +224,8 @@ fn answer_members(
         }
         parts = rest;
     }
-    encode::array_header(out, members.len());
+    let commands = |it: &Member| if let Member::Packed(_, parts) = it { parts.len() } else { 1 };
+    encode::array_header(out, members.iter().map(commands).sum());
     answer_each(members, parts, |member| out.extend_from_slice(&member));
 }
 
@@ -232,6 +235,14 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
         let mut reply = Vec::new();
         match member {
             Member::Answered(answered) => reply.extend_from_slice(answered),
+            Member::Packed(count, order) => {
+                let (own, rest) = parts.split_at(*count);
+                parts = rest;
+                let mut packs: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
+                for part in order {
+                    reply.extend_from_slice(pack::next_reply(&mut packs[usize::from(*part)]));
+                }
+            }
             Member::Parts(count, combine) => {
                 let (own, rest) = parts.split_at(*count);
                 parts = rest;

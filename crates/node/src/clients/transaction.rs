@@ -8,11 +8,14 @@
 //! `WATCH` is a write that registers the client and its keys in the shard (see `kv`). That client's
 //! transaction then begins with a check of the watch, in the same entry.
 
+mod packing;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_kv::command::{Combine, Merge, Reach, Spec};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
+use flotilla_kv::execute::pack;
 use flotilla_kv::keyspace::SHORT_CURSOR_LEVEL;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_resp::encode;
@@ -54,7 +57,7 @@ const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 /// The plan of a transaction.
 struct TransactionPlan {
     requests: Requests,
-    /// One member for each command.
+    /// One member for each command, or for each run of packed commands.
     members: Vec<Member>,
     /// Whether the transaction spans several shards.
     is_cross_shard: bool,
@@ -123,7 +126,13 @@ impl Clients {
         let publishes = publishes.filter(|queued| is_publish(queued.spec)).count() > 0;
         let before = (is_watched || publishes).then(|| caller.client.save_session());
         let (mut is_held, mut messages) = (false, Vec::new());
-        for (queued, member) in caller.client.take_queued().into_iter().zip(&mut members) {
+        let mut commands = caller.client.take_queued().into_iter();
+        for member in &mut members {
+            if let Member::Packed(_, parts) = member {
+                commands.by_ref().take(parts.len()).for_each(|it| self.commands.count(it.spec));
+                continue;
+            }
+            let Some(queued) = commands.next() else { break };
             self.commands.count(queued.spec);
             // The command was rejected or needs no shard.
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
@@ -230,7 +239,21 @@ impl Clients {
             has_scripts: false,
         };
         let (mut lists, mut flushes) = (false, false);
-        for Queued { spec, args, denied } in client.queued().unwrap_or_default() {
+        let mut rest = client.queued().unwrap_or_default();
+        let is_large = cx.level >= pack::LEVEL && rest.len() >= packing::TRANSACTION_MIN;
+        let map = cx.map.as_ref().filter(|_| is_large);
+        let mut scans_all = None;
+        while let Some(Queued { spec, args, denied }) = rest.first() {
+            if let Some(map) = map.filter(|_| client.port_kind() == PortKind::Plain)
+                && let Some(run) = packing::leading_run(rest)
+            {
+                let (requests, member) = packing::plan_run(run, map, shards)?;
+                planned.requests.extend(requests);
+                planned.members.push(member);
+                rest = &rest[run.len()..];
+                continue;
+            }
+            rest = &rest[1..];
             let error = denied.clone().or_else(|| spec.argument_error(args.as_args()));
             let member = if let Some(error) = error {
                 let mut reply = Vec::new();
@@ -249,7 +272,8 @@ impl Clients {
                 Member::Answered(Vec::new())
             } else {
                 let (planner, args) = (Planner::of(cx, shards), args.as_args());
-                let is_wide = spec.reach == Reach::Scan && may_scan_all_shards(cx, client);
+                let is_wide = spec.reach == Reach::Scan
+                    && *scans_all.get_or_insert_with(|| may_scan_all_shards(cx, client));
                 let plan = match is_wide.then(|| count_of(args)).flatten() {
                     Some(count) => {
                         planner.plan_wide_scan((spec, args), PortKind::Plain, (count, count))

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::command::{Merge, resolve};
+use flotilla_kv::command::{Merge, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::{
     Message, ScriptCall, ScriptContext, ScriptSetting, Stop, key_in_other_database, run_script_with,
@@ -234,7 +234,7 @@ impl Clients {
             if let Some(script) = ScriptCall::of(args) {
                 script.keys.iter().for_each(|key| add_key(args.database(), key));
             }
-            let named = resolve(args).ok().and_then(|spec| spec.keys(args).ok());
+            let named = entry_of(args).and_then(|spec| spec.keys(args).ok());
             named.into_iter().flatten().for_each(|(_, key)| add_key(args.database(), key));
             if let Some((database, key)) = key_in_other_database(args) {
                 add_key(database, key);

@@ -6,7 +6,7 @@
 //! keys keep changing, the read falls back to a locking transaction.
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::entry_of;
 use flotilla_raft::Time;
 use flotilla_shard::{ShardId, slot_of};
 
@@ -65,7 +65,7 @@ fn marks_of(requests: &Requests) -> Vec<Mark> {
     let mut marks: Vec<Mark> = Vec::new();
     for request in requests {
         let (shard, args) = (request.shard, request.args());
-        let keys = resolve(args).ok().and_then(|spec| spec.keys(args).ok());
+        let keys = entry_of(args).and_then(|spec| spec.keys(args).ok());
         for (_, key) in keys.into_iter().flatten() {
             let is_same = |mark: &&mut Mark| {
                 (mark.shard, mark.args.as_args().database()) == (shard, args.database())

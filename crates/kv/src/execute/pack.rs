@@ -1,0 +1,127 @@
+//! Packs: many single-key commands of one transaction as one request (P15).
+//!
+//! Each request costs a number, a session record and an answer on the event loops of all nodes. A
+//! pack has these costs once, and its commands run in one job.
+//!
+//! A pack is `FLOTILLA pack key command [key command ...]`, or `pack_ro` if no command writes. Each
+//! command is encoded as [`Args`], and its key is repeated so that locks and expiries treat the
+//! pack like any command with several keys. In the reply, each command's reply is a bulk string.
+
+use flotilla_resp::encode;
+use flotilla_shard::{Slot, slot_of};
+
+use super::{
+    Failure, MAX_REPLY_BYTES, REPLY_TOO_LONG, ReadCall, WriteCall, admit, check_lowered_limit,
+    finish_reply, may_have_long_reply, run_read,
+};
+use crate::args::{Args, ArgsBuf};
+use crate::command::{Cost, Reach, Run, Spec, entry_of};
+use crate::hashing::hash_words;
+use crate::scope::Scope;
+
+/// The first feature level with packs.
+pub const LEVEL: u8 = 2;
+
+/// The key of a command that may go into a pack: a command that uses no other key.
+pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
+    let is_plain = matches!(spec.reach, Reach::Read | Reach::Write)
+        && spec.cost != Cost::Payload
+        && spec.name != "move"
+        && !spec.reads_pattern_keys(args);
+    spec.only_key(args).filter(|_| is_plain)
+}
+
+/// Begins a pack of commands for one database.
+pub fn begin(is_write: bool, database: u8) -> ArgsBuf {
+    let verb: &[u8] = if is_write { b"pack" } else { b"pack_ro" };
+    let mut pack = ArgsBuf::from_slices(&[b"FLOTILLA", verb]);
+    pack.set_database(database);
+    // The commands have their own events.
+    pack.set_quiet();
+    pack
+}
+
+/// Adds a command with its key to a pack.
+pub fn add(pack: &mut ArgsBuf, key: &[u8], args: Args<'_>) {
+    pack.push(key);
+    pack.push(args.bytes());
+}
+
+/// Takes the next command's reply off the reply of a pack. An error of the whole pack is the reply
+/// of each command.
+pub fn next_reply<'a>(replies: &mut &'a [u8]) -> &'a [u8] {
+    if replies.starts_with(b"-") {
+        return replies;
+    }
+    let split = |all: &'a [u8]| {
+        let digits = all.iter().position(|byte| *byte == b'\r')?;
+        let length: usize = str::from_utf8(all.get(1..digits)?).ok()?.parse().ok()?;
+        let (reply, rest) = all.get(digits + 2..)?.split_at_checked(length)?;
+        Some((reply, rest.get(2..)?))
+    };
+    let Some((reply, rest)) = split(replies) else {
+        return b"-ERR a shard gave a reply of an unexpected form\r\n";
+    };
+    *replies = rest;
+    reply
+}
+
+/// Whether the reply of any command of a pack can be as long as a value.
+pub(crate) fn has_long_reply(pack: Args<'_>) -> bool {
+    commands(pack).flatten().any(|(_, args)| may_have_long_reply(args))
+}
+
+/// `FLOTILLA pack key command [key command ...]`
+pub(crate) fn write(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (scope, keyspace) = (call.scope, &mut *call.keyspace);
+    run_each(call.args, out, |slot, args, reply| {
+        super::write(keyspace, &Scope { slot: Some(slot), ..*scope }, args, reply);
+    });
+    Ok(())
+}
+
+/// `FLOTILLA pack_ro key command [key command ...]`
+pub(crate) fn read(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    // A lowered limit would end up in the reply of a single command.
+    check_lowered_limit(usize::MAX)?;
+    let mut seed = call.seed;
+    run_each(call.args, out, |slot, args, reply| {
+        let scope = Scope { slot: Some(slot), ..*call.scope };
+        seed = hash_words(seed, 0, 0);
+        let done = match admit(&scope, args) {
+            Some(spec @ Spec { run: Run::Read(run), .. }) => {
+                run_read(*run, call.keyspace, &scope, spec, args, (seed, call.is_logged), reply)
+            }
+            _ => Err(Failure::NotExecutableHere),
+        };
+        finish_reply(done, 0, reply);
+    });
+    Ok(())
+}
+
+/// Runs the commands of a pack in order, and appends their replies.
+fn run_each(pack: Args<'_>, out: &mut Vec<u8>, mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>)) {
+    let (end, mut reply) = (out.len() + MAX_REPLY_BYTES, Vec::new());
+    for command in commands(pack) {
+        reply.clear();
+        match command {
+            None => Failure::NotExecutableHere.write_to(&mut reply),
+            Some((_, args)) if out.len() > end && may_have_long_reply(args) => {
+                reply.extend_from_slice(REPLY_TOO_LONG);
+            }
+            Some((slot, args)) => run(slot, args, &mut reply),
+        }
+        encode::bulk(out, &reply);
+    }
+}
+
+/// The commands of a pack with their slots; `None` for a malformed command.
+fn commands(pack: Args<'_>) -> impl Iterator<Item = Option<(Slot, Args<'_>)>> {
+    let mut words = pack.iter().skip(2);
+    std::iter::from_fn(move || {
+        let (key, command) = (words.next()?, words.next()?);
+        let has_key =
+            |args: &Args<'_>| entry_of(*args).and_then(|it| key_of(it, *args)) == Some(key);
+        Some(Args::parse(command).ok().filter(has_key).map(|args| (slot_of(key), args)))
+    })
+}
