@@ -149,6 +149,7 @@ impl Node {
             clients.answer_scripts(cx, shards, cluster, now);
             self.flush_queues(now);
             let Self { cx, shards, .. } = self;
+            shards.await_attempts();
             shards.propose(cx, now);
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;

@@ -36,6 +36,7 @@ use crate::clients::stream_ends::StreamEnds;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
+use crate::shards::leader::reservations::RESERVATIONS_LEVEL;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BlockedId, WakeupMessage};
 
@@ -43,7 +44,7 @@ use crate::transport::codec::{BlockedId, WakeupMessage};
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 /// The part numbers of an attempt's reply and a probe's replies. Lower numbers belong to `$` ids.
-const ATTEMPT: u32 = 1 << 30;
+pub(crate) const ATTEMPT: u32 = 1 << 30;
 const PROBE: u32 = ATTEMPT + 1;
 
 /// The blocked clients.
@@ -58,6 +59,8 @@ pub(crate) struct BlockedClients {
     probe_replies: Vec<(u64, Vec<u8>)>,
     /// Clients whose `$` stream ids were just resolved.
     resolved: Vec<u64>,
+    /// The attempts that their leaders have not been told of, with their sequence numbers.
+    unannounced: Vec<(ShardId, BlockedId, u64)>,
     /// For each shard, the term and node of the leader that holds the registrations.
     leaders: SmallMap<ShardId, Option<(u64, NodeId)>>,
 }
@@ -143,6 +146,7 @@ impl BlockedClients {
         !self.attempt_replies.is_empty()
             || !self.probe_replies.is_empty()
             || !self.resolved.is_empty()
+            || !self.unannounced.is_empty()
     }
 }
 
@@ -160,6 +164,10 @@ impl Clients {
         let Some(caller) = self.callers.get_mut(conn) else { return true };
         if caller.client.pending() > 0 {
             return false;
+        }
+        if self.gone.contains_key(&conn) {
+            self.on_closed(cx, shards, conn);
+            return true;
         }
         let args = ArgsBuf::from(caller.client.args());
         let wait_ms = match blocking_timeout(args.as_args()) {
@@ -208,7 +216,12 @@ impl Clients {
             self.request_last_ids(cx, number, &ends, blocked_client.args.as_args().database());
         }
         self.blocked.all.insert(number, Box::new(BlockedClient { ends, ..blocked_client }));
-        self.register_wakeups(cx, shards, number, None);
+        if self.callers.get(conn).is_some_and(|caller| caller.ended) {
+            // The client may be gone: it gets what is there, and does not wait.
+            self.begin_attempt(cx, number);
+        } else {
+            self.register_wakeups(cx, shards, number, None);
+        }
         true
     }
 
@@ -268,6 +281,11 @@ impl Clients {
         for (number, reply) in std::mem::take(&mut self.blocked.probe_replies) {
             self.on_probe_reply(cx, shards, number, &reply);
         }
+        for (shard, since, seq) in std::mem::take(&mut self.blocked.unannounced) {
+            if let Some((_, node)) = self.blocked.leaders.get(&shard).copied().flatten() {
+                shards.send_wakeup_item(cx, node, (shard, since, WakeupMessage::Attempt { seq }));
+            }
+        }
     }
 
     /// Executes a blocked client's command, unless an attempt is in flight. Supersedes a probe.
@@ -299,6 +317,10 @@ impl Clients {
         let args = request.into_args();
         let submission = Submission { slot, joined: false, args, reply_to, deadline };
         queue.submit(kind, submission, &mut OpenRequests::default(), &mut self.last_seq);
+        if kind == RequestKind::Write && cx.level >= RESERVATIONS_LEVEL {
+            queue.note_attempt();
+            self.blocked.unannounced.push((shard, blocked_client.since, self.last_seq));
+        }
     }
 
     /// Reads the type of each key that a client waits for. Returns false if no shard can be asked.
@@ -354,12 +376,16 @@ impl Clients {
         } else if !is_unreachable(reply) {
             return self.finish_blocking(cx, shards, number, reply);
         }
+        let conn = blocked_client.client.conn;
         match blocked_client.end.take() {
             // No attempt has reached a leader, so a null reply could be false.
             Some(_) if blocked_client.needs_probe => {
                 self.finish_blocking(cx, shards, number, reply);
             }
             Some(end) => self.finish_blocking(cx, shards, number, &end),
+            None if self.callers.get(conn).is_some_and(|caller| caller.ended) => {
+                self.close_if_blocked(cx, shards, conn);
+            }
             None => self.register_wakeups(cx, shards, number, None),
         }
     }
@@ -379,8 +405,9 @@ impl Clients {
         shards: &mut Shards,
         (id, by_error): (u64, bool),
     ) {
-        let blocked_client = self.blocked.all.iter_mut().find(|(_, it)| it.client.number == id);
-        if let Some((&number, blocked_client)) = blocked_client {
+        if let Some(number) = self.callers.get(ConnId(id)).and_then(|caller| caller.blocked_id)
+            && let Some(blocked_client) = self.blocked.all.get_mut(&number)
+        {
             // The operator ends the wait, whatever the keys hold.
             blocked_client.needs_probe = false;
             self.wake(cx, shards, number, by_error);
@@ -489,7 +516,8 @@ mod tests {
 
     use super::*;
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::single_node::{CLIENT, Host, PEER};
+    use crate::transport::codec::put_wakeup;
 
     const OTHERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];
 
@@ -530,6 +558,90 @@ mod tests {
         host.ask("LLEN queue");
         assert_eq!(host.take_answer(), ":1\r\n:1\r\n");
         assert!(!host.node.has_pending_requests() && host.node.clients.blocked.all.is_empty());
+    }
+
+    #[test]
+    fn a_client_that_has_closed_before_it_blocks_does_not_wait() {
+        let mut host = host(1);
+        host.ask("RPUSH queue a");
+        for conn in &OTHERS[..2] {
+            host.ask_as(*conn, "PING");
+            host.node.handle(host.now, Event::Received { conn: *conn, bytes: b"BLPOP queue 0\n" });
+            host.tell(Event::Ended { conn: *conn });
+        }
+        assert!(host.take_answer_of(OTHERS[0]).ends_with("$1\r\na\r\n"));
+        assert_eq!(host.closed, OTHERS[..2]);
+        assert!(host.node.clients.blocked.all.is_empty());
+    }
+
+    /// Sends a push, and then `next` in the very turn after the push's reply.
+    fn right_after(host: &mut Host, push: &str, next: &str) -> String {
+        host.take_answer();
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: push.as_bytes() });
+        loop {
+            let mut outputs = Vec::new();
+            let mut write = host.node.end_turn(host.now, &mut outputs);
+            let is_answered =
+                outputs.iter().any(|it| matches!(it, Output::Send { conn: CLIENT, .. }));
+            if is_answered {
+                host.node
+                    .handle(host.now, Event::Received { conn: CLIENT, bytes: next.as_bytes() });
+                write = host.node.end_turn(host.now, &mut outputs).or(write);
+            }
+            host.carry_out_all(outputs, write);
+            if is_answered {
+                break;
+            }
+        }
+        host.wait(10_000);
+        host.take_answer().split_once("\r\n").expect("two replies").1.to_owned()
+    }
+
+    #[test]
+    fn no_command_after_a_push_sees_the_element_of_a_blocked_client() {
+        let (rpush, moves) = ("RPUSH a x\n", "BLMOVE a b LEFT LEFT 0");
+        for (waits, push, next, expected) in [
+            (&[moves][..], rpush, "LRANGE a 0 -1\n", "*0\r\n"),
+            (&[moves], rpush, "LLEN b\n", ":1\r\n"),
+            (&[moves, "BLMOVE b c LEFT LEFT 0"], rpush, "LLEN c\n", ":1\r\n"),
+            (&["BLPOP a 0"], rpush, "DBSIZE\n", ":0\r\n"),
+            (&["BZPOPMIN a 0"], "ZADD a 1 x\n", "ZCARD a\n", ":0\r\n"),
+        ] {
+            let mut host = host(1);
+            OTHERS.into_iter().zip(waits).for_each(|(conn, wait)| host.ask_as(conn, wait));
+            assert_eq!(right_after(&mut host, push, next), expected, "{waits:?} {next}");
+        }
+    }
+
+    /// Registers clients of a node that never answers.
+    fn block_on_silent_peer(host: &mut Host, count: u64) {
+        let args = ArgsBuf::from_slices(&[b"BLPOP", b"a", b"0"]);
+        let news = WakeupMessage::Register { is_first: true, command: args.as_args().bytes() };
+        let mut body = Vec::new();
+        for number in 0..count {
+            put_wakeup(&mut body, (ShardId(1), BlockedId { at_ms: 0, number }, news));
+        }
+        host.node.shards.on_wakeup_packet(&mut host.node.cx, PEER, &body).expect("a valid packet");
+    }
+
+    #[test]
+    fn a_silent_node_delays_only_commands_on_its_key_and_only_once() {
+        let mut host = host(1);
+        block_on_silent_peer(&mut host, 300);
+        host.ask_as(OTHERS[0], "BLPOP a 0");
+        host.ask("RPUSH a x");
+        host.ask("SET other 1");
+        host.ask("GET other");
+        assert_eq!(host.take_answer(), ":1\r\n+OK\r\n$1\r\n1\r\n");
+        host.ask("LPOP a");
+        host.wait(90_000);
+        assert_eq!(host.take_answer(), "");
+        host.wait(20_000);
+        assert_eq!(host.take_answer(), "$-1\r\n", "the client that blocked earlier goes first");
+        assert!(host.take_answer_of(OTHERS[0]).ends_with("x\r\n"));
+        host.ask("RPUSH a y");
+        host.ask("LPOP a");
+        assert_eq!(host.take_answer(), ":1\r\n$1\r\ny\r\n");
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl Shards {
             let (generation, leads) = (cx.announcement.generation + 1, leads().collect());
             cx.announcement = Announcement { generation, fit, capacities, place, leads };
         }
+        let first = cx.outputs.len();
         for peer in cx.peers.map.values_mut() {
             let Some(conn) = peer.link.filter(|_| peer.has_output(&cx.announcement)) else {
                 continue;
@@ -100,6 +101,10 @@ impl Shards {
             let bytes =
                 peer.flush(memory, next_frame, &cx.announcement, cx.durable_through, now.wall_ms);
             cx.outputs.push(Output::Send { conn, bytes });
+            if std::mem::take(&mut peer.outbox.has_wakeups) {
+                // The wakeup should be there before any node has acknowledged the push (P17).
+                cx.outputs[first..].rotate_right(1);
+            }
         }
     }
 }

@@ -72,6 +72,8 @@ pub(crate) struct Summary {
     pub(crate) has_transactions: bool,
     /// The leader has changed keys that blocked clients wait for.
     pub(crate) has_wakeups: bool,
+    /// The leader has reserved keys for woken clients.
+    pub(crate) has_reservations: bool,
     /// The next timeout of a woken client.
     pub(crate) wakeups_at: Time,
     /// The replica leads.
@@ -99,6 +101,7 @@ impl Summary {
         lacks_snapshot: false,
         has_transactions: false,
         has_wakeups: false,
+        has_reservations: false,
         wakeups_at: Time::NEVER,
         leads: false,
         records_events: false,
@@ -130,6 +133,7 @@ impl Summary {
             expires: machine.next_expiry_ms().is_some(),
             has_transactions: machine.has_open_transactions(),
             has_wakeups: machine.has_pending_events() || lead.wakeups.has_unchecked(),
+            has_reservations: !lead.wakeups.reservations.is_empty(),
             wakeups_at: lead.wakeups.deadline(),
             leads: true,
             ..of_follower
@@ -155,6 +159,7 @@ impl Summary {
             lacks_snapshot: self.lacks_snapshot | other.lacks_snapshot,
             has_transactions: self.has_transactions | other.has_transactions,
             has_wakeups: self.has_wakeups | other.has_wakeups,
+            has_reservations: self.has_reservations | other.has_reservations,
             wakeups_at: self.wakeups_at.min(other.wakeups_at),
             leads: self.leads | other.leads,
             records_events: self.records_events | other.records_events,

@@ -43,6 +43,8 @@ pub(crate) struct Outbox {
     /// The packets that are sent first: those of other kinds, and bodies that reached the size
     /// limit.
     pub(crate) first: Vec<(PacketKind, Vec<u8>)>,
+    /// Whether the output wakes a blocked client.
+    pub(crate) has_wakeups: bool,
 }
 
 impl Outbox {
@@ -66,7 +68,7 @@ impl Outbox {
 
     /// Estimates the size of the queued output, bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let Self { raft: _, raft_bytes, replies, requests, first } = self;
+        let Self { raft: _, raft_bytes, replies, requests, first, .. } = self;
         let long: usize = first.iter().map(|(_, body)| body.len()).sum();
         long + raft_bytes + replies.len() + requests.len()
     }

@@ -82,6 +82,8 @@ pub(crate) struct RequestQueue {
     held_reads: VecDeque<u64>,
     next_read: u64,
     last_seq: u64,
+    /// The seq of the latest attempt of a blocked client.
+    last_attempt: u64,
     bytes: usize,
     /// The part of `bytes` that belongs to long writes.
     long_bytes: usize,
@@ -111,6 +113,7 @@ impl RequestQueue {
             held_reads: VecDeque::new(),
             next_read: 1,
             last_seq: 0,
+            last_attempt: 0,
             bytes: 0,
         }
     }
@@ -489,10 +492,17 @@ impl RequestQueue {
         if self.nothing_in_flight() {
             self.progress_at = now;
         }
-        let (count, bytes) = self.next_batch_size();
+        let end =
+            if self.last_attempt >= first_seq { self.end_of_batch() } else { self.writes.len() };
+        let (count, bytes) = if end == self.sent + 1 {
+            (1, self.writes[self.sent].bytes())
+        } else {
+            self.next_batch_size()
+        };
         let mut chunk = ChunkWriter::with_room(&head, count, bytes);
         let (mut joined, mut is_urgent) = (true, false);
-        while let Some(write) = self.writes.get(self.sent) {
+        while self.sent < end {
+            let write = &self.writes[self.sent];
             if chunk.count() > 0 && !joined && chunk.len_bytes() + write.bytes() > self.batch_bytes
             {
                 break;
@@ -509,6 +519,18 @@ impl RequestQueue {
         self.announced = true;
         let commands = chunk.count();
         Some(EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes: chunk.finish() })
+    }
+
+    /// The position in `writes` at which the next batch must end, since an attempt travels alone.
+    #[cold]
+    fn end_of_batch(&self) -> usize {
+        let attempt = self.writes.range(self.sent..).position(Write::is_attempt);
+        attempt.map_or(self.writes.len(), |at| self.sent + at.max(1))
+    }
+
+    /// Records that the last write is the attempt of a blocked client.
+    pub(crate) fn note_attempt(&mut self) {
+        self.last_attempt = self.last_seq;
     }
 
     /// Estimates the next batch's number of writes and bytes of arguments. A leader under back

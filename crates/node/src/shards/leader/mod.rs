@@ -10,6 +10,7 @@ pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
 pub(crate) mod preferred;
 pub(crate) mod reads;
+pub(crate) mod reservations;
 pub(crate) mod wakeups;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +19,7 @@ use flotilla_kv::command::table_version;
 use flotilla_kv::entry::{Chunk, EntryWriter, Origin};
 use flotilla_kv::machine::Machine;
 use flotilla_raft::{Index, RequestId, Term, Time};
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::shards::disk_full::Shortage;
 use crate::shards::forwarded::EncodedBatch;
@@ -46,6 +47,8 @@ struct Staged {
     number: u64,
     origin: Origin,
     epoch: u64,
+    /// Whether the batch begins its epoch.
+    begins: bool,
     first_seq: u64,
     commands: usize,
     bytes: Vec<u8>,
@@ -143,10 +146,13 @@ impl LeaderState {
             replies.push(shard, origin, Answer::Refused { epoch, from_seq: first_seq, reason });
         } else if self.gate.admits(origin, epoch, begins) {
             // The new epoch resends the requests of older epochs that are still queued here.
-            self.staged.retain(|staged| staged.origin != origin || staged.epoch >= epoch);
-            self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
+            if begins {
+                self.staged.retain(|staged| staged.origin != origin || staged.epoch >= epoch);
+                self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
+            }
+            self.wakeups.reservations.on_staged(NodeId(origin.node), first_seq);
             let number = self.next_batch;
-            self.staged.push(Staged { number, origin, epoch, first_seq, commands, bytes });
+            self.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
             self.next_batch += 1;
         } else {
             refuse(shard, origin, epoch, first_seq, replies);
@@ -196,12 +202,17 @@ impl LeaderState {
 
     /// Whether staged batches can be proposed now.
     pub(crate) fn has_staged(&self) -> bool {
-        !self.blocked && !self.is_delayed && !self.staged.is_empty()
+        !self.staged.is_empty() && !self.is_held()
+    }
+
+    /// Whether staged batches must wait.
+    fn is_held(&self) -> bool {
+        self.blocked || self.is_delayed || self.wakeups.reservations.holds_writes()
     }
 
     /// The number of staged commands that can be proposed now.
     pub(crate) fn staged_commands(&self) -> usize {
-        let staged = if self.blocked || self.is_delayed { &[][..] } else { &self.staged };
+        let staged = if self.is_held() { &[][..] } else { &self.staged };
         staged.iter().map(|staged| staged.commands).sum()
     }
 
@@ -220,7 +231,8 @@ impl LeaderState {
         level: u8,
     ) -> (RequestId, Vec<u8>) {
         let (mut count, mut bytes) = (0, 0);
-        while count < self.staged.len() && bytes < self.entry_bytes {
+        let ready = if self.wakeups.reservations.holds_writes() { 0 } else { self.staged.len() };
+        while count < ready && bytes < self.entry_bytes {
             bytes += self.staged[count].bytes.len();
             count += 1;
         }
@@ -231,8 +243,12 @@ impl LeaderState {
         if let Some(ahead_ms) = ahead_ms {
             entry.set_ahead_ms(ahead_ms);
         }
+        if self.wakeups.reservations.is_empty() {
+            self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+        } else {
+            self.attempts_first(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+        }
         for staged in &self.staged[..count] {
-            entry.push_chunk(&staged.bytes);
             self.hot_keys.count_writes(Chunk::validated(&staged.bytes), timestamp);
         }
         let id = self.next_id();

@@ -19,6 +19,7 @@ use flotilla_resp::encode;
 use flotilla_shard::ShardId;
 
 use super::hot_keys::HotKeys;
+use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::shards::replies::{Answer, Replies};
@@ -66,6 +67,8 @@ pub(super) struct ReadGroup {
     pub(super) index: Index,
     /// Whether the group has waited for a clock entry; it then reads that entry's result.
     pub(super) has_clock_entry: bool,
+    /// The attempts of woken clients for which the group waits.
+    wait: ReadWait,
 }
 
 impl ReadGroup {
@@ -73,7 +76,8 @@ impl ReadGroup {
     /// connection, the group waits for `last`, the end of the log.
     fn new(reads: Vec<LeaderRead>, index: Index, last: Index) -> Self {
         let after_writes = reads.iter().any(|read| read.after_writes);
-        Self { reads, index: if after_writes { last } else { index }, has_clock_entry: false }
+        let index = if after_writes { last } else { index };
+        Self { reads, index, has_clock_entry: false, wait: ReadWait::default() }
     }
 }
 
@@ -222,10 +226,13 @@ impl LeaderState {
         let mut work = 0;
         if self.locked.needs_check(applied) {
             let reads = self.locked.take_unblocked(machine, applied);
-            self.ready.push_front(ReadGroup { reads, index: Index(0), has_clock_entry: false });
+            self.ready.push_front(ReadGroup::new(reads, Index(0), Index(0)));
         }
         while let Some(group) = self.ready.front_mut().filter(|_| self.heavy_reads.is_none()) {
             if group.index > applied || replies.bytes.len() + work >= SERVED_BYTES {
+                return;
+            }
+            if self.wakeups.reservations.delays(machine, &group.reads, &mut group.wait) {
                 return;
             }
             self.locked.take_from(&mut group.reads, machine);
@@ -268,7 +275,8 @@ impl LeaderState {
 
     /// Whether reads can be served now.
     pub(crate) fn has_servable(&self, applied: Index) -> bool {
-        let is_ready = self.ready.front().is_some_and(|group| group.index <= applied);
+        let is_free = |group: &ReadGroup| !self.wakeups.reservations.holds(group.wait);
+        let is_ready = self.ready.front().is_some_and(|it| it.index <= applied && is_free(it));
         (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
     }
 

@@ -7,19 +7,23 @@
 //!
 //! The leader wakes a key's clients in the order in which they blocked, one per element. If a
 //! client does not execute its command within [`WAKEUP_TIMEOUT_MICROS`], the leader wakes the next
-//! one. Commands from different nodes could overtake each other. So the leader wakes a client of
-//! another node only after the earlier clients have their elements, unless the key has a backlog.
+//! one. A woken client that had to wait gets a [reservation](super::reservations), if this shard has
+//! all its keys. Without one, commands from different nodes could overtake each other. So the
+//! leader wakes such a client of another node only after the earlier clients have their elements,
+//! unless the key has a backlog.
 //!
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::{found_nothing, resolve};
+use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
+use super::reservations::{RESERVATIONS_LEVEL, Reservations};
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
@@ -30,6 +34,9 @@ use crate::transport::codec::{
 
 /// The time that a woken client has to take its element, microseconds.
 const WAKEUP_TIMEOUT_MICROS: u64 = 100_000;
+
+/// The time that an attempt has for its commit, once the attempt has arrived, microseconds.
+const ATTEMPT_TIMEOUT_MICROS: u64 = 1_000_000;
 
 /// With more elements than this, clients of different nodes are woken together: a busy queue can't
 /// afford one commit after the other.
@@ -47,8 +54,14 @@ pub(crate) struct WakeupRegistry {
     consumers: BTreeMap<AwaitedKey, BTreeSet<BlockedClient>>,
     /// The keys whose queue has changed. One pass over a queue serves all changes of a turn.
     unchecked: BTreeSet<AwaitedKey>,
-    /// The next timeout of a woken client; may be stale.
-    late_at: Option<Time>,
+    /// The woken clients, by the time at which they are late.
+    timeouts: BTreeSet<(Time, BlockedClient)>,
+    /// The nodes that have left a wakeup unanswered, each with the keys for which its clients were
+    /// passed over since. A stopped node so delays others once, however many clients it has.
+    silent: BTreeMap<NodeId, BTreeSet<AwaitedKey>>,
+    /// The number of checks so far.
+    checks: u64,
+    pub(crate) reservations: Reservations,
 }
 
 #[derive(Debug)]
@@ -56,8 +69,24 @@ struct Registration {
     args: ArgsBuf,
     /// The awaited keys in this shard, in the command's order.
     keys: Vec<(AwaitedKey, Vec<u8>)>,
-    /// The key for which the client was woken, and when.
-    woken: Option<(AwaitedKey, Time)>,
+    /// All keys of the command, if the command removes elements and has no key elsewhere.
+    reservable: Option<Vec<AwaitedKey>>,
+    /// The check that follows the registration, if a new client has found data: a client that this
+    /// check wakes was never blocked.
+    first_check: Option<u64>,
+    state: Wait,
+    /// Whether the woken client has got the time for a commit.
+    is_extended: bool,
+}
+
+/// The state of a registered client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Blocked,
+    /// Woken for an element of this key, which stays the client's until this time.
+    Woken(AwaitedKey, Time),
+    /// The client has its element, or has let its time pass.
+    Over,
 }
 
 impl WakeupRegistry {
@@ -78,21 +107,28 @@ impl WakeupRegistry {
         let supplies = || keys.iter().map(|(_, key)| machine.readiness(args.as_args(), key));
         let first = supplies().find(|readiness| *readiness != Readiness::Nothing);
         let is_error = is_first && first == Some(Readiness::WrongKind);
+        let has_data = supplies().any(|readiness| matches!(readiness, Readiness::For(_)));
+        let all_keys = spec.keys(args.as_args()).ok().filter(|_| spec.is_write());
+        let reservable = all_keys
+            .and_then(|all| all.map(|(_, key)| machine.awaited_key(database, key)).collect());
         for (key, _) in &keys {
             machine.set_awaited(*key, true);
-            self.unchecked.insert(*key);
+            self.unchecked.extend(has_data.then_some(*key));
             self.by_key.entry(*key).or_default().insert(client);
             if spec.name == "xreadgroup" {
                 self.consumers.entry(*key).or_default().insert(client);
             }
         }
-        self.all.insert(client, Registration { args, keys, woken: None });
+        let first_check = (is_first && has_data).then_some(self.checks + 1);
+        let (state, is_extended) = (Wait::Blocked, false);
+        let registration = Registration { args, keys, reservable, first_check, state, is_extended };
+        self.all.insert(client, registration);
         is_error
     }
 
-    /// Unregisters a client. The next check wakes others for any elements that it has left.
-    /// `unawait` gets each key for which no client waits any more.
+    /// Unregisters a client. `unawait` gets each key for which no client waits any more.
     fn remove(&mut self, client: BlockedClient, mut unawait: impl FnMut(AwaitedKey)) {
+        self.set_state(client, Wait::Over);
         let Some(registration) = self.all.remove(&client) else { return };
         for (key, _) in registration.keys {
             if let Some(consumers) = self.consumers.get_mut(&key) {
@@ -106,14 +142,63 @@ impl WakeupRegistry {
             if clients.is_empty() {
                 self.by_key.remove(&key);
                 unawait(key);
-            } else {
-                self.unchecked.insert(key);
             }
         }
     }
 
+    /// Changes a client's state. If the client was woken, the next check wakes others for any
+    /// element that the client has left.
+    fn set_state(&mut self, client: BlockedClient, state: Wait) {
+        let Some(registration) = self.all.get_mut(&client) else { return };
+        if let Wait::Woken(_, late_at) = std::mem::replace(&mut registration.state, state) {
+            self.timeouts.remove(&(late_at, client));
+            self.unchecked.extend(registration.keys.iter().map(|(key, _)| *key));
+        }
+        match state {
+            Wait::Woken(_, late_at) => _ = self.timeouts.insert((late_at, client)),
+            Wait::Blocked | Wait::Over => self.reservations.remove(client),
+        }
+    }
+
+    /// Records that a client's attempt is on its way. A client that was not woken, as at its
+    /// timeout, now counts as woken: its node would ignore a wakeup.
+    fn on_attempt(&mut self, client: BlockedClient, seq: u64, now: Time) {
+        if let Some(Registration { state: Wait::Blocked, reservable: Some(_), keys, .. }) =
+            self.all.get(&client)
+            && let Some(&(key, _)) = keys.first()
+        {
+            self.set_state(client, Wait::Woken(key, now + WAKEUP_TIMEOUT_MICROS));
+            self.reserve(client);
+        }
+        self.reservations.announce(client, seq);
+    }
+
+    /// Ends the reservations whose attempts an entry has executed. A client whose attempt has found
+    /// nothing is blocked again at once, so that the next push finds the client waiting.
+    #[inline]
+    pub(crate) fn on_answers(&mut self, answers: &Answers) {
+        if self.reservations.is_empty() {
+            return;
+        }
+        for answer in answers {
+            let client = self.reservations.client_of(NodeId(answer.origin.node), answer.seq);
+            let Some(client) = client.filter(|_| !answers.reply(answer).is_empty()) else {
+                continue;
+            };
+            let spec = self.all.get(&client).and_then(|it| resolve(it.args.as_args()).ok());
+            let is_unserved = spec.is_some_and(|spec| found_nothing(spec, answers.reply(answer)));
+            self.set_state(client, if is_unserved { Wait::Blocked } else { Wait::Over });
+        }
+    }
+
+    /// Records a sign of life of a node, whose clients then get wakeups again.
+    fn on_heard(&mut self, node: NodeId) {
+        self.unchecked.extend(self.silent.remove(&node).unwrap_or_default());
+    }
+
     /// Drops the registrations of an unreachable node. Clients that still wait will register again.
     pub(crate) fn forget_node(&mut self, table: &mut State, node: NodeId) {
+        self.silent.remove(&node);
         let of_node = self.all.keys().filter(|(_, of)| *of == node);
         for client in of_node.copied().collect::<Vec<_>>() {
             self.remove(client, |key| table.change_table(TableChange::Unawait(key)));
@@ -124,7 +209,7 @@ impl WakeupRegistry {
     pub(crate) fn collect_wakeups(
         &mut self,
         machine: &mut Machine,
-        now: Time,
+        (now, level): (Time, u8),
     ) -> Vec<BlockedClient> {
         if let Some(mut news) = machine.take_awaited_changes() {
             if news.databases_swapped {
@@ -132,14 +217,48 @@ impl WakeupRegistry {
             }
             self.unchecked.append(&mut news.changed);
         }
-        let mut keys = std::mem::take(&mut self.unchecked);
-        if self.late_at.take_if(|at| *at <= now).is_some() {
-            let woken = self.all.values().filter_map(|registration| registration.woken);
-            keys.extend(woken.clone().filter(|(_, at)| is_late(*at, now)).map(|(key, _)| key));
-            let next = woken.filter(|(_, at)| !is_late(*at, now)).map(|(_, at)| at).min();
-            self.late_at = next.map(|at| at + WAKEUP_TIMEOUT_MICROS);
+        while let Some(&(_, client)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
+            self.on_late(client, now);
         }
-        keys.into_iter().flat_map(|key| self.wake_for_key(machine, key, now)).collect()
+        self.checks += 1;
+        let mut woken = Vec::new();
+        for key in std::mem::take(&mut self.unchecked) {
+            for (client, reserves) in self.clients_for(machine, key, level) {
+                self.set_state(client, Wait::Woken(key, now + WAKEUP_TIMEOUT_MICROS));
+                if reserves {
+                    self.reserve(client);
+                }
+                woken.push(client);
+            }
+        }
+        woken
+    }
+
+    /// Passes a late client's element on, unless the client's attempt is about to commit.
+    fn on_late(&mut self, client: BlockedClient, now: Time) {
+        let Some(registration) = self.all.get_mut(&client) else { return };
+        let has_arrived = self.reservations.has_arrived(client);
+        if let Wait::Woken(key, _) = registration.state
+            && has_arrived
+            && !std::mem::replace(&mut registration.is_extended, true)
+        {
+            return self.set_state(client, Wait::Woken(key, now + ATTEMPT_TIMEOUT_MICROS));
+        }
+        if self.reservations.has(client) && !has_arrived {
+            self.silent.entry(client.1).or_default();
+        }
+        self.set_state(client, Wait::Over);
+    }
+
+    fn reserve(&mut self, client: BlockedClient) {
+        let Some(registration) = self.all.get_mut(&client) else { return };
+        registration.is_extended = false;
+        let keys = registration.reservable.clone().unwrap_or_default();
+        let mut destinations = keys.iter().skip(registration.keys.len());
+        let has_others =
+            |key| self.by_key.get(key).is_some_and(|it| it.iter().any(|it| *it != client));
+        let is_chained = destinations.any(has_others);
+        self.reservations.add(client, keys, is_chained);
     }
 
     /// Registers all clients again after `SWAPDB`, since their key names now refer to other keys.
@@ -152,43 +271,48 @@ impl WakeupRegistry {
         }
     }
 
-    /// Wakes as many clients as the key can serve, minus the clients already woken for it.
-    fn wake_for_key(
+    /// The clients to wake for a key: as many as the key can serve, minus those already woken for
+    /// it. Each comes with whether the client gets a reservation.
+    fn clients_for(
         &mut self,
         machine: &Machine,
         key: AwaitedKey,
-        now: Time,
-    ) -> Vec<BlockedClient> {
+        level: u8,
+    ) -> Vec<(BlockedClient, bool)> {
         let Some(clients) = self.by_key.get(&key) else { return Vec::new() };
         let (mut already_woken, mut first_node, mut woken) = (0, None, Vec::new());
         for client in clients {
-            let Some(registration) = self.all.get_mut(client) else { continue };
-            if let Some((of, at)) = registration.woken {
-                if of == key && !is_late(at, now) {
-                    already_woken += 1;
-                    first_node.get_or_insert(client.1);
-                }
+            let Some(registration) = self.all.get(client) else { continue };
+            if matches!(registration.state, Wait::Woken(of, _) if of == key) {
+                already_woken += 1;
+                first_node.get_or_insert(client.1);
+            }
+            if registration.state != Wait::Blocked {
+                continue;
+            }
+            if let Some(passed_over) = self.silent.get_mut(&client.1) {
+                passed_over.insert(key);
                 continue;
             }
             let name = registration.keys.iter().find(|(it, _)| *it == key).map(|(_, name)| name);
             let readiness = name.map(|name| machine.readiness(registration.args.as_args(), name));
             match readiness {
                 Some(Readiness::For(count)) if count > already_woken => {
-                    if *first_node.get_or_insert(client.1) != client.1 && count <= BACKLOG {
+                    let reserves = level >= RESERVATIONS_LEVEL
+                        && registration.reservable.is_some()
+                        && registration.first_check != Some(self.checks);
+                    let is_of_other_node = *first_node.get_or_insert(client.1) != client.1;
+                    if is_of_other_node && !reserves && count <= BACKLOG {
                         break;
                     }
                     already_woken += 1;
-                    registration.woken = Some((key, now));
-                    woken.push(*client);
+                    woken.push((*client, reserves));
                 }
                 // Later clients may wait for another type of value.
                 Some(Readiness::WrongKind) => {}
                 Some(Readiness::Nothing) if self.consumers.contains_key(&key) => {}
                 _ => break,
             }
-        }
-        if !woken.is_empty() {
-            self.late_at.get_or_insert(now + WAKEUP_TIMEOUT_MICROS);
         }
         woken
     }
@@ -207,12 +331,8 @@ impl WakeupRegistry {
 
     /// The next timeout of a woken client.
     pub(crate) fn deadline(&self) -> Time {
-        self.late_at.unwrap_or(Time::NEVER)
+        self.timeouts.first().map_or(Time::NEVER, |(at, _)| *at)
     }
-}
-
-fn is_late(woken_at: Time, now: Time) -> bool {
-    now.since(woken_at) >= WAKEUP_TIMEOUT_MICROS
 }
 
 /// Wakeups of blocked clients, for all shards that this node leads.
@@ -256,7 +376,12 @@ impl Shards {
         let client = (since, node);
         let replica = self.replicas.get_mut(shard).filter(|replica| replica.lead.is_some());
         let Some(Replica { lead: Some(lead), state, .. }) = replica else { return };
+        lead.wakeups.on_heard(node);
         let is_woken = match (news, state) {
+            (WakeupMessage::Attempt { seq }, _) => {
+                lead.wakeups.on_attempt(client, seq, cx.last_now.time);
+                false
+            }
             (WakeupMessage::Register { is_first, command }, State::Serving(machine)) => {
                 let Ok(args) = Args::parse(command) else { return };
                 lead.wakeups.register(machine, client, (args.into(), is_first))
@@ -283,8 +408,22 @@ impl Shards {
         for shard in self.replicas.shards_of(|it| it.has_wakeups || it.wakeups_at <= now) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
-                send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, now));
+                send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, (now, cx.level)));
                 cx.notifications.key_events.extend(machine.take_key_events());
+            }
+        }
+    }
+
+    /// Holds back the staged commands that would overtake the attempts of woken clients.
+    pub(crate) fn await_attempts(&mut self) {
+        if !self.replicas.summary().has_reservations {
+            return;
+        }
+        for shard in self.replicas.shards_of(|it| it.has_reservations) {
+            if let Some(Replica { lead: Some(lead), state: State::Serving(machine), .. }) =
+                self.replicas.get_mut(shard)
+            {
+                lead.await_attempts(machine);
             }
         }
     }
@@ -324,6 +463,7 @@ pub(crate) fn send_wakeups(cx: &mut Context, shard: ShardId, clients: Vec<Blocke
         if node == cx.me {
             cx.notifications.woken.push((shard, since));
         } else if let Some(outbox) = cx.peers.outbox(node) {
+            outbox.has_wakeups = true;
             outbox.add(PacketKind::Wakeups, |out| {
                 put_wakeup(out, (shard, since, WakeupMessage::Wake));
             });

@@ -69,6 +69,9 @@ impl Replica {
             let applied = apply_entry(machine, &entry, is_answered, &mut self.answers);
             let cost = entry.payload.len() + ENTRY_COST_BYTES + applied.generated_bytes;
             self.record_applied(&entry, applied)?;
+            if let Some(lead) = &mut self.lead {
+                lead.wakeups.on_answers(&self.answers);
+            }
             queue_replies(self.shard, &self.answers, |_| true, replies);
             (*budget, ahead, last) = (budget.saturating_sub(cost), ahead - 1, Some(entry.index));
         }
@@ -84,6 +87,9 @@ impl Replica {
         replies: &mut Replies,
     ) -> Result<(), Halt> {
         self.record_applied(entry, applied)?;
+        if let Some(lead) = &mut self.lead {
+            lead.wakeups.on_answers(answers);
+        }
         let leads = self.lead.is_some();
         queue_replies(self.shard, answers, |origin| gets_replies(cx, leads, origin), replies);
         Ok(())

@@ -19,11 +19,12 @@ pub(crate) struct BlockedId {
 ///
 /// | field | |
 /// |---|---|
-/// | verb | u8: 1 register, 2 register again, 3 cancel, 4 wake |
+/// | verb | u8: 1 register, 2 register again, 3 cancel, 4 wake, 5 attempt |
 /// | shard | number, at most 32 bits |
 /// | blocked since | number |
 /// | client | number |
 /// | command | bytes, only after 1 and 2 |
+/// | sequence number | number, only after 5 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WakeupMessage<'a> {
     /// Requests a wakeup when one of the command's keys has data for the client.
@@ -38,6 +39,11 @@ pub(crate) enum WakeupMessage<'a> {
     Cancel,
     /// A key has data for the client.
     Wake,
+    /// The woken client's attempt follows. From feature level 2 on.
+    Attempt {
+        /// The attempt's number among the node's writes.
+        seq: u64,
+    },
 }
 
 /// A message with its shard and its client.
@@ -50,12 +56,15 @@ pub(crate) fn put_wakeup(out: &mut Vec<u8>, (shard, since, update): WakeupItem<'
         WakeupMessage::Register { .. } => 2,
         WakeupMessage::Cancel => 3,
         WakeupMessage::Wake => 4,
+        WakeupMessage::Attempt { .. } => 5,
     });
     put_number(out, u64::from(shard.0));
     put_number(out, since.at_ms);
     put_number(out, since.number);
-    if let WakeupMessage::Register { command, .. } = update {
-        put_bytes(out, command);
+    match update {
+        WakeupMessage::Register { command, .. } => put_bytes(out, command),
+        WakeupMessage::Attempt { seq } => put_number(out, seq),
+        WakeupMessage::Cancel | WakeupMessage::Wake => {}
     }
 }
 
@@ -82,6 +91,7 @@ impl<'a> WakeupItems<'a> {
             }
             3 => WakeupMessage::Cancel,
             4 => WakeupMessage::Wake,
+            5 => WakeupMessage::Attempt { seq: reader.number("number of an attempt")? },
             _ => return Err(LinkError::Value { field: "verb of a wakeup" }),
         };
         Ok((shard, since, update))
@@ -104,12 +114,18 @@ mod tests {
     fn there_and_back() {
         let (shard, since) = (ShardId(3), BlockedId { at_ms: 1 << 40, number: 9 });
         let hang = |is_first| WakeupMessage::Register { is_first, command: b"abc" };
-        let all = [hang(true), WakeupMessage::Cancel, hang(false), WakeupMessage::Wake];
+        let all = [
+            hang(true),
+            WakeupMessage::Cancel,
+            hang(false),
+            WakeupMessage::Wake,
+            WakeupMessage::Attempt { seq: 7 },
+        ];
         let mut body = Vec::new();
         for update in all {
             put_wakeup(&mut body, (shard, since, update));
         }
         assert!(WakeupItems::new(&body).eq(all.map(|update| Ok((shard, since, update)))));
-        assert!(WakeupItems::new(&[5, 1, 1, 1]).any(|item| item.is_err()));
+        assert!(WakeupItems::new(&[6, 1, 1, 1]).any(|item| item.is_err()));
     }
 }

@@ -4,6 +4,7 @@ use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
+use crate::clients::blocking::ATTEMPT;
 use crate::event::ConnId;
 
 /// The part number of a request with which a leader ends a transaction for its own shard.
@@ -111,6 +112,13 @@ impl Write {
     /// Whether the request releases locks, and so is sent even if the leader's disk is full.
     pub(super) fn is_urgent(&self) -> bool {
         matches!(self.reply_to, ReplyTo::Transaction { part: RECOVERY, .. })
+    }
+
+    /// Whether the request is the attempt of a blocked client. An attempt is a batch of its own, so
+    /// that the leader can put the attempt first (P17).
+    #[inline]
+    pub(super) fn is_attempt(&self) -> bool {
+        matches!(self.reply_to, ReplyTo::Transaction { part: ATTEMPT, .. })
     }
 
     /// Returns the request's execution path.

@@ -1,0 +1,226 @@
+//! Serves blocked clients before any command that follows the push which woke them (P17).
+//!
+//! Redis serves a blocked client within the push. Here the client's attempt is a later log entry.
+//! So a leader that wakes a client *reserves* the keys of the client's command:
+//!
+//! 1. Until the attempt arrives, the leader proposes nothing if a staged command may use the keys.
+//! 2. The attempts then go first in their entry, in the order in which their clients blocked.
+//! 3. A read that may use these keys waits until the attempt is applied.
+//!
+//! The push itself is answered at once, and an attempt is usually there before the pusher's next
+//! command. Reservations only order and delay commands; no result depends on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::command::entry_of;
+use flotilla_kv::entry::Chunk;
+use flotilla_kv::{Args, AwaitedKey, Machine};
+use flotilla_shard::NodeId;
+
+use super::wakeups::BlockedClient;
+use super::{LeaderRead, LeaderState, Staged};
+use crate::small_map::SmallMap;
+
+/// The first feature level whose nodes announce their attempts.
+pub(crate) const RESERVATIONS_LEVEL: u8 = 2;
+
+/// A read waits for at most this many clients that each push for the next.
+const CHAIN_MAX: u8 = 8;
+
+/// The reservations of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Reservations {
+    all: BTreeMap<BlockedClient, Reservation>,
+    /// The number of reservations of each key.
+    keys: BTreeMap<AwaitedKey, usize>,
+    /// The numbers of all reservations, and the last number given.
+    numbers: BTreeSet<u64>,
+    last_number: u64,
+    /// The number of the last reservation whose attempt may wake another client.
+    last_chained: u64,
+    /// The clients whose attempts are not announced yet.
+    unannounced: usize,
+    /// The announced attempts, by node and sequence number.
+    attempts: BTreeMap<(NodeId, u64), BlockedClient>,
+    /// The first sequence number of each node's latest batch.
+    staged_through: SmallMap<NodeId, u64>,
+    /// Whether the staged batches wait for attempts.
+    holds_writes: bool,
+    /// The staged batches with lower numbers use no reserved key.
+    checked_below: u64,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    number: u64,
+    keys: Vec<AwaitedKey>,
+    /// The attempt's sequence number, once announced.
+    seq: Option<u64>,
+}
+
+/// The progress of a group of reads that has met a reservation.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReadWait {
+    /// The reads wait for the reservations up to this number.
+    through: u64,
+    /// Whether one of those may cause further reservations.
+    is_chained: bool,
+    rounds: u8,
+}
+
+impl Reservations {
+    /// Reserves keys for a woken client. `is_chained` says that another client waits for a key to
+    /// which this client pushes.
+    pub(super) fn add(&mut self, client: BlockedClient, keys: Vec<AwaitedKey>, is_chained: bool) {
+        self.remove(client);
+        self.last_number += 1;
+        let number = self.last_number;
+        if is_chained {
+            self.last_chained = number;
+        }
+        keys.iter().for_each(|key| *self.keys.entry(*key).or_default() += 1);
+        self.numbers.insert(number);
+        self.all.insert(client, Reservation { number, keys, seq: None });
+        (self.unannounced, self.checked_below) = (self.unannounced + 1, 0);
+    }
+
+    /// Ends a client's reservation, if any.
+    pub(super) fn remove(&mut self, client: BlockedClient) {
+        let Some(Reservation { number, keys, seq }) = self.all.remove(&client) else { return };
+        self.numbers.remove(&number);
+        match seq {
+            Some(seq) => _ = self.attempts.remove(&(client.1, seq)),
+            None => self.unannounced -= 1,
+        }
+        for key in keys {
+            if let Some(count) = self.keys.remove(&key).filter(|count| *count > 1) {
+                self.keys.insert(key, count - 1);
+            }
+        }
+        if self.all.is_empty() {
+            self.holds_writes = false;
+            self.staged_through = SmallMap::default();
+        }
+    }
+
+    /// Records the sequence number of a client's attempt. The attempt follows on the same link.
+    pub(super) fn announce(&mut self, client: BlockedClient, seq: u64) {
+        if let Some(reservation) = self.all.get_mut(&client).filter(|it| it.seq.is_none()) {
+            reservation.seq = Some(seq);
+            self.unannounced -= 1;
+            self.attempts.insert((client.1, seq), client);
+        }
+    }
+
+    /// Records that a node's batch with this first sequence number was staged.
+    #[inline]
+    pub(super) fn on_staged(&mut self, node: NodeId, first_seq: u64) {
+        if !self.is_empty() {
+            self.staged_through.insert(node, first_seq);
+        }
+    }
+
+    /// Whether no key is reserved.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Whether the staged batches wait for attempts.
+    #[inline]
+    pub(super) fn holds_writes(&self) -> bool {
+        self.holds_writes
+    }
+
+    /// Whether a client has a reservation.
+    pub(super) fn has(&self, client: BlockedClient) -> bool {
+        self.all.contains_key(&client)
+    }
+
+    /// Whether a client's attempt has reached this leader.
+    pub(super) fn has_arrived(&self, client: BlockedClient) -> bool {
+        let seq = self.all.get(&client).and_then(|reservation| reservation.seq);
+        seq.is_some_and(|seq| self.staged_through.get(&client.1) >= Some(&seq))
+    }
+
+    /// The client whose attempt has this sequence number.
+    pub(super) fn client_of(&self, node: NodeId, seq: u64) -> Option<BlockedClient> {
+        self.attempts.get(&(node, seq)).copied()
+    }
+
+    /// Whether a command may use a reserved key. A script or a keyless command may use any key.
+    fn may_use(&self, machine: &Machine, args: Args<'_>) -> bool {
+        let spec = entry_of(args).filter(|spec| !spec.reads_pattern_keys(args));
+        let Some(mut keys) = spec.and_then(|spec| spec.keys(args).ok()) else { return true };
+        keys.any(|(_, key)| {
+            machine
+                .awaited_key(args.database(), key)
+                .is_some_and(|key| self.keys.contains_key(&key))
+        })
+    }
+
+    /// Whether a group of reads still waits for the reservations that it has met.
+    #[inline]
+    pub(super) fn holds(&self, wait: ReadWait) -> bool {
+        wait.through > 0 && self.numbers.first().is_some_and(|first| *first <= wait.through)
+    }
+
+    /// Whether reads must wait for attempts. The reads wait only for the present reservations, and
+    /// for those that follow from them, so that a busy queue can't starve them.
+    pub(super) fn delays(
+        &self,
+        machine: &Machine,
+        reads: &[LeaderRead],
+        wait: &mut ReadWait,
+    ) -> bool {
+        if self.holds(*wait) {
+            return true;
+        }
+        let is_chained = self.numbers.contains(&self.last_chained);
+        let waits = match wait.rounds {
+            _ if self.is_empty() => false,
+            0 => is_chained || reads.iter().any(|read| self.may_use(machine, read.args.as_args())),
+            rounds => wait.is_chained && rounds < CHAIN_MAX,
+        };
+        if waits {
+            *wait = ReadWait { through: self.last_number, is_chained, rounds: wait.rounds + 1 };
+        }
+        waits
+    }
+}
+
+impl LeaderState {
+    /// Decides whether the staged batches must wait for attempts that are on their way.
+    pub(crate) fn await_attempts(&mut self, machine: &Machine) {
+        let reservations = &mut self.wakeups.reservations;
+        let lacks_any = reservations.unannounced > 0
+            || reservations.attempts.values().any(|client| !reservations.has_arrived(*client));
+        let mut unchecked = self.staged.iter().filter(|it| it.number >= reservations.checked_below);
+        let conflicts = |staged: &Staged| {
+            let mut commands = Chunk::validated(&staged.bytes).commands();
+            commands.any(|command| reservations.may_use(machine, command.args))
+        };
+        let holds = lacks_any && (reservations.holds_writes || unchecked.any(conflicts));
+        if lacks_any && !holds {
+            reservations.checked_below = self.next_batch;
+        }
+        reservations.holds_writes = holds;
+    }
+
+    /// The first `count` staged batches in the order for their entry: attempts first. A session
+    /// takes an origin's commands in any order, once the batch that begins their epoch is applied.
+    #[cold]
+    pub(super) fn attempts_first(&self, count: usize) -> Vec<&Staged> {
+        let mut beginners = Vec::new();
+        let mut ranked = Vec::with_capacity(count);
+        for staged in &self.staged[..count] {
+            let node = NodeId(staged.origin.node);
+            let may_overtake = staged.commands == 1 && !beginners.contains(&node);
+            beginners.extend(staged.begins.then_some(node));
+            let client = self.wakeups.reservations.client_of(node, staged.first_seq);
+            ranked.push((client.filter(|_| may_overtake), staged));
+        }
+        ranked.sort_by_key(|(client, _)| (client.is_none(), *client));
+        ranked.into_iter().map(|(_, staged)| staged).collect()
+    }
+}
