@@ -20,6 +20,13 @@ use rustix::mm::{
 /// Of what the address of a region is a multiple.
 const ALIGNMENT: usize = 4 << 30;
 
+/// So many places are tried for a region.
+const ATTEMPTS_MAX: usize = 10_000;
+
+/// The region becomes writable in steps of this size: some limits of the system count all writable
+/// memory, used or not.
+const WRITABLE_STEP_BYTES: usize = 16 << 20;
+
 /// A multiple of the page size of every system.
 const PAGE_BYTES: usize = 1 << 16;
 
@@ -51,6 +58,8 @@ const QUARANTINE_BYTES: usize = 16 << 20;
 pub(crate) struct Heap {
     base: NonNull<u8>,
     region_bytes: usize,
+    /// How much of the region can be written.
+    writable_bytes: usize,
     state: State,
     /// The highest end of used memory since the last time that memory was given back.
     high_bytes: usize,
@@ -108,7 +117,14 @@ impl Heap {
             allocated_blocks: 0,
         };
         let base = reserve(region_bytes)?;
-        Ok(Self { base, region_bytes, state, high_bytes: 0, kept_bytes: KEPT_BYTES })
+        Ok(Self {
+            base,
+            region_bytes,
+            writable_bytes: 0,
+            state,
+            high_bytes: 0,
+            kept_bytes: KEPT_BYTES,
+        })
     }
 
     /// The bytes that the state holds now.
@@ -205,6 +221,9 @@ impl Heap {
             // SAFETY: the block ends within the region.
             block = unsafe { self.base.as_ptr().add(self.state.end_bytes) };
             self.state.end_bytes += size;
+            if self.state.end_bytes > self.writable_bytes {
+                self.make_writable();
+            }
             self.high_bytes = self.high_bytes.max(self.state.end_bytes);
         } else {
             poison::allow(block, UNIT);
@@ -217,6 +236,18 @@ impl Heap {
         self.state.allocated_bytes += bytes as u64;
         self.state.allocated_blocks += 1;
         block
+    }
+
+    /// Ends the process if the system refuses, as any failed allocation does: the script must not
+    /// see an error that other replicas don't have.
+    #[cold]
+    fn make_writable(&mut self) {
+        let bytes = self.state.end_bytes.next_multiple_of(WRITABLE_STEP_BYTES);
+        self.writable_bytes = bytes.min(self.region_bytes);
+        let access = MprotectFlags::READ | MprotectFlags::WRITE;
+        // SAFETY: the pages belong to the region.
+        let changed = unsafe { mprotect(self.base.as_ptr().cast(), self.writable_bytes, access) };
+        changed.expect("the system has memory for the script");
     }
 
     /// A copy of all memory as it is now, for [`Self::restore`].
@@ -259,25 +290,29 @@ impl Drop for Heap {
     }
 }
 
-/// Maps memory that begins at a multiple of [`ALIGNMENT`].
+/// Reserves addresses that begin at a multiple of [`ALIGNMENT`]. Asks for one such place after the
+/// other, near the place that the system would choose: a larger mapping to cut the region from
+/// might exceed the process's limit of address space.
 fn reserve(bytes: usize) -> io::Result<NonNull<u8>> {
     let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-    // SAFETY: the system chooses the place. Of what it gives, only parts that nobody knows of are
-    // unmapped: those before and behind the aligned one.
-    unsafe {
-        let whole = ALIGNMENT + bytes;
-        let start = mmap_anonymous(ptr::null_mut(), whole, ProtFlags::empty(), flags)?;
-        let before = start.addr().next_multiple_of(ALIGNMENT) - start.addr();
-        let base = start.byte_add(before);
-        if before > 0 {
-            munmap(start, before)?;
+    let (mut wanted, mut near) = (0, None);
+    for attempt in 0..ATTEMPTS_MAX {
+        // SAFETY: the address is only a hint, so the system replaces no mapping.
+        let start = unsafe {
+            mmap_anonymous(ptr::without_provenance_mut(wanted), bytes, ProtFlags::empty(), flags)
+        }?;
+        if start.addr().is_multiple_of(ALIGNMENT) {
+            return Ok(NonNull::new(start.cast()).expect("mapped memory is not at null"));
         }
-        if before < ALIGNMENT {
-            munmap(base.byte_add(bytes), ALIGNMENT - before)?;
-        }
-        mprotect(base, bytes, MprotectFlags::READ | MprotectFlags::WRITE)?;
-        Ok(NonNull::new(base.cast()).expect("mapped memory is not at null"))
+        // SAFETY: nobody knows of this mapping.
+        unsafe { munmap(start, bytes) }?;
+        let near = *near.get_or_insert(start.addr() / ALIGNMENT);
+        let distance = attempt / 2;
+        let place =
+            if attempt % 2 == 0 { near.saturating_sub(distance) } else { near + 1 + distance };
+        wanted = place * ALIGNMENT;
     }
+    Err(io::Error::other("no free range of addresses begins at a multiple of 4 GiB"))
 }
 
 /// The class of blocks that have room for so many bytes.

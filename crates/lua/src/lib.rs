@@ -33,7 +33,8 @@
 //! - A [feature level](Run::level) keeps its replies and its counted work, since old log entries
 //!   are replayed. Only security fixes change a released level.
 //!
-//! A script uses up to 1.5 MiB of the stack of the thread that runs it.
+//! A script uses up to 1.5 MiB of the stack of the thread that runs it. With the default limits an
+//! engine reserves 4.6 GiB of addresses, and touches only what a script uses.
 //!
 //! # What differs from Redis
 //!

@@ -213,17 +213,23 @@ fn a_command_has_a_bound() {
     check_error(script, "longer than 1 GiB");
 }
 
-/// Lua ends the process if an allocation fails where no handler is set.
+/// Lua ends the process if an allocation fails where no handler is set. One such place makes the
+/// error for coroutines that are nested too deeply.
 #[test]
-fn errors_in_a_full_memory_end_only_the_script() {
-    let fill = "local co = coroutine.create(function() coroutine.yield() end)
-        local function nest() coroutine.resume(co) return pcall(nest) end
-        local full local function grow() while true do full = {full} end end
-        local function fill() pcall(grow) cjson.decode('[[]]') end";
-    for ending in ["pcall(fill) error()", "xpcall(function() pcall(fill) error() end, error)"] {
-        let script = format!("{fill} {ending} error()");
-        for (reply, _) in run(Limits { instructions: 50_000_000, ..LIMITS }, &script) {
-            assert!(reply.as_error().is_some(), "{ending}: {reply:?}");
-        }
+fn an_error_in_a_full_memory_does_not_end_the_process() {
+    let script = "local chain, full = {}, nil
+        for i = 1, 210 do
+            chain[i] = coroutine.create(function()
+                coroutine.yield()
+                coroutine.resume(chain[i + 1])
+            end)
+            coroutine.resume(chain[i])
+        end
+        local function fill() while true do full = {full} end end
+        local function fill_rest() for byte = 128, 255 do string.char(byte) end end
+        pcall(fill) pcall(fill_rest)
+        coroutine.resume(chain[1])";
+    for (reply, limit) in run(Limits { instructions: 50_000_000, ..LIMITS }, script) {
+        assert!(reply == Value::Null || limit == Some(Limit::Memory), "{reply:?}");
     }
 }
