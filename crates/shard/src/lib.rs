@@ -37,7 +37,7 @@ pub use membership::{
 pub use plan::plan;
 pub use planner::{
     Applicant, Life, NodeFacts, Request, Setting, ShardFacts, Survey, grant, is_outage, next_steps,
-    outcome,
+    next_steps_without, outcome,
 };
 pub use ring::{MAX_WEIGHT, Ring, RingError, TOKENS_PER_WEIGHT};
 pub use slot::{SLOTS, Slot, slot_of};

@@ -99,6 +99,27 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
     planner.members
 }
 
+/// Like [`next_steps`], but the `displaced` nodes leave: they are silent, and a newer node has joined
+/// at their address, most likely the same machine with an empty disk. The membership records only
+/// the end of such a leave, so a node that returns before then just stays.
+pub fn next_steps_without(
+    members: &Membership,
+    survey: &Survey,
+    displaced: &[NodeId],
+) -> Membership {
+    let is_active = |node: &&NodeId| members.state_of(**node) == MemberState::Active;
+    let displaced = || displaced.iter().filter(is_active).map(|node| position(*node));
+    let mut next = members.clone();
+    displaced().for_each(|at| next.nodes[at].state = MemberState::Leaving);
+    next = next_steps(&next, survey);
+    for at in displaced() {
+        if next.nodes[at].state == MemberState::Leaving {
+            next.nodes[at].state = MemberState::Active;
+        }
+    }
+    next
+}
+
 /// The membership at which the planner ends if every move succeeds and nothing else changes.
 pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
     let (mut members, mut survey) = (members.clone(), survey.clone());
@@ -209,7 +230,11 @@ impl<'a> Planner<'a> {
             let has_reason = match goal.reason {
                 Reason::Down => sources.any(|node| !self.survey.is_up(node)),
                 Reason::Leave => sources.any(|node| !self.is_active(node)),
-                Reason::Replicas => self.size_of(*shard) == goal.voters.len(),
+                Reason::Replicas => {
+                    let keeps_silent = goal.voters.iter().any(|node| !self.survey.is_up(*node));
+                    let drops_live = sources.any(|node| self.survey.is_up(node));
+                    self.size_of(*shard) == goal.voters.len() && !(keeps_silent && drops_live)
+                }
                 Reason::Spread | Reason::Balance => true,
             };
             !has_reason

@@ -208,6 +208,51 @@ fn the_number_of_replicas_changes_in_one_step_and_silent_voters_go_first() {
 }
 
 #[test]
+fn a_goal_that_keeps_a_dead_voter_in_place_of_a_live_one_is_made_anew() {
+    let mut cluster = Cluster::new(5, 5, 5);
+    cluster.ask(Request::Set(Setting::Replicas(3))).expect("there are five nodes");
+    cluster.step();
+    let keeps = |cluster: &Cluster| {
+        cluster.members.shards[1..].iter().any(|it| it.wanted().contains(&NodeId(2)))
+    };
+    assert!(keeps(&cluster));
+    cluster.facts(2).life = Life::Silent;
+    cluster.step();
+    assert!(!keeps(&cluster));
+}
+
+#[test]
+fn displaced_nodes_leave_also_in_an_outage_unless_they_return() {
+    let mut cluster = Cluster::new(5, 5, 5);
+    let displaced = [NodeId(4), NodeId(5)];
+    for node in displaced {
+        cluster.facts(node.0).life = Life::Silent;
+        cluster.join(Site::default());
+    }
+    assert!(is_outage(&cluster.members, &cluster.survey));
+    let step = |cluster: &mut Cluster, displaced: &[NodeId]| {
+        cluster.members = next_steps_without(&cluster.members, &cluster.survey, displaced);
+    };
+    step(&mut cluster, &displaced);
+    assert!(cluster.members.is_changing());
+    for node in displaced {
+        cluster.facts(node.0).life = Life::Up;
+    }
+    step(&mut cluster, &[]);
+    let mut goals = cluster.members.shards.iter().filter_map(|it| it.goal.as_ref());
+    assert!(goals.all(|goal| goal.reason == Reason::Balance), "both have returned");
+
+    for node in displaced {
+        cluster.facts(node.0).life = Life::Silent;
+    }
+    for _ in 0..10 {
+        step(&mut cluster, &displaced);
+        cluster.survey.finish_moves(&cluster.members);
+    }
+    assert_eq!(cluster.members.node_ids().collect::<Vec<_>>(), [1, 2, 3, 6, 7].map(NodeId));
+}
+
+#[test]
 fn voters_are_spread_over_zones_and_never_share_a_process() {
     let mut cluster = Cluster::new(3, 12, 3);
     for (node, name) in [(1, "a"), (2, "a"), (3, "b")] {
