@@ -110,6 +110,8 @@ IsVoid(m) ==
   /\ \/ m.reason = "down" /\ Sources(m) \subseteq Running
      \/ m.reason = "leave" /\ Sources(m) \subseteq Active(m)
      \/ m.reason = "size" /\ Cardinality(m.goal) # m.size /\ "one_by_one" \notin Mut
+     \/ /\ m.reason = "size" /\ "any_surplus" \notin Mut
+        /\ ~(m.goal \subseteq Running) /\ Sources(m) \cap Running # {}
      \/ ~(Targets(m) \subseteq Usable(m))
      \/ ~HasLiveMajority(m.goal)
 
@@ -211,10 +213,19 @@ DropLearners(p) ==
   /\ Configure([conf EXCEPT !.learners = {id \in @ : NodeOf(id) \in Wanted(p)}])
   /\ UNCHANGED <<reports, given, strayed>>
 
+\* The planner may not know of a crash yet, so the leader asks who runs.
+AreAlive(next) ==
+  LET alive == {id \in next : NodeOf(id) \in Running} IN
+  \/ {"any_surplus", "unasked_voters"} \cap Mut # {}
+  \/ IF Cardinality(next) < Cardinality(conf.voters)
+     THEN alive = next \/ Majority(alive, conf.voters)
+     ELSE Majority(alive, next)
+
 EnterJoint(p) ==
   LET fit == conf.voters \cup (IF "not_loaded" \in Mut THEN conf.learners ELSE ready)
       next == {id \in fit : NodeOf(id) \in p.goal} IN
   /\ Follows(p) /\ p.goal # {} /\ NodesOf(next) = p.goal /\ next # conf.voters
+  /\ AreAlive(next)
   /\ Configure([voters |-> next, outgoing |-> conf.voters, learners |-> {}])
   /\ strayed' = (strayed \/ ~p.committed \/ p.voters # conf.voters)
   /\ UNCHANGED <<reports, given>>
@@ -280,12 +291,13 @@ lifeRest == <<mapVars, reports, shardVars, diskVars, writeVars, strayed>>
 Linked(n) == Running \ {n}
 Knows(m, n) == heard[m][n] # "no"
 
-\* No rule can foresee a crash: it excuses a move or a stop that was decided before it.
+\* No rule can foresee a crash: it excuses a joint change or a stop that was decided before it.
 Crash(n) ==
   /\ life[n] = "up" /\ map.state[n] \in {"active", "leaving"} /\ Event("crash")
   /\ life' = [life EXCEPT ![n] = "crashed"]
   /\ excused' = \/ excused \/ ~HasQuorum(Linked(n))
-                \/ \E p \in Known : p.goal # {} /\ ~p.void
+                \/ conf.outgoing # {}
+                \/ Stoppers # {} /\ \E p \in Known : p.goal # {} /\ ~p.void
                 \/ \E m \in Nodes : life[m] \in {"allowed", "stopped"}
   /\ UNCHANGED <<ticket, drawn, heard, lifeRest>>
 

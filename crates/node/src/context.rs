@@ -17,6 +17,7 @@ use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
 use crate::log_writes::LogWrites;
 use crate::options::Options;
+use crate::quorum_checks::QuorumChecks;
 use crate::transport::codec::{Announcement, BlockedId};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
@@ -67,6 +68,7 @@ pub(crate) struct Context {
     /// The leader announcement that this node sends to its peers.
     pub(crate) announcement: Announcement,
     pub(crate) next_dial: u64,
+    pub(crate) quorum_checks: QuorumChecks,
     /// The source of nonces.
     pub(crate) secrets: Secrets,
     /// The pending writes to the log.
@@ -142,6 +144,7 @@ impl Context {
             links: Links::default(),
             announcement: Announcement { generation: 1, ..Announcement::default() },
             next_dial: ConnId::FIRST_DIALED.0,
+            quorum_checks: QuorumChecks::default(),
             secrets: boot.secrets.fork("links"),
             log_writes,
             recovered_through: boot.durable_through,

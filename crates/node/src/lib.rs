@@ -47,6 +47,7 @@ mod log_writes;
 mod node;
 mod offload;
 mod options;
+mod quorum_checks;
 mod shards;
 #[cfg(test)]
 mod single_node;

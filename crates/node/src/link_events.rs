@@ -7,8 +7,8 @@ use crate::clients::connection::Connected;
 use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::node::Node;
 use crate::transport::codec::{
-    Announcement, AssignmentRequest, Control, Hello, LinkError, MapUpdate, PREFACE, Packet,
-    PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, sniff,
+    Announcement, AssignmentRequest, Control, Directory, Hello, LinkError, MapUpdate, PREFACE,
+    Packet, PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, sniff,
 };
 use crate::transport::links::{Link, NewConnection};
 
@@ -120,7 +120,7 @@ impl Node {
         if !connected {
             self.on_closed(conn, now);
         } else if self.cx.links.get(conn).is_some() && self.cx.open_link(conn, now) {
-            self.cluster.greet(&mut self.cx, &self.shards, conn, now);
+            self.cluster.greet(&mut self.cx, conn, now);
         }
     }
 
@@ -145,7 +145,7 @@ impl Node {
     fn on_packet(&mut self, conn: ConnId, packet: &Packet, now: Now) -> Result<(), String> {
         let Self { cx, shards, cluster, clients } = self;
         if packet.kind == PacketKind::Challenge {
-            return cluster.on_challenge(cx, shards, conn, &packet.body, now);
+            return cluster.on_challenge(cx, conn, &packet.body, now);
         }
         if packet.kind == PacketKind::Hello {
             match cluster.on_hello(cx, shards, conn, packet, now)? {
@@ -240,6 +240,9 @@ impl Node {
                     if ends {
                         self.close_link(conn, now);
                     }
+                } else if theirs.is_none() && ends {
+                    // A blank seed passes on the addresses of the members that have called it.
+                    cluster.on_directory(cx, Directory { map: None, ..directory }, now.time);
                 }
             }
             (Control::Refused(reason), _) => cluster.on_refused(cx, reason, now.time),

@@ -113,7 +113,7 @@ impl Node {
             let Self { cx, shards, cluster, clients } = self;
             clients.send_changed_counts(cx);
             shards.set_key_events(clients.channels.want_key_events());
-            cluster.notify_unknown_disks(cx, shards, now);
+            cluster.notify_unknown_disks(cx, now);
             shards.flush_peers(cx, now);
             write = self.take_write(now);
         }

@@ -44,6 +44,7 @@ impl Node {
             .min(cluster.next_request_at(cx))
             .min(cluster.next_introduction_at(cx))
             .min(cluster.next_joining_at())
+            .min(self.next_quorum_check_at())
             .min(cluster.next_report_at(cx))
             .min(cluster.next_transfer_at())
             .min(shards.catch_up.deadline(cx.last_now.time))
@@ -56,6 +57,7 @@ impl Node {
             shards.step(cx, shard, Input::Wake, now);
         }
         self.dial_peers(now);
+        self.check_quorums(now.time);
         let Self { cx, shards, cluster, clients } = self;
         cluster.start_if_confirmed(cx, shards, now);
         shards.retry_lost_states(cx, now);

@@ -182,12 +182,13 @@ const TRANSACTION_RULES: [Rule; 12] = [
 ];
 
 /// The same for `Elastic.tla`.
-const ELASTIC_RULES: [Rule; 22] = [
+const ELASTIC_RULES: [Rule; 23] = [
     ("uncommitted", "moves"),
     ("any_map", "resizes"),
     ("not_loaded", "moves"),
     ("one_by_one", "resizes"),
     ("any_surplus", "resizes"),
+    ("unasked_voters", "resizes"),
     ("drop_dead", "moves"),
     ("any_message", "moves"),
     ("by_shard", "resizes"),

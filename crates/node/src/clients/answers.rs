@@ -117,6 +117,9 @@ impl Clients {
         if let ReplyTo::Transaction { number, shard, part } = to {
             return self.on_transaction_reply(cx, shards, (number, shard, part), reply);
         }
+        if let ReplyTo::QuorumCheck { shard } = to {
+            return cx.quorum_checks.on_reply(shard, reply);
+        }
         if let ReplyTo::Part { conn, gather: id, part } = to
             && let Some(gather) = self.gathers.get_mut(&id)
             && {

@@ -8,7 +8,8 @@
 //! *introduces* itself every second at the seeds and at the last addresses of the missing nodes,
 //! whichever node answers there. Both sides exchange hellos and their directories, and close the
 //! connection. Nodes of `serve` always dial the seeds at which no member runs, so that a blank node
-//! there joins.
+//! there joins. A seed that is blank or has left passes its callers' addresses on: after all members
+//! have moved, the seed may be the only address that they have in common.
 //!
 //! Invariants: a new address never closes a working link; a disk that runs at one address is not
 //! accepted as the node at a second address.
@@ -16,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::Time;
-use flotilla_shard::NodeId;
+use flotilla_shard::{ClusterId, MAX_NODES, NodeId};
 
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -38,8 +39,8 @@ const DUPLICATE_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 pub(crate) struct Introductions {
     /// The addresses from the command line.
     seeds: Vec<String>,
-    /// The member that last dialled this blank seed: the other seeds may all have left.
-    caller: Option<String>,
+    /// The members that have dialled this blank seed: the other seeds may all have left.
+    callers: BTreeMap<(ClusterId, NodeId), Announced>,
     /// The open introductions by address: the connection, and the time to close it.
     open: BTreeMap<String, (ConnId, Time)>,
     /// The time of the next check for missing links.
@@ -50,6 +51,17 @@ impl Introductions {
     /// Creates the state of a node with these seeds; the first introductions are at `due`.
     pub(crate) fn new(seeds: Vec<String>, due: Time) -> Self {
         Self { seeds, due, ..Self::default() }
+    }
+
+    /// Records a member that has dialled this blank seed. Returns the callers of its cluster.
+    fn note_caller(&mut self, cluster: ClusterId, hello: &Hello) -> BTreeMap<NodeId, Announced> {
+        if self.callers.len() > MAX_NODES {
+            self.callers.clear();
+        }
+        let caller = Announced { address: hello.address.clone(), incarnation: hello.incarnation };
+        self.callers.insert((cluster, hello.from), caller);
+        let callers = self.callers.iter().filter(|((of, _), _)| *of == cluster);
+        callers.map(|((_, node), caller)| (*node, caller.clone())).collect()
     }
 }
 
@@ -84,7 +96,7 @@ impl Cluster {
         if cx.record.is_none() {
             // The founding dials the nodes of its list.
             addresses.retain(|address| cx.layout.node_at(address).is_none());
-            addresses.extend(self.introductions.caller.clone());
+            addresses.extend(self.introductions.callers.values().map(|it| it.address.clone()));
         } else if missing().next().is_none() && cx.options.serve.is_none() {
             addresses.clear();
         } else {
@@ -108,8 +120,11 @@ impl Cluster {
     ) -> Result<(), String> {
         if cx.record.is_none() {
             let is_seed = |serve: &Serve| serve.seeds.contains(&cx.address);
-            if hello.cluster.is_some() && cx.options.serve.as_ref().is_some_and(is_seed) {
-                self.introductions.caller = Some(hello.address.clone());
+            if let Some(cluster) = hello.cluster
+                && cx.options.serve.as_ref().is_some_and(is_seed)
+            {
+                let addresses = self.introductions.note_caller(cluster, hello);
+                cx.send_control(conn, &Control::Directory(Directory { map: None, addresses }), now);
             }
             return Ok(());
         }

@@ -2,9 +2,8 @@
 //!
 //! A disk that the cluster does not know replaces the former disk on receiving the record, although
 //! the former disk may merely be unmounted. So the record comes with the list of leaderless shards,
-//! which need the former disk ([`super::founding`]). A node sends the record only after a leader
-//! that has just lost its majority would have stepped down, and never right after a pause: the
-//! paused node may itself be such a leader without knowing yet.
+//! which need the former disk ([`super::founding`]): the shards that have not proven a quorum since
+//! the unknown disk arrived ([`crate::quorum_checks`]).
 
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -13,20 +12,41 @@ use crate::cluster::Cluster;
 use crate::cluster::founding::{FoundingMessage, is_name};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
-use crate::shards::Shards;
-use crate::shards::replica::Replica;
 use crate::transport::codec::{Control, PacketKind};
+
+/// A shard is reported as leaderless if it proves no quorum within this time, microseconds.
+const PROOF_MICROS: u64 = 400_000;
 
 /// A disk at the other end of a link that the cluster does not know.
 #[derive(Debug)]
 pub(crate) struct UnknownDisk {
-    /// The time from which this node knows which shards have a leader.
-    confirmed_at: Time,
+    /// The time from which a quorum counts. Until then, a member that has only moved can announce
+    /// its new address.
+    counts_from: Time,
     /// The leaderless shards that were last sent to the disk, with the record.
     told: Option<Vec<ShardId>>,
 }
 
+impl UnknownDisk {
+    /// Returns the leaderless shards, if the disk is to hear of them now.
+    fn news(&self, cx: &Context, now: Time) -> Option<Vec<ShardId>> {
+        if now < self.counts_from {
+            return None;
+        }
+        let shards = cx.members.placements().map(|(shard, _)| shard);
+        let leaderless: Vec<ShardId> =
+            shards.filter(|shard| !cx.quorum_checks.had_quorum(*shard, self.counts_from)).collect();
+        let is_due = leaderless.is_empty() || now.since(self.counts_from) >= PROOF_MICROS;
+        (is_due && self.told.as_ref() != Some(&leaderless)).then_some(leaderless)
+    }
+}
+
 impl Cluster {
+    /// Whether a blank or older disk waits until the shards have proven their quorums.
+    pub(crate) fn has_waiting_disks(&self) -> bool {
+        !self.unknown_disks.is_empty() || !self.older_disks.is_empty()
+    }
+
     /// Sends this node's founding phase to all peers.
     pub(crate) fn announce(&mut self, cx: &mut Context, now: Now) {
         let links: Vec<ConnId> = cx.peers.map.values().filter_map(|peer| peer.link).collect();
@@ -43,29 +63,25 @@ impl Cluster {
             && hello.cluster.is_none()
             && record.node_of(hello.storage_id).is_none()
         {
-            let confirmed_at = now.time + cx.peer_wait_micros();
-            self.unknown_disks.insert(conn, UnknownDisk { confirmed_at, told: None });
+            let counts_from = now.time + cx.peer_wait_micros();
+            self.unknown_disks.insert(conn, UnknownDisk { counts_from, told: None });
             return;
         }
         cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
     }
 
     /// Sends the record to unknown disks, and again whenever the leaderless shards change.
-    pub(crate) fn notify_unknown_disks(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn notify_unknown_disks(&mut self, cx: &mut Context, now: Now) {
         if self.unknown_disks.is_empty() {
             return;
         }
-        let Some(leaderless) = leaderless(cx, shards, now) else { return };
-        let is_due = |disk: &UnknownDisk| {
-            disk.confirmed_at <= now.time && disk.told.as_ref() != Some(&leaderless)
-        };
         let unknown = self.unknown_disks.iter();
-        let due: Vec<ConnId> = unknown.filter(|(_, disk)| is_due(disk)).map(|(&c, _)| c).collect();
-        for conn in due {
+        let due = unknown.filter_map(|(conn, disk)| Some((*conn, disk.news(cx, now.time)?)));
+        for (conn, leaderless) in due.collect::<Vec<_>>() {
             if let Some(reason) = name_is_taken(cx, conn) {
                 cx.send_control(conn, &Control::Refused(reason), now);
                 if let Some(disk) = self.unknown_disks.get_mut(&conn) {
-                    disk.confirmed_at = now.time + cx.peer_wait_micros();
+                    disk.counts_from = now.time + cx.peer_wait_micros();
                 }
                 continue;
             }
@@ -74,7 +90,7 @@ impl Cluster {
                 // Once all shards have a leader, the disk has nothing to wait for.
                 self.unknown_disks.remove(&conn);
             } else if let Some(disk) = self.unknown_disks.get_mut(&conn) {
-                disk.told = Some(leaderless.clone());
+                disk.told = Some(leaderless);
             }
         }
     }
@@ -101,23 +117,4 @@ fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
     let mut heard = cx.linked_nodes().into_iter().chain([cx.me]);
     let node = heard.find(|node| is_name(address) && cx.address_of(*node) == address)?;
     Some(format!("node {node} runs at {address}: give this node a name of its own by --advertise"))
-}
-
-/// Returns the shards without a known leader; `None` right after a pause of this node.
-pub(crate) fn leaderless(cx: &Context, shards: &Shards, now: Now) -> Option<Vec<ShardId>> {
-    let is_late = |replica: &Replica| !replica.is_halted() && replica.raft.deadline() <= now.time;
-    let was_paused = shards.replicas.values().any(is_late);
-    let record = cx.record.as_ref().filter(|_| !was_paused)?;
-    // Leadership that a peer has not announced on its current link may be long over.
-    let has_announced =
-        |node| cx.peers.map.get(&node).is_some_and(|it| it.announcement_received > 0);
-    // A leader may stall while its link stays up: its followers notice first.
-    let is_followed = |shard: &ShardId| {
-        shards.replicas.get(*shard).is_none_or(|replica| replica.raft.leader().is_some())
-    };
-    let is_led = |shard: &ShardId| {
-        let leader = shards.target_of(cx, *shard).filter(|_| is_followed(shard));
-        leader.is_some_and(|(_, node)| node == cx.me || has_announced(node))
-    };
-    Some(record.shard_ids().filter(|shard| !is_led(shard)).collect())
 }

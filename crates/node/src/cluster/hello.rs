@@ -27,9 +27,9 @@ impl Cluster {
     }
 
     /// Sends the hello on a link that this node has dialled.
-    pub(crate) fn greet(&self, cx: &mut Context, shards: &Shards, conn: ConnId, now: Now) {
+    pub(crate) fn greet(&self, cx: &mut Context, conn: ConnId, now: Now) {
         let Some(link) = cx.links.get(conn) else { return };
-        let hello = self.hello(cx, shards, (link.node.unwrap_or(cx.me), link.purpose), now);
+        let hello = self.hello(cx, (link.node.unwrap_or(cx.me), link.purpose), now);
         cx.send_hello(conn, &hello, now);
     }
 
@@ -37,14 +37,13 @@ impl Cluster {
     pub(crate) fn on_challenge(
         &mut self,
         cx: &mut Context,
-        shards: &Shards,
         conn: ConnId,
         nonce: &[u8],
         now: Now,
     ) -> Result<(), String> {
         let is_due = cx.on_challenge(conn, nonce, now);
         if is_due.inspect_err(|reason| self.note_refusal(reason.clone(), now.time))? {
-            self.greet(cx, shards, conn, now);
+            self.greet(cx, conn, now);
         }
         Ok(())
     }
@@ -62,13 +61,7 @@ impl Cluster {
     }
 
     /// Returns this node's hello to another node.
-    pub(crate) fn hello(
-        &self,
-        cx: &Context,
-        shards: &Shards,
-        (to, purpose): (NodeId, Purpose),
-        now: Now,
-    ) -> Hello {
+    pub(crate) fn hello(&self, cx: &Context, (to, purpose): (NodeId, Purpose), now: Now) -> Hello {
         let (disk, storage_id) = self.founding.own_disk();
         Hello {
             format: FORMAT,
@@ -87,23 +80,16 @@ impl Cluster {
             cluster_port: cx.ports.0,
             http_port: cx.ports.1,
             disk,
-            known: self.known_disk(cx, shards, to, now),
+            known: self.known_disk(cx, to, now.time),
             address: cx.address.clone(),
             duplicate: String::new(),
         }
     }
 
     /// Sends the hello to a node that has dialled, so that this peer can run its checks too.
-    fn answer_hello(
-        &self,
-        cx: &mut Context,
-        shards: &Shards,
-        conn: ConnId,
-        to: (NodeId, Purpose),
-        now: Now,
-    ) {
+    fn answer_hello(&self, cx: &mut Context, conn: ConnId, to: (NodeId, Purpose), now: Now) {
         if cx.links.get(conn).is_some_and(|link| !link.dialed) {
-            let hello = self.hello(cx, shards, to, now);
+            let hello = self.hello(cx, to, now);
             cx.send_hello(conn, &hello, now);
         }
     }
@@ -124,7 +110,7 @@ impl Cluster {
                 // Nothing else of such a hello can be read, and the peer checks the format of the
                 // answer first.
                 let to = (NodeId::at(0), Purpose::Main);
-                self.answer_hello(cx, shards, conn, to, now);
+                self.answer_hello(cx, conn, to, now);
                 return Err(error.to_string());
             }
             Err(error) => return Err(error.to_string()),
@@ -137,7 +123,7 @@ impl Cluster {
         if let Err(reason) = self.founding.check_levels(&hello) {
             let objection = Some(format!("{} answers, but {reason}", hello.address));
             self.objections.note(hello.storage_id, objection, now.time);
-            self.answer_hello(cx, shards, conn, to, now);
+            self.answer_hello(cx, conn, to, now);
             return Err(reason);
         }
         if !hello.duplicate.is_empty() && hello.cluster == self.founding.cluster() {
@@ -146,7 +132,7 @@ impl Cluster {
         if let Some(duplicate) = self.duplicate_of(cx, &hello) {
             let reason =
                 format!("{} has a copy of the disk that runs at {duplicate}", hello.address);
-            let answer = Hello { duplicate, ..self.hello(cx, shards, to, now) };
+            let answer = Hello { duplicate, ..self.hello(cx, to, now) };
             if !link.dialed {
                 cx.send_hello(conn, &answer, now);
             }
@@ -157,6 +143,7 @@ impl Cluster {
         }
         let is_introduction = hello.purpose == Purpose::Introduction;
         let role = self.founding.on_hello(&hello)?;
+        self.note_older_disk(&hello, now.time);
         let stranger = role == PeerRole::Stranger;
         let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
         link.stranger = stranger;
@@ -166,7 +153,7 @@ impl Cluster {
             link.node = Some(hello.from);
         }
         // The answer carries the disk position observed before this link, so send it first.
-        self.answer_hello(cx, shards, conn, to, now);
+        self.answer_hello(cx, conn, to, now);
         if is_introduction {
             return self.on_introduction(cx, shards, conn, &hello, now).map(|()| None);
         }

@@ -18,7 +18,7 @@ pub(crate) mod stopping;
 use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
-use flotilla_shard::StorageId;
+use flotilla_shard::{NodeId, StorageId};
 
 use crate::Boot;
 use crate::cluster::addresses::Introductions;
@@ -28,6 +28,7 @@ use crate::cluster::founding_gossip::UnknownDisk;
 use crate::cluster::objections::Objections;
 use crate::cluster::planning::Planning;
 use crate::cluster::replace_replica::Assignments;
+use crate::cluster::rollback_detection::OlderDisk;
 use crate::cluster::stopping::Stopping;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
@@ -49,6 +50,8 @@ pub(crate) struct Cluster {
     waiting_reported_at: Time,
     /// Links to disks that the cluster does not know.
     pub(crate) unknown_disks: BTreeMap<ConnId, UnknownDisk>,
+    /// The nodes of which a replaced disk has called lately.
+    older_disks: BTreeMap<NodeId, OlderDisk>,
 
     /// The id that this disk gets if it must be renewed.
     pub(crate) fresh_id: StorageId,
@@ -85,6 +88,7 @@ impl Cluster {
             objections: Objections::default(),
             waiting_reported_at: Time(0),
             unknown_disks: BTreeMap::new(),
+            older_disks: BTreeMap::new(),
             fresh_id: StorageId(boot.storage_id),
             votes_allowed_at: None,
             wait_reason: None,

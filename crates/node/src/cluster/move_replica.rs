@@ -10,12 +10,15 @@
 //!
 //! Invariants: a leader follows a placement only if the placement was made for the current voters,
 //! so that an old map changes nothing; a learner votes only after its node has reported a loaded
-//! table and free disk space; a replica is deleted by its id, and is durably marked dead first.
+//! table and free disk space; a joint change begins only while a majority of the new voters reports
+//! to the leader, and a smaller set of voters keeps no dead voter in place of a live one; a replica
+//! is deleted by its id, and is durably marked dead first.
 
-use flotilla_raft::{Input, ReplicaId};
+use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{META, NodeId, Placement, ShardId};
 
 use crate::cluster::Cluster;
+use crate::cluster::replace_replica::REQUEST_EVERY;
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
@@ -80,8 +83,8 @@ impl Shards {
         let Some(replica) = self.replicas.get(shard) else { return };
         let Some(placement) = current_placement(cx, replica) else { return };
         let configuration = replica.raft.configuration();
-        let Some(voters) = placement.goal.as_ref().and_then(|it| ready_voters(replica, &it.voters))
-        else {
+        let voters = placement.goal.as_ref().and_then(|it| ready_voters(replica, &it.voters));
+        let Some(voters) = voters.filter(|voters| are_alive(cx, replica, voters, now.time)) else {
             let mut learners = configuration.learners.clone();
             learners.retain(|id| !is_surplus(cx, replica, *id));
             if learners != configuration.learners {
@@ -129,6 +132,21 @@ fn ready_voters(replica: &Replica, nodes: &[NodeId]) -> Option<Vec<ReplicaId>> {
     };
     let only = |node: &NodeId| <[ReplicaId; 1]>::try_from(replica.on_node(*node)).ok();
     nodes.iter().map(|node| only(node).map(|[id]| id).filter(is_ready)).collect()
+}
+
+/// Whether enough of the next voters run now. The planner takes a dead node for alive during some
+/// seconds, and a joint change can't be taken back.
+fn are_alive(cx: &Context, replica: &Replica, voters: &[ReplicaId], now: Time) -> bool {
+    let is_alive = |id: &&ReplicaId| {
+        let is_here = |node| node == cx.me || cx.peers.is_linked(node);
+        replica.ready_at.get(id).is_some_and(|at| now.since(*at) < 2 * REQUEST_EVERY)
+            && replica.node_of(**id).is_some_and(is_here)
+    };
+    let before = replica.raft.configuration().voters.len();
+    // The shard has a live majority, and a smaller set of voters is taken from that majority first.
+    let needed =
+        if voters.len() < before { voters.len().min(before / 2 + 1) } else { voters.len() / 2 + 1 };
+    voters.iter().filter(is_alive).count() >= needed
 }
 
 /// Whether a learner is on a node that the map does not want, and replaces no voter there.

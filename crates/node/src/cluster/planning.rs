@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
     Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId, Survey,
-    grant, is_outage, next_steps,
+    grant, is_outage, next_steps_without,
 };
 
 use crate::cluster::Cluster;
@@ -88,12 +88,14 @@ impl Planning {
                 None => Life::Silent,
             };
             let has_stalled = recent().any(|report| report.stalled.contains(&node));
+            let leaves = cx.members.state_of(node) == MemberState::Leaving
+                || self.successor_of(cx, node, now).is_some();
             NodeFacts {
                 life,
                 room_bytes: report.map_or(0, |report| report.room_bytes),
                 is_unfit: has_stalled || report.is_some_and(|report| report.is_stopping),
                 is_drained: report.is_some_and(|report| report.is_drained),
-                may_become_voter: cx.members.state_of(node) != MemberState::Leaving
+                may_become_voter: !leaves
                     || !leaders_are_current
                     || cx.data_shards.iter().any(|shard| cx.members.wants(*shard, node))
                     || recent().any(|report| report.learners.contains(&node)),
@@ -105,6 +107,18 @@ impl Planning {
         shards.sort_by_key(|(_, facts)| facts.index);
         let nodes = cx.members.node_ids().map(|node| (node, facts(node))).collect();
         Some(Survey { nodes, shards: shards.into_iter().collect() })
+    }
+
+    /// Returns the node that has joined at the address of a silent node, and runs there.
+    fn successor_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<NodeId> {
+        let silence = SILENT_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let is_heard =
+            |node: &NodeId| self.heard_at.get(node).is_some_and(|at| now.since(*at) < silence);
+        let address = Some(cx.address_of(node)).filter(|_| !is_heard(&node))?;
+        cx.members.node_ids().filter(|later| *later > node && is_heard(later)).find(|later| {
+            cx.address_of(*later) == address
+                && cx.members.member(*later).is_some_and(|member| member.address == address)
+        })
     }
 }
 
@@ -168,7 +182,9 @@ impl Cluster {
         for request in &self.planning.requests {
             members = grant(&members, &known, request).unwrap_or(members);
         }
-        survey.map(|survey| next_steps(&members, &survey)).unwrap_or(members)
+        let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
+        let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
+        survey.map(|survey| next_steps_without(&members, &survey, &displaced)).unwrap_or(members)
     }
 
     /// Checks an operator's request, and queues it unless this is a dry run. Returns the resulting
@@ -224,6 +240,11 @@ impl Cluster {
                     format!("node {node} has left once every shard's leader has confirmed that")
                 });
                 notes.extend(stuck.or(is_off).or(is_unconfirmed));
+            } else if let Some(successor) = self.planning.successor_of(cx, node, now) {
+                notes.push(format!(
+                    "node {successor} has joined at the address of node {node}, which leaves as \
+                     soon as its shards can do without it, unless it returns"
+                ));
             } else if facts.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
                 notes.push(format!(
                     "node {node} is down, and no other node can take its {votes} replicas: add one"

@@ -33,7 +33,7 @@ use crate::transport::codec::{
 };
 
 /// The interval between a node's replica requests, microseconds.
-const REQUEST_EVERY: u64 = 200_000;
+pub(super) const REQUEST_EVERY: u64 = 200_000;
 
 /// The state of replica requests and assignments.
 #[derive(Debug, Default)]
@@ -145,7 +145,11 @@ impl Cluster {
             }
         };
         let has_room = !shards.is_disk_full && shards.growth.own.disk != Capacity::Full;
-        let is_ready = !cx.is_stopping && has_room && replica.is_some_and(Replica::could_vote);
+        let could_join = has_room && replica.is_some_and(Replica::could_vote);
+        // A voter needs no room to stay one: a move may be what makes room.
+        let could_stay = |voter: &Replica| voter.is_loaded() && voter.raft.damaged() == 0;
+        let voter = replica.filter(|replica| replica.raft.is_voter());
+        let is_ready = !cx.is_stopping && voter.map_or(could_join, could_stay);
         let deleted = self.assignments.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
         asks.then_some(ReplicaRequest { shard, living, deleted, is_ready })
     }
@@ -295,7 +299,10 @@ impl Cluster {
         }
         let replica = shards.replicas.get_mut(shard)?;
         if let Some(id) = living {
-            replica.note_ready(id, is_ready);
+            replica.note_ready(id, is_ready, now.time);
+        }
+        for dead in replica.on_node(node).into_iter().filter(|id| Some(*id) != living) {
+            replica.ready_at.remove(&dead);
         }
         if self.assignments.assigned.get(&(shard, node)).is_some_and(|it| it.replica <= deleted) {
             self.assignments.assigned.remove(&(shard, node));

@@ -16,7 +16,6 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, Verdict};
-use crate::cluster::founding_gossip::leaderless;
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::options::FORMER_DISK_IS_LOST;
@@ -27,6 +26,19 @@ use crate::transport::peers::REDIAL_MICROS_MAX;
 /// The minimum interval at which observed positions are persisted along with other writes,
 /// microseconds. Boots are persisted at once.
 const PERSIST_EVERY: u64 = 5_000_000;
+
+/// A replaced disk that runs calls again within this time, microseconds.
+const CALLS_WITHIN: u64 = 2_000_000;
+
+/// A running disk that a newer disk of its node has replaced.
+#[derive(Debug)]
+pub(crate) struct OlderDisk {
+    /// The nonce of its boot.
+    nonce: u64,
+    /// The times of the first and of the last hello of that boot.
+    first_at: Time,
+    last_at: Time,
+}
 
 impl Cluster {
     /// Starts to wait for peers before the first promise of this boot. A disk that never held data
@@ -74,20 +86,36 @@ impl Cluster {
     }
 
     /// Returns this node's knowledge of another node's disk, for a hello.
-    pub(crate) fn known_disk(
-        &self,
-        cx: &Context,
-        shards: &Shards,
-        node: NodeId,
-        now: Now,
-    ) -> Option<KnownDisk> {
+    pub(crate) fn known_disk(&self, cx: &Context, node: NodeId, now: Time) -> Option<KnownDisk> {
         cx.record.as_ref()?;
         let (number, storage_id) = self.founding.disk_of(node)?;
         let is_it = |hello: &Hello| (hello.disk, hello.storage_id) == (number, storage_id);
         let peer = cx.peers.map.get(&node)?;
         let alive = peer.link.is_some() && peer.hello.as_ref().is_some_and(is_it);
-        let (needed, seen) = (needs_disk(cx, shards, node, now), self.founding.seen(node));
-        Some(KnownDisk { number, storage_id, alive, needed, seen })
+        // A quorum counts if it is recent, and later than the older disk's arrival. A newer disk
+        // that has gone may have been a part of the quorums before its last packet.
+        let older = self.older_disks.get(&node).filter(|it| now.since(it.last_at) < CALLS_WITHIN);
+        let gone_at = if alive { Time(0) } else { peer.heard_at };
+        let recently = Time(now.0.saturating_sub(CALLS_WITHIN));
+        let since = older.map_or(Time::NEVER, |older| older.first_at.max(gone_at).max(recently));
+        let needed = cx.members.votes_of(node).any(|it| !cx.quorum_checks.had_quorum(it, since));
+        Some(KnownDisk { number, storage_id, alive, needed, seen: self.founding.seen(node) })
+    }
+
+    /// Records the hello of a member's disk, if a newer disk has replaced that disk.
+    pub(crate) fn note_older_disk(&mut self, hello: &Hello, now: Time) {
+        let newest = self.founding.disk_of(hello.from);
+        if newest.is_some_and(|it| it.0 > hello.disk) && hello.cluster == self.founding.cluster() {
+            let known = self.older_disks.get(&hello.from).filter(|it| it.nonce == hello.nonce);
+            let first_at = known.map_or(now, |known| known.first_at);
+            let older = OlderDisk { nonce: hello.nonce, first_at, last_at: now };
+            self.older_disks.insert(hello.from, older);
+        }
+    }
+
+    /// Forgets the replaced disks that no longer call.
+    pub(crate) fn forget_older_disks(&mut self, now: Time) {
+        self.older_disks.retain(|_, older| now.since(older.last_at) < CALLS_WITHIN);
     }
 
     /// Checks this node's disk against a peer's hello. An error closes the link.
@@ -120,6 +148,12 @@ impl Cluster {
             verdict = Verdict::Superseded;
         }
         match verdict {
+            Verdict::Superseded if self.may_join_anew(cx, known) => {
+                shards.replicas.clear();
+                self.votes_allowed_at = None;
+                self.founding.leave_to_newer_disk(from);
+                Ok(())
+            }
             Verdict::Superseded | Verdict::NewerDiskNeeded => {
                 let reason = if verdict == Verdict::NewerDiskNeeded {
                     newer_disk_needed(from)
@@ -163,6 +197,14 @@ impl Cluster {
         }
     }
 
+    /// Whether this disk may be emptied, so that its machine joins as a new node: a newer disk runs
+    /// in this disk's place, and the shards have proven that they need nothing from here.
+    fn may_join_anew(&self, cx: &Context, known: &KnownDisk) -> bool {
+        let is_replaced = known.number > self.founding.own_disk().0 && known.alive && !known.needed;
+        let may_join = cx.options.serve.is_some() && cx.level > 0;
+        is_replaced && may_join && self.founding.sole_replicas().is_empty()
+    }
+
     /// Renews a disk that has lost state or shares its number: stops its replicas at once, and
     /// gives the disk a number greater than `above` and boots after `incarnation`.
     pub(crate) fn renew(
@@ -203,19 +245,6 @@ impl Cluster {
             self.founding.persist_positions();
         }
     }
-}
-
-/// Whether a shard with a voter on `node` may have no leader. That is assumed until a leader that
-/// has just lost its majority would have stepped down.
-fn needs_disk(cx: &Context, shards: &Shards, node: NodeId, now: Now) -> bool {
-    let heard_at = cx.peers.map.get(&node).map_or(Time(0), |peer| peer.heard_at);
-    let confirmed_at = heard_at.max(cx.started.time) + cx.peer_wait_micros();
-    if cx.record.is_none() || now.time < confirmed_at {
-        return true;
-    }
-    let leaderless = leaderless(cx, shards, now);
-    let is_led = |shard| leaderless.as_ref().is_some_and(|shards| !shards.contains(&shard));
-    cx.members.votes_of(node).any(|shard| !is_led(shard))
 }
 
 impl Context {

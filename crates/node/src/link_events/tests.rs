@@ -77,7 +77,7 @@ fn only_bytes_before_the_hello_count_against_its_limit() {
     for has_hello in [true, false] {
         let (mut host, conn) = Host::with_peer();
         let Host { node, now, .. } = &host;
-        let own = node.cluster.hello(&node.cx, &node.shards, (node.cx.me, Purpose::Main), *now);
+        let own = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
         let blank = Hello { from: PEER, storage_id: StorageId([2; 16]), cluster: None, ..own };
         let mut number = FrameNumber::default();
         let mut writer = FrameWriter::new(&mut number);

@@ -217,6 +217,7 @@ impl Shards {
                 }
                 replica.lead = Some(lead);
                 replica.ready_learners.clear();
+                replica.ready_at.clear();
                 replica.raft.set_promotable(Some(Vec::new()));
                 self.elections_won += 1;
                 self.leaders.learn(shard, term.0, cx.me);

@@ -7,7 +7,7 @@
 
 mod apply;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::{Answers, Machine};
 use flotilla_kv::snapshot::Restorer;
@@ -97,6 +97,8 @@ pub(crate) struct Replica {
     pub(crate) lead: Option<LeaderState>,
     /// While this replica leads: the learners whose nodes have reported them ready to vote.
     pub(crate) ready_learners: Vec<ReplicaId>,
+    /// While this replica leads: the time of each member's last report, if that said "ready".
+    pub(crate) ready_at: BTreeMap<ReplicaId, Time>,
     /// The newest durable snapshot here.
     pub(crate) snapshot: SnapshotMeta,
     /// Whether that snapshot has become unreadable on disk.
@@ -150,6 +152,7 @@ impl Replica {
             former: Vec::new(),
             lead: None,
             ready_learners: Vec::new(),
+            ready_at: BTreeMap::new(),
             applied: snapshot.index,
             found_until,
             transaction_at: Index(snapshot.index.0.saturating_sub(1)),
@@ -250,8 +253,12 @@ impl Replica {
         self.raft.configuration().is_member(self.id) && self.is_loaded() && !self.has_unapplied()
     }
 
-    /// Records whether a learner is ready to vote. The Raft core promotes only ready learners.
-    pub(crate) fn note_ready(&mut self, id: ReplicaId, is_ready: bool) {
+    /// Records whether a member is ready to vote. The Raft core promotes only ready learners.
+    pub(crate) fn note_ready(&mut self, id: ReplicaId, is_ready: bool, now: Time) {
+        self.ready_at.insert(id, now);
+        let configuration = self.raft.configuration();
+        self.ready_at
+            .retain(|known, _| configuration.is_member(*known) && (is_ready || *known != id));
         let learners = &self.raft.configuration().learners;
         self.ready_learners.retain(|known| *known != id && learners.contains(known));
         if is_ready && learners.contains(&id) {

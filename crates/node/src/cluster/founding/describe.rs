@@ -32,6 +32,14 @@ pub(super) fn wiped(
     text
 }
 
+/// Another machine runs as this node, and no shard needs this disk.
+pub(super) fn replaced(me: NodeId, witness: NodeId) -> String {
+    format!(
+        "node {witness} reports that another machine has become node {me} while this one was down, \
+         and that all data is on other disks: this machine joins as a new node"
+    )
+}
+
 /// A cluster knows this node's address, but the reporting member is not in this node's list.
 pub(super) fn other_founded(record: &FoundingRecord, witness: &str, address: &str) -> String {
     format!(

@@ -12,10 +12,12 @@
 //! | replaced by a newer one, which is not alive | a peer that knows the newer disk | the same, once no shard needs the newer disk |
 //! | not the only one with its number | a peer that has seen the other disk | one higher |
 //!
+//! A disk whose newer disk is alive waits. Under `serve` its machine joins as a new node instead.
+//!
 //! Invariants: a disk number only increases; a node announces a number only once that is durable.
 
 use flotilla_raft::ReplicaId;
-use flotilla_shard::{FoundingRecord, NodeId, ShardId, StorageId};
+use flotilla_shard::{FoundingRecord, MemberState, NodeId, ShardId, StorageId};
 
 use super::state::NewerDisk;
 use super::{Founding, Witness, describe};
@@ -186,6 +188,17 @@ impl Founding {
         self.raise_incarnation(incarnation);
         self.renewing = Some(reason);
         self.log();
+    }
+
+    /// Gives this disk's place up for good. The node records in its own map that it has left, and
+    /// restarts: the next boot empties the disk, and joins as a new node.
+    pub(crate) fn leave_to_newer_disk(&mut self, witness: NodeId) {
+        let (Some(map), Some(mut members)) = (self.cluster_map(), self.members()) else { return };
+        let me = self.state.me;
+        let Some(own) = me.position().and_then(|at| members.nodes.get_mut(at)) else { return };
+        own.state = MemberState::Left;
+        self.restart(describe::replaced(me, witness));
+        self.store_map(map.with(members));
     }
 
     /// Raises the incarnation above those of all earlier disks, whichever peer has seen them: no

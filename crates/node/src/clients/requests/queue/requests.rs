@@ -38,6 +38,11 @@ pub(crate) enum ReplyTo {
         /// The index of the part within that shard.
         part: u32,
     },
+    /// This node's check of a shard's quorum.
+    QuorumCheck {
+        /// The shard that replies.
+        shard: ShardId,
+    },
 }
 
 impl ReplyTo {
@@ -48,15 +53,16 @@ impl ReplyTo {
         let number = match self {
             Self::Client { conn, .. } | Self::Part { conn, .. } => conn.0,
             Self::Transaction { number, .. } => number,
+            Self::QuorumCheck { .. } => 0,
         };
         number as u8 & 0x7f
     }
 
-    /// The client's connection, or `ConnId::NOBODY` for a transaction.
+    /// The client's connection, or `ConnId::NOBODY` for this node's own requests.
     pub(crate) fn conn(self) -> ConnId {
         match self {
             Self::Client { conn, .. } | Self::Part { conn, .. } => conn,
-            Self::Transaction { .. } => ConnId::NOBODY,
+            Self::Transaction { .. } | Self::QuorumCheck { .. } => ConnId::NOBODY,
         }
     }
 }

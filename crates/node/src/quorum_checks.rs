@@ -1,0 +1,78 @@
+//! Quorum reads that prove that a shard can do without a disk (P4).
+//!
+//! A known leader proves nothing: the leader may be paused, or may just have woken and read old
+//! acknowledgements. A shard answers a read only if a quorum confirms the leader after the read was
+//! sent (P6). So while another disk waits for a member's place, this node reads from every shard.
+//! The member's former disk is away from the moment at which the other disk runs, and is no part of
+//! a later quorum.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use crate::clients::callers::OpenRequests;
+use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::node::Node;
+
+/// The interval between two reads of a shard, microseconds.
+const CHECK_EVERY: u64 = 100_000;
+
+/// The reads with which this node has checked the shards' quorums.
+#[derive(Debug, Default)]
+pub(crate) struct QuorumChecks {
+    /// The time of the next reads, if a disk waits.
+    due: Time,
+    /// The time at which each unanswered read was sent.
+    pending: BTreeMap<ShardId, Time>,
+    /// The time at which the last successful read of each shard was sent.
+    confirmed: BTreeMap<ShardId, Time>,
+}
+
+impl QuorumChecks {
+    /// Records a shard's reply, or the error that ends a read without one.
+    pub(crate) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
+        if let Some(sent_at) = self.pending.remove(&shard).filter(|_| !reply.starts_with(b"-")) {
+            self.confirmed.insert(shard, sent_at);
+        }
+    }
+
+    /// Whether a shard has had a leader with a quorum at some moment from `since` on.
+    pub(crate) fn had_quorum(&self, shard: ShardId, since: Time) -> bool {
+        self.confirmed.get(&shard).is_some_and(|sent_at| *sent_at >= since)
+    }
+}
+
+impl Node {
+    /// Returns the time of the next reads.
+    pub(crate) fn next_quorum_check_at(&self) -> Time {
+        // A stopping node waits for its pending requests.
+        let is_wanted = self.cluster.has_waiting_disks() && !self.cx.is_stopping;
+        if is_wanted { self.cx.quorum_checks.due } else { Time::NEVER }
+    }
+
+    /// Sends a read to each shard that has none pending, if that is due.
+    pub(crate) fn check_quorums(&mut self, now: Time) {
+        if now < self.next_quorum_check_at() {
+            return;
+        }
+        let Self { cx, cluster, clients, .. } = self;
+        cluster.forget_older_disks(now);
+        cx.quorum_checks.due = now + CHECK_EVERY;
+        let deadline = now + cx.options.request_timeout_ms * 1_000;
+        for (shard, _) in cx.members.placements() {
+            let is_pending = cx.quorum_checks.pending.contains_key(&shard);
+            let Some(queue) = clients.queues.get_mut(shard).filter(|_| !is_pending) else {
+                continue;
+            };
+            cx.quorum_checks.pending.insert(shard, now);
+            let (args, reply_to) =
+                (ArgsBuf::from_slices(&[b"DBSIZE"]), ReplyTo::QuorumCheck { shard });
+            let read = Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
+            let mut open = OpenRequests::default();
+            queue.submit(RequestKind::Read, read, &mut open, &mut clients.last_seq);
+        }
+    }
+}
