@@ -13,7 +13,7 @@ use flotilla_cli::login::Login;
 
 use crate::arguments::{Leave, Nodes, Set};
 use crate::node::host_and_port;
-use crate::status::{ANSWER_TIMEOUT, look_at_founded, progress};
+use crate::status::{ANSWER_TIMEOUT, joined, look_at_founded, progress};
 use crate::units;
 use crate::view::ClusterView;
 
@@ -161,13 +161,8 @@ impl Cluster {
 
     /// The numbers of nodes that are named by number or address.
     fn numbers(&self, names: &[String]) -> anyhow::Result<Vec<u32>> {
-        let number = |name: &String| {
-            let known = self.view.nodes.iter().find(|node| node.address == *name);
-            known.map(|node| node.id).or(name.parse().ok()).with_context(|| {
-                format!("no node is at '{name}': `flotilla status` shows numbers and addresses")
-            })
-        };
-        names.iter().map(number).collect()
+        let nodes: Vec<_> = self.view.nodes.iter().map(|it| (it.id, it.address.as_str())).collect();
+        names.iter().map(|name| number_of(name, &nodes)).collect()
     }
 
     /// Makes a request until the map shows it. Returns the moves that follow from it.
@@ -223,5 +218,35 @@ impl Cluster {
             }
             self.look();
         }
+    }
+}
+
+/// The number of a node that is named by number or address. A node that has lost its disk shares its
+/// address with its successor for a while.
+fn number_of(name: &str, nodes: &[(u32, &str)]) -> anyhow::Result<u32> {
+    let there: Vec<u32> = nodes.iter().filter(|node| node.1 == name).map(|node| node.0).collect();
+    match there[..] {
+        [] => name.parse().ok().with_context(|| {
+            format!("no node is at '{name}': `flotilla status` shows numbers and addresses")
+        }),
+        [node] => Ok(node),
+        _ => bail!(
+            "nodes {} have the address {name}: name one by its number; `flotilla status` shows \
+             which one answers",
+            joined(there.iter())
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::number_of;
+
+    #[test]
+    fn an_address_of_two_nodes_names_neither() {
+        let nodes = [(1, "a:1"), (4, "b:1"), (5, "b:1")];
+        let number = |name| number_of(name, &nodes).map_err(|error| error.to_string());
+        assert_eq!([number("a:1"), number("4")], [Ok(1), Ok(4)]);
+        assert!(number("b:1").is_err_and(|text| text.starts_with("nodes 4, 5 have the address")));
     }
 }

@@ -160,6 +160,12 @@ fn look(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
             Ok(Ok(answer)) if answer.me == id && is_same(&answer.cluster, cluster) => {
                 said.insert(id, answer);
             }
+            Ok(Ok(answer)) if answer.cluster == *cluster && !cluster.is_empty() => {
+                silent.insert(id, format!("node {} answers at its address now", answer.me));
+            }
+            Ok(Ok(answer)) if answer.cluster.is_empty() => {
+                silent.insert(id, "a node with an empty data directory answers there".to_owned());
+            }
             Ok(Ok(_)) => {
                 silent.insert(id, "a node of another cluster answers there".to_owned());
             }
