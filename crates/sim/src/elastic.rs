@@ -39,10 +39,32 @@ pub enum Play {
     WipedJoiner,
     /// The planner sets a goal for voters that a move has replaced already.
     OutdatedGoal,
+    /// A leader wakes from a pause in which a majority of the disks was unmounted.
+    WokenLeader,
+    /// A blank machine starts under the name of a node that is only down.
+    TakenPlace,
+    /// A blank machine joins at the IP address of a node that soon returns.
+    DisplacedReturns,
+    /// A node that has joined at an IP address loses its disk.
+    WipedAtIpAddress,
+    /// Five replicas become three just after two nodes have died.
+    ThreeAfterDeaths,
+    /// Three replicas become one just after a node has died.
+    OneAfterDeath,
+    /// Five replicas become one just after a node has lost its disk.
+    OneAfterWipe,
+    /// All members move while the only seed has left and is blank.
+    BlankSeed,
+    /// All members move while the only seed has left and still runs.
+    LeftSeed,
+    /// A leader assigns a replica id in the turn in which it is deposed.
+    DeposedAssigner,
+    /// A node replays a long log of jobs.
+    LongReplay,
 }
 
 impl Play {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 23] = [
         Self::LateAssignment,
         Self::LateRemoval,
         Self::UnknownMember,
@@ -55,7 +77,23 @@ impl Play {
         Self::TargetStops,
         Self::WipedJoiner,
         Self::OutdatedGoal,
+        Self::WokenLeader,
+        Self::TakenPlace,
+        Self::DisplacedReturns,
+        Self::WipedAtIpAddress,
+        Self::ThreeAfterDeaths,
+        Self::OneAfterDeath,
+        Self::OneAfterWipe,
+        Self::BlankSeed,
+        Self::LeftSeed,
+        Self::DeposedAssigner,
+        Self::LongReplay,
     ];
+
+    /// The first seed of the family `planning` that tells this story.
+    pub fn first_seed(self) -> u64 {
+        Self::ALL.iter().take_while(|play| **play != self).count() as u64
+    }
 }
 
 /// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
@@ -82,8 +120,8 @@ pub(crate) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 /// A cluster of `serve` that machines join and leave while others crash, move and are cut off.
 pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3]);
-    config.layout = local(nodes, random.between(1, 5) as usize, nodes);
-    config.joiners = random.between(4, 6) as usize - nodes;
+    config.layout = local(nodes, *random.pick(&[1, 1, 1, 2, 3, 5]), nodes);
+    config.joiners = random.between(4, 7) as usize - nodes;
     config.ending = Ending::Whole;
     config.node.snapshot_log_bytes = *random.pick(&[6 << 10, 24 << 10, 1 << 20]);
     config.node.election_timeout_ms = random.between(120, 200);
@@ -96,15 +134,16 @@ pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
         (Fault::Join, 8),
         (Fault::Leave, 8),
         (Fault::ChangeSetting, 3),
-        (Fault::NewAddress, 1),
-        (Fault::Stop, 1),
+        (Fault::NewAddress, 2),
+        (Fault::Stop, 2),
+        (Fault::Kill, 1),
         (Fault::Crash, 2),
         (Fault::CrashLeader, 3),
         (Fault::CrashWriter, 2),
         (Fault::Isolate, 2),
         (Fault::IsolateLeader, 2),
         (Fault::Halves, 1),
-        (Fault::LongPause, 1),
+        (Fault::LongPause, 2),
         (Fault::Clog, 1),
         (Fault::SlowDisk, 1),
     ]);
@@ -141,6 +180,19 @@ pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &m
     config.play = Some(play);
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 50;
+    match play {
+        Play::WokenLeader => (config.layout, config.joiners) = (local(5, 1, 5), 0),
+        // Of five shards with one replica, every node gets one.
+        Play::OneAfterDeath | Play::OneAfterWipe => config.layout = local(3, 5, 3),
+        Play::BlankSeed | Play::LeftSeed => (config.layout, config.joiners) = (local(1, 1, 1), 3),
+        Play::DeposedAssigner => config.layout = local(3, 1, 3),
+        Play::LongReplay => {
+            (config.layout, config.joiners) = (local(3, 1, 3), 0);
+            (config.node.max_inline_elements, config.node.snapshot_log_bytes) = (0, 64 << 20);
+            config.node.request_timeout_ms = 3_000;
+        }
+        _ => {}
+    }
 }
 
 /// A wiped node is copied to while clients write enough to use the budget for copies.

@@ -266,7 +266,7 @@ impl World {
     /// How long somebody may lag although nothing is wrong any more.
     fn lag_max(&self) -> Micros {
         let timeout = self.config.node.election_timeout_ms * 1_000;
-        UNANSWERED_FOR * timeout + KEPT_UP_WITHIN
+        UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + self.time_for_jobs()
     }
 
     /// Lets time pass until what was damaged has come back, on disk too.

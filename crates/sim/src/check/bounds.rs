@@ -13,6 +13,7 @@ use flotilla_node::Now;
 use flotilla_shard::ShardId;
 
 use crate::machine::Process;
+use crate::queue::Micros;
 use crate::world::World;
 
 /// A log in memory may be so many times what makes snapshots due: snapshots take their turns, and
@@ -62,6 +63,16 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// The time that a replica needs for the entries that wait behind its job, if each is a job too.
+    /// A job takes as long as a message here, and a restarted node runs the jobs of its log again.
+    pub(crate) fn time_for_jobs(&self) -> Micros {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let replicas = processes.flat_map(|process| process.node.inspect());
+        let busy = replicas.filter(|replica| replica.is_offloaded || replica.awaits_job);
+        let entries = busy.map(|replica| replica.commit.0.saturating_sub(replica.applied.0)).max();
+        entries.unwrap_or(0) * self.config.latency * 3 / 2
     }
 
     /// No log is larger than it may be.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_node::Node;
-use flotilla_raft::ReplicaId;
+use flotilla_raft::{Configuration, EntryKind, ReplicaId, Write};
 use flotilla_shard::{MemberState, Membership, NodeId, Placement, ShardId};
 
 /// What the nodes have shown of maps and replicas so far.
@@ -34,10 +34,23 @@ impl Placements {
             self.checked = known;
             self.check_map(node.members())?;
         }
+        self.on_writes(node.unwritten());
         for replica in node.inspect().filter(|replica| replica.leads) {
             self.check_leader(node, replica.shard)?;
         }
         self.check_replicas((at, boot), me, node)
+    }
+
+    /// Notes the members of new configurations. A leader's configuration after its turn does not
+    /// show them all: the leader may be deposed in the turn in which it assigns an id.
+    pub(crate) fn on_writes(&mut self, writes: &[(ShardId, Write)]) {
+        for (shard, write) in writes {
+            let entries = write.entries.iter().filter(|it| it.kind == EntryKind::Configuration);
+            for configuration in entries.filter_map(|it| Configuration::decode(it.payload.bytes()))
+            {
+                self.admitted.extend(configuration.members().into_iter().map(|id| (*shard, id)));
+            }
+        }
     }
 
     fn check_map(&mut self, members: &Membership) -> Result<(), String> {
@@ -62,7 +75,6 @@ impl Placements {
         let Some(configuration) = node.core(shard).map(flotilla_raft::Raft::configuration) else {
             return Ok(());
         };
-        self.admitted.extend(configuration.members().into_iter().map(|id| (shard, id)));
         let nodes = |ids: &[ReplicaId]| -> BTreeSet<NodeId> {
             ids.iter().filter_map(|id| node.node_of(shard, *id)).collect()
         };

@@ -51,7 +51,7 @@ pub(crate) struct Places {
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
     /// Whether a leader has given up a copy, because it stalled or used up the budget.
     pub(crate) gave_up_a_copy: bool,
-    placements: Placements,
+    pub(super) placements: Placements,
 }
 
 impl Places {
@@ -79,8 +79,13 @@ impl Places {
     }
 }
 
+/// A host name, or for every third number an IP address: a blank node treats the two differently.
 fn name(number: usize) -> String {
-    format!("host-{}:{PLAIN_PORT}", number + 1)
+    if number % 3 == 2 {
+        format!("10.1.{}.{}:{PLAIN_PORT}", number / 256, number % 256)
+    } else {
+        format!("host-{}:{PLAIN_PORT}", number + 1)
+    }
 }
 
 impl World {
@@ -147,16 +152,8 @@ impl World {
             return false;
         }
         let (all, other) = (self.machines.len(), random.position(self.machines.len()));
-        // A machine that leaves comes back empty. At the address of a node that is down, it would
-        // take that node's place.
-        let leaves = |at: usize| {
-            let id = self.machines[at].process.as_ref().map(|process| process.node.id());
-            self.members_of(at)
-                .zip(id)
-                .is_some_and(|(it, id)| it.state_of(id) != MemberState::Active)
-        };
         let moved: Vec<usize> = match random.below(3) {
-            0 if other != at && !leaves(at) && !leaves(other) => {
+            0 if other != at => {
                 self.places.addresses.swap(at, other);
                 self.crash(at, random);
                 self.crash(other, random);
@@ -173,15 +170,17 @@ impl World {
         true
     }
 
-    /// Whether every node knows the present address of a machine, so that a blank disk there is
-    /// taken for its successor.
+    /// Whether every node has all its links and replicas, and knows the present address of a
+    /// machine, so that a blank disk there is taken for its successor.
     pub(super) fn is_known_everywhere(&self, at: usize) -> bool {
-        let is_calm = |status: Status| {
-            status.moves.is_empty()
-                && status.nodes.iter().all(|node| node.linked && node.state == MemberState::Active)
+        let is_linked = |status: Status| status.nodes.iter().all(|node| node.linked);
+        let is_calm = |one: usize| {
+            let process = self.machines[one].process.as_ref();
+            self.status_of(one).is_some_and(is_linked)
+                && process.is_some_and(|it| it.node.has_all_memberships() == Some(true))
         };
         let mut members = (0..self.machines.len()).filter(|at| !self.places.spare.contains(at));
-        members.all(|one| self.status_of(one).is_some_and(is_calm) && self.knows_address(one, at))
+        members.all(|one| is_calm(one) && self.knows_address(one, at))
     }
 
     /// Whether the node on one machine has the present address of another.
@@ -252,6 +251,10 @@ impl World {
     /// able to vote.
     pub(super) fn see_voters(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
+        if process.node.has_all_memberships().is_some() {
+            // A machine whose place another one has taken has announced that number at its start.
+            self.places.machines.insert(process.node.id(), at);
+        }
         let misplaced =
             self.places.placements.observe((at, self.machines[at].boots), &process.node);
         let mut early = None;

@@ -16,6 +16,7 @@ mod figure_8;
 mod forgotten;
 mod links;
 mod locks;
+mod membership;
 pub(crate) mod mounts;
 mod nodes;
 mod partitions;

@@ -43,17 +43,9 @@ impl World {
         let mut mounted: Vec<usize> = (0..nodes).filter(|at| Some(*at) != leader).collect();
         for _ in 0..away {
             let at = mounted.swap_remove(random.position(mounted.len()));
-            self.power_goes(at);
+            self.take_disk_away(at);
             let dark = if soon { DARK_MIN } else { self.lasting_by(random) };
             self.after(dark, Happening::SwitchOn { at });
-            let machine = &mut self.machines[at];
-            machine.away = Some(Box::new(Unmounted {
-                disk: std::mem::replace(&mut machine.disk, MemoryDisk::new()),
-                recent: std::mem::take(&mut machine.recent),
-                files: std::mem::take(&mut machine.files),
-                logs: self.checkers.take_disk(at),
-            }));
-            self.tell(|| format!("the disk of node {} is not mounted", at + 1));
         }
         if random.chance(50) {
             for at in mounted.into_iter().chain(leader) {
@@ -63,6 +55,19 @@ impl World {
         let lasts = self.lasting_by(random).max(random.below(AWAY_MAX));
         self.after(lasts, Happening::Mounted);
         true
+    }
+
+    /// A machine loses its power, and has a blank directory in place of its disk.
+    pub(super) fn take_disk_away(&mut self, at: usize) {
+        self.power_goes(at);
+        let machine = &mut self.machines[at];
+        machine.away = Some(Box::new(Unmounted {
+            disk: std::mem::replace(&mut machine.disk, MemoryDisk::new()),
+            recent: std::mem::take(&mut machine.recent),
+            files: std::mem::take(&mut machine.files),
+            logs: self.checkers.take_disk(at),
+        }));
+        self.tell(|| format!("the disk of node {} is not mounted", at + 1));
     }
 
     /// The disks that were away are there again, each when its machine starts next.

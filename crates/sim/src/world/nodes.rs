@@ -312,6 +312,7 @@ impl World {
             self.carry_out(at, boot, output);
         }
         if let Some(batch) = write {
+            self.places.placements.on_writes(&batch.writes);
             self.write(at, &batch);
         }
         if let Some(process) = self.machines[at].process_of(boot) {

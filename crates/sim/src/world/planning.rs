@@ -23,21 +23,26 @@ impl World {
             Play::LateAssignment => self.delay_an_assignment(),
             Play::UnknownMember => self.meet_an_unknown_member(),
             Play::TargetLeaves => self.let_a_target_leave(),
-            _ => self.await_balance(),
-        }?;
-        match play {
-            Play::LateAssignment
-            | Play::UnknownMember
-            | Play::SharedProcesses
-            | Play::TargetLeaves => Ok(()),
-            Play::LateRemoval => self.delay_a_removal(),
-            Play::Outage => self.lose_two_nodes(),
-            Play::NewPlanner => self.lose_the_planner(),
-            Play::DeadSurplus => self.shrink_with_a_dead_node(),
-            Play::LeavingPlanner => self.let_the_planner_leave(),
-            Play::TargetStops => self.stop_a_target(),
-            Play::OutdatedGoal => self.outdate_a_goal(),
-            Play::WipedJoiner => self.wipe_a_joiner(),
+            Play::SharedProcesses => self.await_balance(),
+            Play::LateRemoval => self.balanced()?.delay_a_removal(),
+            Play::Outage => self.balanced()?.lose_two_nodes(),
+            Play::NewPlanner => self.balanced()?.lose_the_planner(),
+            Play::DeadSurplus => self.balanced()?.shrink_with_a_dead_node(),
+            Play::LeavingPlanner => self.balanced()?.let_the_planner_leave(),
+            Play::TargetStops => self.balanced()?.stop_a_target(),
+            Play::OutdatedGoal => self.balanced()?.outdate_a_goal(),
+            Play::WipedJoiner => self.balanced()?.wipe_a_joiner(),
+            Play::WokenLeader => self.unmount_under_a_paused_leader(),
+            Play::TakenPlace => self.take_the_address_of_a_down_node(),
+            Play::DisplacedReturns => self.return_while_displaced(),
+            Play::WipedAtIpAddress => self.wipe_a_joiner_at_an_ip_address(),
+            Play::ThreeAfterDeaths => self.balanced()?.shrink_right_after_deaths((5, 3)),
+            Play::OneAfterDeath => self.balanced()?.shrink_right_after_deaths((3, 1)),
+            Play::OneAfterWipe => self.balanced()?.shrink_right_after_a_wipe(),
+            Play::BlankSeed => self.balanced()?.move_after_the_seed_left(true),
+            Play::LeftSeed => self.balanced()?.move_after_the_seed_left(false),
+            Play::DeposedAssigner => self.balanced()?.assign_an_id_when_deposed(),
+            Play::LongReplay => self.replay_a_log_of_jobs(),
         }?;
         self.set_cut([]);
         (0..self.machines.len()).for_each(|at| self.switch_on(at));
@@ -254,8 +259,12 @@ impl World {
 
 /// The steps of the plays.
 impl World {
+    fn balanced(&mut self) -> Result<&mut Self, String> {
+        self.await_balance().map(|()| self)
+    }
+
     /// Starts a spare machine, and waits until its node is a member.
-    fn join_one(&mut self) -> Result<usize, String> {
+    pub(super) fn join_one(&mut self) -> Result<usize, String> {
         let at = self.places.spare.pop_first().expect("the family has joiners");
         self.switch_on(at);
         self.await_step("the new node is a member", |it| it.has_replica(at, META))?;
@@ -263,7 +272,7 @@ impl World {
     }
 
     /// Repeats an operator's request until it is granted.
-    fn operate(&mut self, request: &Request) -> Result<(), String> {
+    pub(super) fn operate(&mut self, request: &Request) -> Result<(), String> {
         self.await_step("the request is granted", |it| it.request(request))
     }
 
@@ -278,7 +287,7 @@ impl World {
         Ok(is_granted)
     }
 
-    fn resize(&mut self, count: u8) -> Result<(), String> {
+    pub(super) fn resize(&mut self, count: u8) -> Result<(), String> {
         self.operate(&Request::Set(Setting::Replicas(count)))?;
         self.await_step("all shards have their new size", |it| {
             it.newest_members().is_some_and(|members| {
@@ -289,7 +298,7 @@ impl World {
     }
 
     /// Holds back all bytes between these machines, each pair from the first to the second.
-    fn set_cut(&mut self, pairs: impl IntoIterator<Item = (usize, usize)>) {
+    pub(super) fn set_cut(&mut self, pairs: impl IntoIterator<Item = (usize, usize)>) {
         self.network.cut = pairs.into_iter().collect();
         self.note_unwell();
         self.release();
@@ -323,16 +332,16 @@ impl World {
         Ok(())
     }
 
-    fn forbid(&self, has_happened: bool, what: &str) -> Result<(), String> {
+    pub(super) fn forbid(&self, has_happened: bool, what: &str) -> Result<(), String> {
         if has_happened { Err(format!("{what}: {:?}", self.newest_members())) } else { Ok(()) }
     }
 
-    fn await_leader(&mut self, shard: ShardId) -> Result<usize, String> {
+    pub(super) fn await_leader(&mut self, shard: ShardId) -> Result<usize, String> {
         self.await_step("a shard has a leader", |it| it.leader_of(shard).is_some())?;
         Ok(self.leader_of(shard).expect("the step is done"))
     }
 
-    fn leader_of(&self, shard: ShardId) -> Option<usize> {
+    pub(super) fn leader_of(&self, shard: ShardId) -> Option<usize> {
         self.leads(shard, Term(0))
     }
 
@@ -341,17 +350,17 @@ impl World {
         leader.map(|node| node.voters(shard)).unwrap_or_default()
     }
 
-    fn newest_members(&self) -> Option<&Membership> {
+    pub(super) fn newest_members(&self) -> Option<&Membership> {
         let nodes = (0..self.machines.len()).filter_map(|at| self.node_at(at));
         nodes.max_by_key(|node| node.map_versions().0).map(Node::members)
     }
 
     /// Whether the newest map gives a node a voter of a data shard.
-    fn has_data(&self, node: NodeId) -> bool {
+    pub(super) fn has_data(&self, node: NodeId) -> bool {
         self.newest_members().is_some_and(|it| it.votes_of(node).any(|shard| shard != META))
     }
 
-    fn has_replica(&self, at: usize, shard: ShardId) -> bool {
+    pub(super) fn has_replica(&self, at: usize, shard: ShardId) -> bool {
         self.node_at(at).is_some_and(|node| node.core(shard).is_some())
     }
 
@@ -359,7 +368,7 @@ impl World {
         self.machines[at].process.as_ref().map(|process| &process.node)
     }
 
-    fn id_of(&self, at: usize) -> NodeId {
+    pub(super) fn id_of(&self, at: usize) -> NodeId {
         self.node_at(at).map_or(NodeId(0), Node::id)
     }
 }

@@ -1,0 +1,61 @@
+//! Changes of the membership that meet paused and dead nodes, lost disks and new addresses. Each
+//! play fixes the order of its events, whatever else its seed draws.
+
+use flotilla_sim::{Play, family, run};
+
+fn plays(play: Play) {
+    let seed = play.first_seed();
+    if let Err(failure) = run(seed, family("planning", seed), None) {
+        panic!("{failure}");
+    }
+}
+
+#[test]
+fn a_woken_leader_lets_no_blank_disks_replace_a_majority() {
+    plays(Play::WokenLeader);
+}
+
+#[test]
+fn a_machine_whose_place_was_taken_joins_as_a_new_node() {
+    plays(Play::TakenPlace);
+}
+
+#[test]
+fn a_node_stays_if_it_returns_while_another_has_its_address() {
+    plays(Play::DisplacedReturns);
+}
+
+#[test]
+fn a_wiped_node_at_an_ip_address_is_a_member_once() {
+    plays(Play::WipedAtIpAddress);
+}
+
+#[test]
+fn five_replicas_become_three_without_two_nodes_that_just_died() {
+    plays(Play::ThreeAfterDeaths);
+}
+
+#[test]
+fn a_node_that_just_died_does_not_become_the_only_voter() {
+    plays(Play::OneAfterDeath);
+}
+
+#[test]
+fn a_wiped_replica_does_not_become_the_only_voter() {
+    plays(Play::OneAfterWipe);
+}
+
+#[test]
+fn members_at_new_addresses_meet_through_a_blank_seed() {
+    plays(Play::BlankSeed);
+}
+
+#[test]
+fn an_id_counts_although_its_leader_was_deposed_in_the_same_turn() {
+    plays(Play::DeposedAssigner);
+}
+
+#[test]
+fn a_node_that_replays_many_jobs_gets_the_time_for_them() {
+    plays(Play::LongReplay);
+}
