@@ -245,8 +245,14 @@ fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Fa
             }
         })?,
         Content::Stream(content) => {
-            let ahead_ms = call.keyspace.ahead_ms;
-            call.edit(key, |stream: &mut StreamEdit| content.put(stream, ahead_ms))?;
+            let (ahead_ms, level) = (call.keyspace.ahead_ms, call.keyspace.level);
+            call.edit(key, |stream: &mut StreamEdit| {
+                content.put(stream, ahead_ms);
+                // Below level 2, a stream that has never had an entry and has no group is lost.
+                if level >= 2 {
+                    stream.mark_changed();
+                }
+            })?;
         }
         Content::Hash(fields) => {
             let (ahead_ms, now_ms) = (call.keyspace.ahead_ms, call.scope.now_ms);

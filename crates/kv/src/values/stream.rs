@@ -245,6 +245,11 @@ impl StreamEdit {
         }
     }
 
+    /// Has the stream stored even if it equals a new one.
+    pub(crate) fn mark_changed(&mut self) {
+        self.is_changed = true;
+    }
+
     /// Sets the stream's metadata.
     pub(crate) fn set_head(&mut self, head: Head) {
         self.is_changed |= self.stream.entries.head != head;
