@@ -93,12 +93,14 @@ usage: cargo xtask <verb>
            --seeds A..B         or with every seed from A up to, not including, B
            [--jobs N]           so many at a time [default: one per core]
            [--family NAME]      of one family of scenarios
+           [--features A,B]     with these features, or with all or none [default: each seed's]
            [--hours N]          fail below so many busy cluster-hours
            [--same N]           so many of them are run by a debug build too: it is the same run
            [--few]              it does not matter how often what was seen
   sim-same --seeds A..B       see that each seed comes to the same in two processes, two builds
   sim-one SEED|SCRIPT         run one seed, or the script in a file, and write its trace
            [--family NAME]      the seed is taken of this family
+           [--features A,B]     and has these features
            [--shrink]           make what fails smaller first
   sectors                     spoil sectors of small clusters' disks one at a time: all heal
            [--positions N]      so many [default: 50000]

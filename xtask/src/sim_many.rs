@@ -19,7 +19,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use flotilla_sim::{
-    Counters, Fault, Mark, Script, family, lacking, run, scenario, shrink, trace_of,
+    Counters, Fault, Features, Mark, Script, is_family, lacking, run, scenario, shrink, trace_of,
 };
 
 use crate::{cargo, cpu, shown, target};
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     pub(crate) seeds: Option<Range<u64>>,
     minutes: Option<u64>,
     pub(crate) jobs: u64,
-    pub(crate) family: Option<String>,
+    kind: Kind,
     hours: u64,
     /// So many of the first seeds are run by the debug build too.
     same: u64,
@@ -49,12 +49,43 @@ pub(crate) struct Options {
     few: bool,
 }
 
+/// The family and the features of all runs, where seeds are not to draw them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Kind {
+    family: Option<String>,
+    features: Option<Features>,
+}
+
+impl Kind {
+    /// Reads `--family` and `--features` among any other arguments.
+    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
+        let value = |flag| arguments.windows(2).find(|it| it[0] == flag).map(|it| it[1].clone());
+        let family = value("--family");
+        if let Some(name) = family.as_ref().filter(|name| !is_family(name)) {
+            bail!("there is no family '{name}': crates/sim/src/scenario.rs lists the families");
+        }
+        let features = value("--features").map(|it| it.parse()).transpose();
+        Ok(Self { family, features: features.map_err(anyhow::Error::msg)? })
+    }
+
+    fn arguments(&self) -> Vec<String> {
+        let family = self.family.iter().map(|it| ["--family".to_owned(), it.clone()]);
+        let features = self.features.iter().map(|it| ["--features".to_owned(), it.to_string()]);
+        family.chain(features).flatten().collect()
+    }
+
+    fn script(&self, seed: u64) -> Script {
+        let family = self.family.as_deref().unwrap_or_else(|| scenario(seed).family);
+        Script { features: self.features, ..Script::of(family, seed) }
+    }
+}
+
 impl Options {
     /// Reads the arguments after the verb.
     pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Self> {
         let jobs = thread::available_parallelism().map_or(1, |jobs| jobs.get() as u64);
-        let (seeds, minutes, family) = (None, None, None);
-        let mut options = Self { seeds, minutes, jobs, family, hours: 0, same: 0, few: false };
+        let (seeds, minutes, kind) = (None, None, Kind::parse(arguments)?);
+        let mut options = Self { seeds, minutes, jobs, kind, hours: 0, same: 0, few: false };
         let mut words = arguments.iter().map(String::as_str);
         while let Some(word) = words.next() {
             let mut value = || words.next().with_context(|| format!("{word} needs a value"));
@@ -67,7 +98,7 @@ impl Options {
                 "--same" => options.same = value()?.parse().context("--same is a number")?,
                 "--jobs" => options.jobs = value()?.parse().context("--jobs is a number")?,
                 "--few" => options.few = true,
-                "--family" => options.family = Some(value()?.to_owned()),
+                "--family" | "--features" => drop(value()?),
                 _ => bail!("'{word}' is not understood: try `cargo xtask help`"),
             }
         }
@@ -125,7 +156,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
         }
         wrong.push(format!("seed {seed}"));
     }
-    if wrong.is_empty() && options.family.is_none() {
+    if wrong.is_empty() && options.kind == Kind::default() {
         if !options.few {
             wrong = lacking(&sum.counters, sum.seeds);
         }
@@ -209,7 +240,7 @@ fn work(program: &Path, options: &Options, first: u64, sum: &Mutex<Sum>) -> anyh
         let mut child = Command::new(program)
             .arg("sim-worker")
             .args([next, end, options.jobs, left.unwrap_or(u64::MAX)].map(|n| n.to_string()))
-            .args(&options.family)
+            .args(options.kind.arguments())
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("can't run {}", program.display()))?;
@@ -269,21 +300,20 @@ fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
     }
 }
 
-/// `sim-worker FIRST END STEP SECONDS [FAMILY]`: what a worker does.
+/// `sim-worker FIRST END STEP SECONDS [--family F] [--features F]`: what a worker does.
 pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
     let number = |at: usize| -> anyhow::Result<u64> {
         Ok(arguments.get(at).context("a worker needs four numbers")?.parse()?)
     };
     let (first, end, step, seconds) = (number(0)?, number(1)?, number(2)?, number(3)?);
-    let family_name = arguments.get(4);
+    let kind = Kind::parse(arguments)?;
     let began = Instant::now();
     std::panic::set_hook(Box::new(|_| {}));
     let mut seed = first;
     while seed < end && began.elapsed().as_secs() < seconds {
         println!("begin {seed}");
         let cpu = cpu::of_thread();
-        let config = family_name.map_or_else(|| scenario(seed), |name| family(name, seed));
-        match run(seed, config, None) {
+        match run(seed, kind.script(seed).config(), None) {
             Ok(report) => {
                 println!("ok {seed} {:016x}", report.digest);
                 tell(&report.counters);
@@ -342,8 +372,7 @@ fn report(sum: &Sum) {
 
 /// The smallest script that fails in the same way, and its trace.
 fn make_smaller(options: &Options, seed: u64) -> anyhow::Result<()> {
-    let name = options.family.clone().unwrap_or_else(|| scenario(seed).family.to_owned());
-    let Some((script, failure)) = shrink(Script::of(&name, seed), SHRINK_RUNS) else {
+    let Some((script, failure)) = shrink(options.kind.script(seed), SHRINK_RUNS) else {
         println!("  it does not fail again, which is a defect of the simulator");
         return Ok(());
     };
@@ -360,13 +389,11 @@ fn directory() -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
-/// `sim-one SEED|SCRIPT [--family F] [--shrink]`: one run again, with its trace.
+/// `sim-one SEED|SCRIPT [--family F] [--features F] [--shrink]`: one run again, with its trace.
 pub(crate) fn run_one(arguments: &[String]) -> anyhow::Result<()> {
     let what = arguments.first().context("which seed, or which file with a script?")?;
-    let named = arguments.iter().position(|word| word == "--family");
     let mut script = if let Ok(seed) = what.parse::<u64>() {
-        let name = named.and_then(|at| arguments.get(at + 1)).cloned();
-        Script::of(&name.unwrap_or_else(|| scenario(seed).family.to_owned()), seed)
+        Kind::parse(arguments)?.script(seed)
     } else {
         let text = fs::read_to_string(what).with_context(|| format!("can't read {what}"))?;
         Script::parse(&text).map_err(anyhow::Error::msg)?

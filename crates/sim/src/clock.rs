@@ -11,7 +11,7 @@ const EPOCH_MS: u64 = 1_767_225_600_000;
 const MILLION: u64 = 1_000_000;
 
 /// What a right wall clock shows at a moment, milliseconds since 1970.
-pub(crate) fn right_ms(at: Micros) -> u64 {
+pub(crate) const fn right_ms(at: Micros) -> u64 {
     EPOCH_MS + at / 1_000
 }
 

@@ -4,13 +4,18 @@ use flotilla_shard::Layout;
 
 use crate::elastic::{COPIES, LATE, LOST_SEED, PLANNING, Play};
 use crate::fault::{Fault, Planned};
+use crate::features::{Feature, Features};
+use crate::mixed::families::{CALM, ORDERLY};
 use crate::queue::Micros;
+use crate::world::META_VOTERS;
 
 /// Everything a run is a function of, besides its seed.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The name of the family of scenarios.
     pub family: &'static str,
+    /// The features that were added to the family.
+    pub features: Features,
     /// The nodes and shards.
     pub layout: Layout,
     /// Limits and times of the nodes.
@@ -67,7 +72,37 @@ pub struct Config {
 impl Config {
     /// Whether machines may move, join or leave in this run.
     pub(crate) fn changes_places(&self) -> bool {
-        matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING)
+        matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING | ORDERLY)
+    }
+
+    /// Whether nothing fails in this run: nodes only stop, join and leave as an operator asks.
+    pub(crate) fn is_orderly(&self) -> bool {
+        use Fault::{ChangeSetting, Join, Leave, MemoryFull, Stop};
+        let is_planned =
+            |it: &Planned| matches!(it.fault, Stop | Join | Leave | ChangeSetting | MemoryFull);
+        matches!(self.family, CALM | ORDERLY)
+            && self.old_percent == 0
+            && self.plan.iter().all(is_planned)
+    }
+
+    /// Whether sessions remove or swap all keys.
+    pub(crate) fn has_flushes(&self) -> bool {
+        self.features.has(Feature::Commands) && self.features.has(Feature::Flushes)
+    }
+
+    /// Whether clients run scripts or functions.
+    pub(crate) fn has_scripts(&self) -> bool {
+        self.workload.scripts_percent > 0 || self.features.has(Feature::Commands)
+    }
+
+    /// Whether nodes must know every acknowledged change of users and functions. P19 promises that
+    /// at the latest level, with clocks of similar rates, and if no partition can have a data
+    /// shard's majority without the majority of shard 0.
+    pub(crate) fn checks_freshness(&self) -> bool {
+        let (layout, nodes) = (&self.layout, self.layout.nodes.len());
+        let votes_everywhere = layout.shard_ids().all(|it| layout.replicas(it).len() == nodes);
+        let has_same_voters = votes_everywhere && nodes <= META_VOTERS && self.joiners == 0;
+        self.old_percent == 0 && self.drift_ppm < 90_000 && (has_same_voters || self.is_orderly())
     }
 
     /// The most by which a wall clock is ever wrong, milliseconds: one that stands still falls
@@ -124,6 +159,8 @@ pub struct Workload {
     pub pipeline_max: u64,
     /// A client usually rests so long between its requests, microseconds.
     pub rest: Micros,
+    /// A session usually rests so long between its pipelines, microseconds.
+    pub session_rest: Micros,
     /// Whether clients rest until the same moment, rather than each for itself: so their requests
     /// meet.
     pub together: bool,

@@ -165,6 +165,14 @@ counters! {
     orders_checked,
     /// Transactions over several lists that were searched for cycles.
     transactions_checked,
+    /// Calls of sessions that the model has put in order.
+    calls_checked,
+    /// Calls of sessions for which that search gave up.
+    calls_undecided,
+    /// Transactions with `WATCH` among the calls.
+    watches_checked,
+    /// Acknowledged changes of users, functions and loaded scripts.
+    documents_changed,
     /// Groups of cores alone that were run.
     groups,
     /// Entries that they committed.

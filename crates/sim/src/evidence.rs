@@ -23,8 +23,11 @@ const STAGED: [(Fault, u64); 8] = [
     (Fault::ChangeSetting, 1),
 ];
 
+/// The search for an order of calls may give up on one call in so many.
+const UNDECIDED_ONE_OF: u64 = 10;
+
 /// Floors of counters in a thousand seeds: a third of what is usual, rounded down.
-const FLOORS: [(&str, u64); 56] = [
+const FLOORS: [(&str, u64); 60] = [
     ("turns", 5_000_000),
     ("events", 15_000_000),
     ("boots", 4_000),
@@ -81,6 +84,10 @@ const FLOORS: [(&str, u64); 56] = [
     ("lane_damages", 100),
     ("lane_holes", 100),
     ("transfers_checked", 500),
+    ("calls_checked", 50_000),
+    ("watches_checked", 1_500),
+    ("documents_changed", 1_500),
+    ("messages_heard", 3_000),
 ];
 
 /// What the counters of so many seeds together lack, a line each. Of fewer than a hundred seeds a
@@ -106,6 +113,12 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
         let staged = STAGED.iter().find(|(staged, _)| *staged == fault);
         let floor = staged.map_or(FAULTS_FLOOR, |(_, floor)| *floor);
         judge(fault.name(), sum.fault(fault), floor);
+    }
+    if sum.calls_undecided * UNDECIDED_ONE_OF > sum.calls_checked && seeds >= 100 {
+        lines.push(format!(
+            "calls_undecided: {}, the search gives up too often",
+            sum.calls_undecided
+        ));
     }
     lines
 }

@@ -148,10 +148,12 @@ faults! {
     Leave,
     /// An operator changes the number of replicas, or the time after which a node is replaced.
     ChangeSetting,
+    /// A node is at its memory limit for a while.
+    MemoryFull,
 }
 
 impl Fault {
-    /// Whether only a family of its own provides what it needs: older programs, or spare machines.
+    /// Whether only a family or a feature draws this fault.
     pub(crate) fn needs_family(self) -> bool {
         self >= Self::Upgrade
     }

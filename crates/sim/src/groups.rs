@@ -13,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use cluster::runs;
 
 use crate::counters::Counters;
+use crate::features::Features;
 use crate::queue::Micros;
 use crate::run::{Failure, Report, panic_text};
-use crate::scenario::APART;
 use crate::trace::mixed;
 
 /// The name of the family.
@@ -35,14 +35,20 @@ pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
     for number in first..first.saturating_add(GROUPS) {
         let group = if family == HURT { runs::hurt(number) } else { number };
         let run = run_group(group, &mut counters, &mut digest);
-        micros += run.map_err(|reason| Failure { seed, family, micros, reason })?;
+        micros += run.map_err(|reason| Failure {
+            seed,
+            family,
+            features: Features::NONE,
+            micros,
+            reason,
+        })?;
     }
     Ok(Report { seed, family, digest, counters })
 }
 
 /// Runs the group that a run of whole nodes has beside it, if it has one.
 pub(crate) fn run_beside(report: &mut Report) -> Result<(), String> {
-    if !report.seed.is_multiple_of(BESIDE) || APART.contains(&report.family) {
+    if !report.seed.is_multiple_of(BESIDE) || report.family == "speed" {
         return Ok(());
     }
     run_group(mixed(report.seed), &mut report.counters, &mut report.digest).map(|_| ())

@@ -12,6 +12,7 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::counters::Counters;
+use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
 use world::Seen;
@@ -30,7 +31,13 @@ pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
         let world = world.map_err(|panic| {
             let text = panic_text(panic.as_ref());
             let again = format!("LANE_SEED={lane} cargo test -p flotilla-storage --test log twin");
-            Failure { seed, family: FAMILY, micros: 0, reason: format!("{text} ({again})") }
+            Failure {
+                seed,
+                family: FAMILY,
+                features: Features::NONE,
+                micros: 0,
+                reason: format!("{text} ({again})"),
+            }
         })?;
         digest = mixed(digest ^ world.digest());
         seen.add(&world.seen);

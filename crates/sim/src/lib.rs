@@ -18,6 +18,8 @@
 //! - At every turn, from outside of all nodes: what Raft promises ([`check`], one file per claim).
 //! - Every key's history is linearizable ([`check::linearizability`]), every write took effect
 //!   exactly once ([`check::once`]), and keys with a time to live are gone in the end.
+//! - Any command of the command table, alone or in a transaction or a script, gets the reply of a
+//!   sequential model, and an acknowledged change of users or functions counts on every node.
 //! - No client whose node lived gets another error than the documentation allows.
 //! - A quorum makes progress without the rest. After the repair of everything: all requests are
 //!   answered, every shard takes fresh writes through every node without an error, and all
@@ -43,12 +45,14 @@ mod counters;
 mod elastic;
 mod evidence;
 mod fault;
+mod features;
 mod groups;
 mod helper;
 mod history;
 mod lanes;
 mod machine;
 mod marks;
+mod mixed;
 mod network;
 mod packets;
 mod queue;
@@ -71,12 +75,13 @@ pub use counters::Counters;
 pub use elastic::Play;
 pub use evidence::lacking;
 pub use fault::{Fault, NOT_SURVIVED_YET, Planned};
+pub use features::{Feature, Features};
 pub use history::{Answer, Call, History, KeyState, Operation, OperationId, Outcome};
 pub use marks::{Mark, Marks};
 pub use queue::Micros;
 pub use random::Random;
 pub use run::{Failure, Report, run, run_seed};
-pub use scenario::{FAMILIES, family, is_family, scenario};
+pub use scenario::{FAMILIES, family, family_with, is_family, scenario};
 pub use script::Script;
 pub use sectors::{Change, Healing, Scattered, Sector, sectors, try_scattered, try_sector};
 pub use shrink::shrink;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flotilla_node::{
-    ConnId, DiskSpace, Event, Inspection, Job, Node, Now, Output, PortKind, ReadChunk,
+    ConnId, DiskSpace, Event, Inspection, Job, MemoryUse, Node, Now, Output, PortKind, ReadChunk,
 };
 use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
@@ -183,6 +183,8 @@ impl Machine {
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) log: Log,
+    /// Since when the node is at its memory limit.
+    pub(crate) memory_full_since: Option<Micros>,
     /// What has happened since the last turn.
     pub(crate) inbox: VecDeque<Incoming>,
     /// The network's name of each connection, and this side of it.
@@ -252,6 +254,7 @@ impl Process {
         Self {
             node,
             log,
+            memory_full_since: None,
             inbox: VecDeque::new(),
             connections: BTreeMap::new(),
             dialing: BTreeSet::new(),
@@ -315,6 +318,7 @@ pub(crate) enum Incoming {
     SnapshotFailed { shard: ShardId },
     DiskFull { is_full: bool },
     Disk(DiskSpace),
+    Memory(MemoryUse),
     Job(Job),
     SnapshotChunk { shard: ShardId, index: Index, number: u32, result: Result<ReadChunk, String> },
 }
@@ -349,6 +353,7 @@ impl Incoming {
             Self::SnapshotFailed { shard } => take(Event::SnapshotFailed { shard }),
             Self::DiskFull { is_full } => take(Event::DiskFull { is_full }),
             Self::Disk(space) => take(Event::Disk(space)),
+            Self::Memory(memory) => take(Event::Memory(memory)),
             Self::SnapshotChunk { shard, index, number, result } => {
                 take(Event::SnapshotChunk { shard, index, number, result });
             }

@@ -26,6 +26,16 @@ macro_rules! marks {
 marks! {
     /// A node crashed before the cluster was founded.
     CrashBeforeFounding,
+    /// A blocking command of a session timed out.
+    BlockedInVain,
+    /// A command was refused for want of memory.
+    NoMemory,
+    /// A command was refused for want of permission.
+    Denied,
+    /// A client without the password was refused.
+    StrangerRefused,
+    /// A limit stopped a script.
+    ScriptStopped,
     /// A crash left part of a frame on the disk.
     TornFrame,
     /// A crash came in the middle of the work on a file.

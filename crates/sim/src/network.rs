@@ -32,6 +32,11 @@ pub(crate) enum Party {
         /// Its position.
         at: usize,
     },
+    /// A client of the mixed workload.
+    Session {
+        /// Its position.
+        at: usize,
+    },
 }
 
 impl Party {
@@ -39,7 +44,7 @@ impl Party {
     pub(crate) fn machine(self) -> Option<usize> {
         match self {
             Self::Node { at, .. } => Some(at),
-            Self::Client { .. } | Self::Worker { .. } => None,
+            Self::Client { .. } | Self::Worker { .. } | Self::Session { .. } => None,
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::client::{Ask, Client};
 use crate::config::{Config, Ending};
 use crate::counters::Counters;
 use crate::fault::Fault;
+use crate::features::Features;
 use crate::groups;
 use crate::history::{Answer, KeyState, Operation, Outcome};
 use crate::lanes;
@@ -80,6 +81,8 @@ pub struct Failure {
     pub seed: u64,
     /// Its family of scenarios.
     pub family: &'static str,
+    /// Its features.
+    pub features: Features,
     /// How far it came, virtual time.
     pub micros: Micros,
     /// What is wrong, and where.
@@ -88,11 +91,11 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, family, reason, .. } = self;
+        let Self { seed, family, features, reason, .. } = self;
         write!(
             f,
             "seed {seed} ({family}): {reason}\n  replay: cargo xtask sim-one {seed} --family \
-             \"{family}\"   (writes a trace; --shrink makes it smaller)"
+             \"{family}\" --features {features}   (writes a trace; --shrink makes it smaller)"
         )
     }
 }
@@ -107,7 +110,7 @@ pub fn run_seed(seed: u64) -> Result<Report, Failure> {
 /// Runs a configuration with a seed, and tells its story to `listener`. A panic of the code under
 /// test is a failure of the run.
 pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Report, Failure> {
-    let family = config.family;
+    let (family, features) = (config.family, config.features);
     match family {
         groups::FAMILY | groups::HURT => return groups::run(family, seed),
         lanes::FAMILY => return lanes::run(seed),
@@ -125,7 +128,7 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     }));
     let outcome = outcome.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())));
     let micros = place.map_or(0, |world| world.now());
-    outcome.map_err(|reason| Failure { seed, family, micros, reason })
+    outcome.map_err(|reason| Failure { seed, family, features, micros, reason })
 }
 
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
@@ -140,6 +143,8 @@ impl World {
         self.play()?;
         self.run_until(self.now() + self.config.faults_until)?;
         if self.config.joiners > 0 {
+            // A machine with an old program can't join a cluster that was upgraded.
+            self.upgrade_all_programs();
             self.await_balance()?;
         }
         if let Ending::Quorum(word) = self.config.ending {
@@ -160,9 +165,7 @@ impl World {
         self.end_troubles();
         if self.config.quiet_ending {
             // What only goes on because something new comes must not look well.
-            for client in &mut self.clients {
-                client.improvises = false;
-            }
+            self.stop_improvising();
         }
         // Clients go on nearly to the end: after elections and founding nothing may fail.
         self.run_until(repair + GRACE - KEPT_UP_WITHIN)?;
@@ -171,9 +174,7 @@ impl World {
         self.await_members()?;
         self.await_followers(&reached)?;
         self.await_latest_level()?;
-        for client in &mut self.clients {
-            client.improvises = false;
-        }
+        self.stop_improvising();
         let ended = self.now();
         let before = self.reached();
         let out = self.outcasts();
@@ -190,6 +191,7 @@ impl World {
         if quiet > self.now() {
             self.run_until(quiet)?;
         }
+        self.close_sessions()?;
         self.finish_work()?;
         self.await_unlocked(self.now() + UNLOCKED_WITHIN)?;
         self.read_every_key();
@@ -201,6 +203,14 @@ impl World {
         self.check_logs()?;
         self.judge_damage();
         Ok(())
+    }
+
+    /// Clients and sessions draw no more commands.
+    fn stop_improvising(&mut self) {
+        for client in &mut self.clients {
+            client.improvises = false;
+        }
+        self.sessions.is_ending = true;
     }
 
     /// Lets time pass while a new replica is not a member yet: a leader may have begun with another
@@ -339,6 +349,7 @@ impl World {
             }
         }
         counters.transactions_checked += serializability::check(&self.history().on_lists())?;
+        self.judge_sessions(&mut counters)?;
         if counters.completed * SECOND >= BUSY * counters.micros {
             counters.busy_micros = counters.micros;
         }

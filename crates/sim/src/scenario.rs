@@ -5,8 +5,10 @@ use flotilla_shard::Layout;
 use crate::config::{Config, Driver, Ending, Workload};
 use crate::elastic;
 use crate::fault::{Fault, Planned};
+use crate::features::{Feature, Features};
 use crate::groups;
 use crate::lanes;
+use crate::mixed::families::{self, CALM, ORDERLY, RESTARTS};
 use crate::packets;
 use crate::queue::Micros;
 use crate::random::Random;
@@ -17,70 +19,71 @@ use crate::world::address;
 pub(crate) const MILLI: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// The families. Of each `TURN` seeds one is of each family, and the rest are of the last, but for
-/// one in twenty that is of groups of cores.
-pub const FAMILIES: [&str; 35] = [
-    "founding",
-    "leaders crash",
-    "power loss",
-    "partitions",
-    "snapshots",
-    "segments",
-    "one node",
-    "slow",
-    "clocks",
-    "votes",
-    "figure 8",
-    "failing disks",
-    "damage",
-    "wires",
-    "everything",
-    "streams",
-    "catching up",
-    "expiring parts",
-    "full disks",
-    "crowded wires",
-    "crowded streams",
-    "stragglers",
-    "torn transfers",
-    lanes::FAMILY,
-    groups::HURT,
-    groups::FAMILY,
-    packets::FAMILY,
-    "one victim",
-    "upgrades",
-    "moving",
-    "elastic",
-    elastic::LATE,
-    elastic::LOST_SEED,
-    elastic::COPIES,
-    "swarm",
+/// The families, each with the number of its seeds in every [`TURN`] consecutive ones.
+pub const FAMILIES: [(&str, u64); 47] = [
+    ("founding", 1),
+    ("leaders crash", 1),
+    ("power loss", 2),
+    ("partitions", 1),
+    ("snapshots", 3),
+    ("segments", 2),
+    ("one node", 1),
+    ("slow", 1),
+    ("clocks", 2),
+    ("votes", 1),
+    ("figure 8", 2),
+    ("failing disks", 2),
+    ("damage", 5),
+    ("wires", 1),
+    ("everything", 1),
+    ("streams", 2),
+    ("catching up", 1),
+    ("expiring parts", 1),
+    ("full disks", 1),
+    ("crowded wires", 1),
+    ("crowded streams", 2),
+    ("stragglers", 1),
+    ("torn transfers", 1),
+    (lanes::FAMILY, 2),
+    (groups::HURT, 3),
+    (groups::FAMILY, 10),
+    (packets::FAMILY, 4),
+    ("one victim", 2),
+    ("upgrades", 3),
+    ("moving", 2),
+    ("elastic", 4),
+    (elastic::LATE, 1),
+    (elastic::LOST_SEED, 1),
+    (elastic::COPIES, 1),
+    (elastic::PLANNING, 6),
+    ("collections", 1),
+    ("consumers", 1),
+    ("transactions", 1),
+    ("appends", 2),
+    (LOCKS, 2),
+    ("queues", 1),
+    (CALM, 9),
+    (ORDERLY, 3),
+    (RESTARTS, 7),
+    ("swarm", 25),
+    ("speed", 0),
+    ("sectors", 0),
 ];
 
-/// Families of which no seed is without being asked for.
-pub(crate) const APART: [&str; 9] = [
-    "speed",
-    "sectors",
-    "collections",
-    "transactions",
-    "appends",
-    LOCKS,
-    "queues",
-    "consumers",
-    elastic::PLANNING,
-];
 /// A busy run has 50 operations per second; clients aim higher, since there are quiet times too.
 const PACE: u64 = 60;
 /// A node that has little to do takes its turn within this time.
 const TURN_DELAY: Micros = 60;
+/// Sessions rest so long, unless their family is about them.
+const SESSION_REST: Micros = 250 * MILLI;
 /// Keys of each kind that clients use at a time, unless they are to meet more often.
 const KEYS: usize = 3;
 
 /// The longest time to live of a key, milliseconds.
 const LIVES_MAX_MS: u64 = 1_500;
 
-/// The families take turns with this period.
-const TURN: u64 = 120;
+/// The families take turns with this period: a prime, so that a family's seeds have all remainders.
+const TURN: u64 = 127;
 
 /// What goes wrong, and how often.
 #[derive(Clone, Debug)]
@@ -93,66 +96,45 @@ pub(crate) struct Mix {
     pub(crate) weights: Vec<(Fault, u64)>,
 }
 
-/// From this seed on clients use collections too.
-const COLLECTIONS_FROM: u64 = 1 << 20;
-/// And from this one on there are queues and channels.
-const WORKERS_FROM: u64 = 1 << 21;
-/// From this one on clients use streams and their groups too.
-const STREAMS_FROM: u64 = 3 << 20;
-/// From this one on they also have scripts do what they ask.
-const SCRIPTS_FROM: u64 = 1 << 22;
-/// From this one on they also run transactions over lists.
-const APPENDS_FROM: u64 = 5 << 20;
-/// From this one on jobs do the work of some commands, or of all.
-const JOBS_FROM: u64 = 6 << 20;
-/// Where there are collections, requests are held for so long at least.
-const COLLECTIONS_HOLD_MS: u64 = 1_000;
-
 /// The run that a seed stands for.
 pub fn scenario(seed: u64) -> Config {
-    let last = FAMILIES.len() - 1;
-    let at = usize::try_from(seed % TURN).expect("a turn is short").min(last);
-    let name = match seed % 20 {
-        19 if at == last => groups::FAMILY,
-        _ => FAMILIES[at],
-    };
-    family(name, seed)
+    // Each round has the families with seeds left, so neighbouring seeds are of different families.
+    let round = |number| FAMILIES.iter().filter(move |(_, seeds)| *seeds > number);
+    let drawn = (0..TURN).flat_map(round).nth((seed % TURN) as usize);
+    family(drawn.expect("the families share a whole turn").0, seed)
 }
 
 /// Whether there is a family of this name.
 pub fn is_family(name: &str) -> bool {
-    FAMILIES.contains(&name) || APART.contains(&name)
+    FAMILIES.iter().any(|(known, _)| *known == name)
 }
 
-/// The run of a family with a seed. Panics if there is no such family.
+/// The run of a family with a seed and the seed's features. Panics if there is no such family.
 pub fn family(name: &str, seed: u64) -> Config {
-    let mut config = of_strings(name, seed);
-    // Before the last feature level there are none.
-    if seed >= COLLECTIONS_FROM && config.old_percent == 0 {
-        config.workload.collections_percent = 50;
-        if seed >= STREAMS_FROM {
-            config.workload.streams_percent = 25;
+    family_with(name, seed, Features::draw(seed, matches!(name, CALM | ORDERLY | RESTARTS)))
+}
+
+/// The run of a family with a seed and these features, as far as the family can have them. Panics
+/// if there is no such family.
+pub fn family_with(name: &str, seed: u64, features: Features) -> Config {
+    let mut config = without_features(name, seed);
+    // A story that is played step by step bears no further faults, and needs its own keys.
+    let undisturbed = features.without(Feature::Upgrades).without(Feature::Memory);
+    let features = match name {
+        groups::FAMILY | groups::HURT | lanes::FAMILY | packets::FAMILY | "sectors" => {
+            Features::NONE
         }
-        // Snapshots of them take longer, and a follower whose log is full takes no entries until it
-        // has made one: slow disks need longer for that than the shortest time of some runs.
-        config.node.request_timeout_ms = config.node.request_timeout_ms.max(COLLECTIONS_HOLD_MS);
-        config.workload.has_workers |= seed >= WORKERS_FROM;
-        if seed >= SCRIPTS_FROM {
-            config.workload.scripts_percent = 20;
-        }
-        if seed >= APPENDS_FROM {
-            config.workload.appends_percent = config.workload.appends_percent.max(10);
-        }
-        if seed >= JOBS_FROM {
-            let usual = config.node.max_inline_elements;
-            config.node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);
-        }
-    }
+        LOCKS | elastic::COPIES => undisturbed.without(Feature::Flushes),
+        elastic::LATE | elastic::LOST_SEED | elastic::PLANNING | "one victim" => undisturbed,
+        // The other clients of these families need the latest feature level.
+        "collections" | "consumers" | "appends" | "queues" => features.without(Feature::Upgrades),
+        _ => features,
+    };
+    features.apply(&mut config, seed);
     config
 }
 
-/// The same with strings alone, but for the family that is about collections.
-fn of_strings(name: &str, seed: u64) -> Config {
+fn without_features(name: &str, seed: u64) -> Config {
     // Another sequence than the world's own.
     let mut random = Random::new(seed ^ 0x5ce0_a810);
     let (mut config, mut mix) = usual(&mut random);
@@ -210,9 +192,12 @@ fn of_strings(name: &str, seed: u64) -> Config {
         elastic::PLANNING => elastic::planning(&mut config, &mut mix, seed, random),
         elastic::COPIES => elastic::copies(&mut config, &mut mix, random),
         "one victim" => one_victim(&mut config, &mut mix, random),
+        CALM => families::calm(&mut config, &mut mix, random),
+        ORDERLY => families::orderly(&mut config, &mut mix, random),
+        RESTARTS => families::restarts(&mut config, &mut mix, random),
         other => panic!("there is no family {other}"),
     }
-    let known = FAMILIES.iter().chain(&APART).copied().find(|known| *known == name);
+    let known = FAMILIES.iter().map(|(known, _)| *known).find(|known| *known == name);
     config.family = known.expect("it was found above");
     config.plan = mix.plan(config.faults_until, random);
     config.padding = *random.pick(&[2, 8, 64, 64, 64, 64]);
@@ -225,7 +210,7 @@ impl Mix {
     }
 
     /// Draws when each fault happens, and its word.
-    fn plan(&self, until: Micros, random: &mut Random) -> Vec<Planned> {
+    pub(crate) fn plan(&self, until: Micros, random: &mut Random) -> Vec<Planned> {
         let allowed = self.weights.iter().filter(|(fault, _)| fault.obstacle().is_none());
         let weights: Vec<(Fault, u64)> = allowed.copied().collect();
         let total: u64 = weights.iter().map(|(_, weight)| weight).sum();
@@ -274,6 +259,7 @@ fn usual(random: &mut Random) -> (Config, Mix) {
     };
     let config = Config {
         family: "",
+        features: Features::NONE,
         layout: layout(nodes, random),
         node,
         storage,
@@ -318,6 +304,7 @@ fn workload(random: &mut Random) -> Workload {
         cluster_clients: random.between(0, 2) as usize,
         pipeline_max: random.between(2, 8),
         rest: random.between(30, 80) * MILLI,
+        session_rest: SESSION_REST,
         together: false,
         pace: PACE,
         keys: KEYS,
@@ -740,6 +727,7 @@ fn sectors(config: &mut Config, mix: &mut Mix) {
         pace: PACE,
         keys: KEYS,
         rest: 25 * MILLI,
+        session_rest: SESSION_REST,
         together: false,
         expiring_percent: 0,
         lives_max_ms: LIVES_MAX_MS,
@@ -854,4 +842,17 @@ fn speed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.layout = local(3, 1, 3);
     let clients = config.workload.plain_clients + config.workload.cluster_clients;
     config.workload.rest = clients as Micros * 40 * MILLI;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_turn_gives_each_family_its_seeds() {
+        let drawn: Vec<&str> = (TURN..2 * TURN).map(|seed| scenario(seed).family).collect();
+        for (name, seeds) in FAMILIES {
+            assert_eq!(drawn.iter().filter(|it| **it == name).count() as u64, seeds, "{name}");
+        }
+    }
 }

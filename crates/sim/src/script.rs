@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `seed N` | the seed, first |
 //! | `family NAME` | the family of scenarios that the seed is taken of |
+//! | `features NAME,…` or `features none` | other [features](crate::Feature) |
 //! | `layout NODES SHARDS REPLICAS` | another cluster |
 //! | `driver inline`, `threaded` or `asynchronous` | another driver |
 //! | `clients PLAIN CLUSTER` | other numbers of clients |
@@ -20,8 +21,9 @@ use std::fmt;
 
 use crate::config::{Config, Driver, Ending, Mutant};
 use crate::fault::{Fault, Planned};
+use crate::features::Features;
 use crate::queue::Micros;
-use crate::scenario::{APART, FAMILIES, family, local};
+use crate::scenario::{family, family_with, is_family, local};
 
 /// A run, and in what it differs from its seed's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub struct Script {
     pub seed: u64,
     /// Its family.
     pub family: String,
+    /// Its features.
+    pub features: Option<Features>,
     /// Nodes, shards, and replicas of each.
     pub layout: Option<[usize; 3]>,
     /// How frames are written.
@@ -51,11 +55,11 @@ pub struct Script {
 impl Script {
     /// Nothing but a seed of a family. Panics if there is no such family.
     pub fn of(family: &str, seed: u64) -> Self {
-        let known = FAMILIES.contains(&family) || APART.contains(&family);
-        assert!(known, "there is no family {family}");
+        assert!(is_family(family), "there is no family {family}");
         Self {
             seed,
             family: family.to_string(),
+            features: None,
             layout: None,
             driver: None,
             clients: None,
@@ -89,10 +93,8 @@ impl Script {
             return script.is_some().then_some(());
         };
         match (verb, words.as_slice()) {
-            ("family", _) => {
-                let known = FAMILIES.contains(&rest) || APART.contains(&rest);
-                script.family = known.then(|| rest.to_string())?;
-            }
+            ("family", _) => script.family = is_family(rest).then(|| rest.to_string())?,
+            ("features", _) => script.features = Some(rest.parse().ok()?),
             ("layout", _) => script.layout = Some(numbers(&words)?),
             ("driver", [name]) => {
                 let named = |driver: &Driver| driver.name() == *name;
@@ -125,11 +127,14 @@ impl Script {
 
     /// What it stands for.
     pub fn config(&self) -> Config {
-        let mut config = family(&self.family, self.seed);
+        let mut config = match self.features {
+            Some(features) => family_with(&self.family, self.seed, features),
+            None => family(&self.family, self.seed),
+        };
         if let Some([nodes, shards, replicas]) = self.layout {
             config.layout = local(nodes, shards, replicas);
         }
-        if let Some([plain, cluster]) = self.clients {
+        if let Some([plain, cluster]) = self.clients.filter(|_| !config.has_flushes()) {
             config.workload.plain_clients = plain;
             config.workload.cluster_clients = cluster;
         }
@@ -147,7 +152,8 @@ impl Script {
     /// All of it spelled out, so that nothing depends any more on how families draw.
     pub fn explicit(mut self) -> Self {
         let config = self.config();
-        let Config { workload, driver, faults_until, ending, plan, .. } = config;
+        let Config { workload, driver, faults_until, ending, plan, features, .. } = config;
+        self.features = Some(features);
         self.driver = Some(driver);
         self.clients = Some([workload.plain_clients, workload.cluster_clients]);
         self.pipeline = Some(workload.pipeline_max);
@@ -166,6 +172,9 @@ fn numbers<const COUNT: usize>(words: &[&str]) -> Option<[usize; COUNT]> {
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}\nfamily {}", self.seed, self.family)?;
+        if let Some(features) = self.features {
+            writeln!(f, "features {features}")?;
+        }
         if let Some([nodes, shards, replicas]) = self.layout {
             writeln!(f, "layout {nodes} {shards} {replicas}")?;
         }
@@ -202,11 +211,12 @@ impl fmt::Display for Script {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::FAMILIES;
 
     #[test]
     fn a_script_is_read_as_it_is_written() {
         for seed in 0..60 {
-            let mut script = Script::of(FAMILIES[seed as usize % FAMILIES.len()], seed);
+            let mut script = Script::of(FAMILIES[seed as usize % FAMILIES.len()].0, seed);
             assert_eq!(Script::parse(&script.to_string()), Ok(script.clone()));
             script = script.explicit();
             script.layout = Some([3, 1, 3]);

@@ -1,5 +1,5 @@
-//! A failure made smaller: fewer faults, a shorter time, fewer clients, a smaller cluster, as long
-//! as it fails in the same way [Zeller and Hildebrandt, 2002].
+//! A failure made smaller: fewer faults and features, a shorter time, fewer clients, a smaller
+//! cluster, as long as it fails in the same way [Zeller and Hildebrandt, 2002].
 
 use crate::config::Ending;
 use crate::run::{Failure, run};
@@ -79,6 +79,9 @@ fn simpler(script: &Script) -> Vec<Script> {
     let config = script.config();
     let nodes = config.layout.nodes.len();
     with(&|script| script.ending = Some(Ending::Whole));
+    for feature in config.features.iter() {
+        with(&|script| script.features = Some(config.features.without(feature)));
+    }
     for (smaller, shards) in [(1, 1), (3, 1), (5, 1), (nodes, 1)] {
         if smaller <= nodes {
             with(&|script| script.layout = Some([smaller, shards, smaller.min(3)]));
@@ -101,12 +104,16 @@ fn simpler(script: &Script) -> Vec<Script> {
 mod tests {
     use super::*;
     use crate::config::Mutant;
+    use crate::features::Features;
 
     #[test]
     #[ignore = "takes long without optimization"]
     fn a_failure_becomes_small_and_stays_a_failure() {
-        let script =
-            |seed| Script { mutant: Some(Mutant::LosesWrites), ..Script::of("partitions", seed) };
+        let script = |seed| Script {
+            mutant: Some(Mutant::LosesWrites),
+            features: Some(Features::NONE),
+            ..Script::of("partitions", seed)
+        };
         let (small, failure) =
             (2..9).find_map(|seed| shrink(script(seed), 40)).expect("it is caught");
         let plan = small.plan.as_ref().expect("a shrunk script has its own plan");

@@ -1,7 +1,7 @@
 //! Full disks, one after the other and all at once: no node ends, no acknowledged write is lost,
 //! none that was refused is applied, and when there is room all is well again.
 
-use flotilla_sim::{Fault, Mark, Planned, Script, run};
+use flotilla_sim::{Fault, Features, Mark, Planned, Script, run};
 
 fn script(seed: u64, every: u64) -> Script {
     let planned = |number: u64| Planned {
@@ -11,7 +11,12 @@ fn script(seed: u64, every: u64) -> Script {
     };
     let count = 8_000_000 / every;
     let plan = Some((0..count).map(planned).collect());
-    Script { plan, layout: Some([3, 1, 3]), ..Script::of("failing disks", seed) }
+    Script {
+        plan,
+        features: Some(Features::NONE),
+        layout: Some([3, 1, 3]),
+        ..Script::of("failing disks", seed)
+    }
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Changes of the membership that meet paused and dead nodes, lost disks and new addresses. Each
 //! play fixes the order of its events, whatever else its seed draws.
 
-use flotilla_sim::{Play, family, run};
+use flotilla_sim::{Features, Play, family_with, run};
 
 fn plays(play: Play) {
     let seed = play.first_seed();
-    if let Err(failure) = run(seed, family("planning", seed), None) {
+    if let Err(failure) = run(seed, family_with("planning", seed, Features::NONE), None) {
         panic!("{failure}");
     }
 }

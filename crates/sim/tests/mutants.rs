@@ -1,6 +1,6 @@
 //! Known mistakes brought in on purpose: a checker that does not notice them proves nothing.
 
-use flotilla_sim::{Config, Failure, Mutant, family, run};
+use flotilla_sim::{Config, Failure, Features, Mutant, family_with, run};
 
 /// A mutant must be caught within so many seeds.
 const SEEDS: u64 = 40;
@@ -9,7 +9,7 @@ const SEEDS: u64 = 40;
 fn first_catch(mutant: Mutant, families: &[&str]) -> Option<(u64, Failure)> {
     (0..SEEDS).find_map(|seed| {
         let name = families[usize::try_from(seed).expect("small") % families.len()];
-        let config = Config { mutant: Some(mutant), ..family(name, seed) };
+        let config = Config { mutant: Some(mutant), ..family_with(name, seed, Features::NONE) };
         run(seed, config, None).err().map(|failure| (seed + 1, failure))
     })
 }
@@ -110,6 +110,6 @@ fn a_lost_write_is_caught() {
 #[test]
 fn without_a_mutant_nothing_is_caught() {
     for (seed, name) in [(0, "one node"), (1, "power loss"), (2, "partitions")] {
-        run(seed, family(name, seed), None).expect("all is well");
+        run(seed, family_with(name, seed, Features::NONE), None).expect("all is well");
     }
 }

@@ -12,9 +12,6 @@ pub(super) const ENDLESS_SECONDS: u64 = 10;
 const MEMORY_MAX: u64 = 8 << 30;
 /// Seeds are below this, so that they are easy to name.
 const SEEDS: u64 = 1 << 40;
-/// Half of the seeds are below this. Their runs have strings alone: they are quicker, and no queue
-/// keeps a shard busy that a bug needs idle.
-const PLAIN_SEEDS: u64 = 1 << 20;
 
 /// `mutants-worker BASE FROM MICROS [FAMILY]`: runs the seeds that follow from `BASE`, beginning
 /// with number `FROM`, until one fails or so much CPU time has passed. Every other one is of the
@@ -28,7 +25,7 @@ pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
     std::panic::set_hook(Box::new(|_| {}));
     let mut random = Random::new(base);
     for number in 0.. {
-        let seed = random.word() % if number % 4 < 2 { SEEDS } else { PLAIN_SEEDS };
+        let seed = random.word() % SEEDS;
         if number < from {
             continue;
         }

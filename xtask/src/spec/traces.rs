@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::{Context as _, bail};
-use flotilla_sim::{Script, trace_of};
+use flotilla_sim::{Features, Script, trace_of};
 
 use super::events::{Event, of_story};
 use super::tlc::Tlc;
@@ -71,12 +71,15 @@ fn collect() -> anyhow::Result<(Vec<Vec<Event>>, Vec<String>)> {
     let (mut traces, mut origins): (Vec<Vec<Event>>, Vec<String>) = Default::default();
     for seed in 0..1_000 {
         let family = FAMILIES[seed as usize % FAMILIES.len()];
-        let (story, outcome) = trace_of(&Script::of(family, seed));
+        let (story, outcome) =
+            trace_of(&Script { features: Some(Features::NONE), ..Script::of(family, seed) });
         outcome.with_context(|| format!("seed {seed} of {family}"))?;
         for (shard, trace) in of_story(&story, EVENTS_MAX) {
             if trace.len() > 50 {
                 traces.push(trace);
-                origins.push(format!("shard {shard} of sim-one {seed} --family '{family}'"));
+                origins.push(format!(
+                    "shard {shard} of sim-one {seed} --family '{family}' --features none"
+                ));
             }
         }
         let events: usize = traces.iter().map(Vec::len).sum();

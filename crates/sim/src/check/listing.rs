@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_resp::Value;
 
 use crate::client::{Ask, Client};
+use crate::mixed::PREFIX;
 use crate::queue::Micros;
 use crate::run::last_state;
 use crate::workload::{Command, Shape, keys_of};
@@ -47,7 +48,9 @@ impl World {
         let listed: Option<BTreeSet<&[u8]>> = keys.iter().map(Value::as_bytes).collect();
         let there: BTreeSet<&[u8]> = self.listing.iter().map(Vec::as_slice).collect();
         let listed = listed.filter(|listed| listed.len() == keys.len());
-        let listed = listed.ok_or_else(|| format!("{reply:?} lists a key twice, or none"))?;
+        let mut listed = listed.ok_or_else(|| format!("{reply:?} lists a key twice, or none"))?;
+        // The model checks the keys of sessions.
+        listed.retain(|key| !key.starts_with(PREFIX.as_bytes()));
         match listed.symmetric_difference(&there).next() {
             None => Ok(()),
             Some(key) => {

@@ -11,6 +11,7 @@ use flotilla_node::Status;
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::client::{Ask, Client};
+use crate::mixed::PREFIX;
 use crate::queue::Micros;
 use crate::workload::Command;
 use crate::world::World;
@@ -22,7 +23,7 @@ impl World {
     /// Through every node but some, a fresh write and a read in every shard, none of which may
     /// fail; and what such a node says about the slots is judged.
     pub(crate) fn ask_every_shard(&mut self, but: &[usize]) -> Result<(), String> {
-        let nodes = self.machines.len();
+        let (nodes, has_flushes) = (self.machines.len(), self.config.has_flushes());
         for at in (0..nodes).filter(|at| !but.contains(at)) {
             let now = self.machines[at].clocks.read(self.now());
             let Some(process) = &self.machines[at].process else {
@@ -39,11 +40,14 @@ impl World {
                     shard.ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot))
                 };
                 let now = self.now();
-                let names = (0..).map(|number| format!("last-{at}-{now}-{number}"));
+                let prefix = if has_flushes { PREFIX } else { "" };
+                let names = (0..).map(|number| format!("{prefix}last-{at}-{now}-{number}"));
                 let mut names = names.filter(|name| within(slot_of(name.as_bytes()).0));
                 let name = names.next().expect("every slot has names");
                 let value = format!("{at}:{}", shard.id);
-                for command in [Command::set(&name, value.as_bytes()), Command::get(&name)] {
+                for mut command in [Command::set(&name, value.as_bytes()), Command::get(&name)] {
+                    // A session may remove the key at any time, so the key has no history.
+                    command.parts.retain(|_| !has_flushes);
                     auditor.script.push_back(Ask { command, again: None });
                 }
             }

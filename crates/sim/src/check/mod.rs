@@ -15,6 +15,8 @@
 //! | every key's history has an order | `linearizability.rs` |
 //! | a write to several keys is seen whole | `atomicity.rs` |
 //! | transactions over lists have one order | `serializability.rs` |
+//! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
+//! | a change of users or functions counts on every node | `documents.rs` |
 //! | no lock outlives its transaction | `locks.rs` |
 //! | what is there is listed, and can be removed at once | `listing.rs` |
 //! | one connection's commands keep their order | `order.rs` |
@@ -41,6 +43,7 @@ pub mod atomicity;
 pub(crate) mod bounds;
 pub(crate) mod channels;
 mod convergence;
+pub(crate) mod documents;
 mod durability;
 mod election_safety;
 pub mod expiry;
@@ -58,6 +61,7 @@ pub mod once;
 pub mod order;
 pub(crate) mod placements;
 mod recovery;
+pub(crate) mod sequential;
 pub(crate) mod serializability;
 pub(crate) mod shadow;
 pub(crate) mod shard_clock;

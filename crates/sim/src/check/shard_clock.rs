@@ -31,6 +31,8 @@ pub(crate) struct Mortal {
 #[derive(Debug, Default)]
 pub(crate) struct ShardClocks {
     owners: Owners,
+    /// The shards among the owners.
+    shards: Vec<ShardId>,
     applied: BTreeMap<ShardId, u64>,
     /// By the slot of their key: asked for before the owners of slots were known.
     early: Vec<(u16, Mortal)>,
@@ -45,6 +47,7 @@ impl ShardClocks {
     pub(crate) fn own(&mut self, owners: impl FnOnce() -> Owners) {
         if self.owners.is_empty() {
             self.owners = owners();
+            self.shards = self.owned().into_keys().collect();
             for (slot, mortal) in std::mem::take(&mut self.early) {
                 self.expect(slot, mortal);
             }
@@ -58,6 +61,12 @@ impl ShardClocks {
             owned.entry(shard).or_default().push((first, last));
         }
         owned
+    }
+
+    /// The lowest and the highest clock that data shards have applied, milliseconds.
+    pub(crate) fn bounds_ms(&self) -> (u64, u64) {
+        let clocks = || self.shards.iter().map(|it| self.applied.get(it).copied().unwrap_or(0));
+        (clocks().min().unwrap_or(0), clocks().max().unwrap_or(0))
     }
 
     /// A value is about to be written to a key of that slot.

@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use crate::counters::Counters;
+use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::{Listener, Trace, mixed};
 use world::World;
@@ -41,7 +42,7 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
         let outcome = outcome.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())));
         let seen = outcome.map_err(|reason| {
             let reason = format!("small world {number}: {reason}");
-            Failure { seed, family: FAMILY, micros: 0, reason }
+            Failure { seed, family: FAMILY, features: Features::NONE, micros: 0, reason }
         })?;
         digest = mixed(digest ^ seen.digest);
         counters.packet_runs += 1;

@@ -362,6 +362,7 @@ impl World {
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
             "MISCONF" if self.config.family == LOCKS => true,
             "MISCONF" => self.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
+            "OOM" => self.has_lacked_memory(),
             "CROSSSLOT" => cluster && pending.command.has_several_slots(),
             // A script that has always run at once, and does not now.
             "SCRIPT" => pending.command.script.is_some(),

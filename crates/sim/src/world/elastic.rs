@@ -220,6 +220,9 @@ impl World {
         if may_go && let Some(shard) = self.loses_majority(at) {
             self.fail(format!("node {} may stop although shard {shard} needs it", at + 1));
         }
+        if self.drain(at, until + STOP_WAIT) {
+            return self.after(STOP_LOOK, Happening::Stop { at, boot, until });
+        }
         self.process_ends(at, super::disks::Loss::Nothing);
         self.places.stopping.remove(&at);
         let dark = self.lasting();

@@ -92,6 +92,7 @@ impl World {
             | Fault::WipedDisk
             | Fault::OlderDisk
             | Fault::LyingSync => self.spoil_disk(fault, any, random),
+            Fault::MemoryFull => self.fill_memory(any, random),
             Fault::Unmounted => self.unmount(random),
             Fault::ClockJump | Fault::FrozenClock => self.trouble_clock(fault, any, random),
             Fault::ClocksAhead => self.put_clocks_ahead(any, random),

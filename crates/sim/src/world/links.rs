@@ -107,6 +107,9 @@ impl World {
                 self.tell_message(from, party, bytes);
             }
             match (party, piece) {
+                (_, piece) if side == 1 && self.logins.contains_key(&id) => {
+                    self.continue_login(id, piece);
+                }
                 (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
                     self.tell_node(at, boot, Incoming::Received { conn, bytes });
                 }
@@ -123,7 +126,9 @@ impl World {
                     }
                 }
                 (Party::Client { at }, Piece::Bytes(bytes)) => self.client_reads(at, id, &bytes),
-                (Party::Client { .. } | Party::Worker { .. }, Piece::Half) => {}
+                (_, Piece::Half) => {}
+                (Party::Session { at }, Piece::Bytes(bytes)) => self.session_reads(at, id, &bytes),
+                (Party::Session { at }, Piece::End) => self.session_loses(at, id),
                 (Party::Worker { at }, Piece::Bytes(bytes)) => self.worker_reads(at, id, &bytes),
                 (Party::Worker { at }, Piece::End) => self.worker_loses(at, id),
                 (Party::Client { at }, Piece::End) => self.client_loses(at, id),
@@ -146,6 +151,7 @@ impl World {
                 Party::Node { at, .. } => format!("node-{}", at + 1),
                 Party::Client { at } => format!("client-{at}"),
                 Party::Worker { at } => format!("worker-{at}"),
+                Party::Session { at } => format!("session-{at}"),
             };
             let link = from.machine().is_some() && to.machine().is_some();
             let what = if link {
@@ -193,7 +199,7 @@ impl World {
         let Dial { party, dials, to, port_kind, attempts } = dial;
         let lost = match party {
             Party::Node { at, .. } => self.network.is_cut(at, to) || self.network.is_cut(to, at),
-            Party::Client { .. } | Party::Worker { .. } => false,
+            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
         };
         self.counters.dials_lost += u64::from(lost);
         if let Party::Node { at, .. } = party
@@ -227,6 +233,7 @@ impl World {
             Party::Node { at, .. } => format!("10.0.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),
         };
         let local = match port_kind {
             PortKind::Plain => address(to),
@@ -239,10 +246,18 @@ impl World {
     }
 
     /// The answer to a dial is back.
+    pub(crate) fn dial_answered(&mut self, party: Party, dials: u64, id: Option<u64>) {
+        if !id.is_some_and(|id| self.begin_login(party, dials, id)) {
+            self.connected(party, dials, id);
+        }
+    }
+
+    /// A party has its connection, or gets none.
     pub(crate) fn connected(&mut self, party: Party, dials: u64, id: Option<u64>) {
         match party {
             Party::Client { at } => self.client_connected(at, dials, id),
             Party::Worker { at } => self.worker_connected(at, dials, id),
+            Party::Session { at } => self.session_connected(at, id),
             Party::Node { at, boot, conn } => {
                 let mut process = self.machines[at].process_of(boot);
                 let wanted = process.as_mut().is_some_and(|one| one.dialing.remove(&conn));

@@ -9,6 +9,7 @@ mod clients;
 mod cores;
 mod damage;
 mod disks;
+mod draining;
 mod elastic;
 mod expiries;
 mod faults;
@@ -16,7 +17,9 @@ mod figure_8;
 mod forgotten;
 mod links;
 mod locks;
+mod logins;
 mod membership;
+mod memory;
 pub(crate) mod mounts;
 mod nodes;
 mod partitions;
@@ -24,6 +27,7 @@ mod planning;
 mod plays;
 mod readers;
 mod repair;
+pub(crate) mod sessions;
 #[cfg(test)]
 mod tests;
 mod torn_transfer;
@@ -58,7 +62,7 @@ const SWITCHED_ON_WITHIN: Micros = 300_000;
 /// By so much the clocks of a mutant are ahead, milliseconds.
 const HASTE_MS: i64 = 60_000;
 /// Of meta's replicas so many vote.
-const META_VOTERS: usize = 5;
+pub(crate) const META_VOTERS: usize = 5;
 
 /// A cluster, its clients, and all that happens to them.
 #[derive(Debug)]
@@ -101,6 +105,8 @@ pub struct World {
     /// The highest feature level that a node has used.
     pub(crate) level: Option<u8>,
     pub(crate) workers: workers::Workers,
+    pub(crate) sessions: sessions::Sessions,
+    logins: logins::Logins,
     pub(crate) failure: Option<String>,
 }
 
@@ -139,6 +145,10 @@ pub(crate) enum Happening {
     Work { worker: usize },
     /// A worker may not want to wait any longer.
     WalkAway { worker: usize, dials: u64, since: Micros },
+    /// A session may go on.
+    SessionStep { session: usize },
+    /// A session closes this connection.
+    HangUp { session: usize, id: u64 },
     /// A client that does not read asks for much.
     Gulp { client: usize, id: u64 },
     /// A client reads on.
@@ -155,6 +165,8 @@ pub(crate) enum Happening {
     NodeRecovers { at: usize },
     /// A disk has room again.
     SpaceReturns { at: usize },
+    /// A node has memory again.
+    MemoryReturns { at: usize },
     /// A wall clock goes on.
     ClockGoesOn { at: usize },
     /// A disk that lied about its syncs loses what was not synced.
@@ -216,6 +228,8 @@ impl World {
             calm_until: 0,
             level: None,
             workers: workers::Workers::default(),
+            sessions: sessions::Sessions::new(seed, &config),
+            logins: logins::Logins::new(),
             failure: None,
             random,
             config,
@@ -240,6 +254,7 @@ impl World {
             world.clients[0].script.push_back(Ask { command, again: None });
         }
         world.hire();
+        world.open_sessions();
         world.schedule_fault(0);
         world
     }
@@ -308,12 +323,15 @@ impl World {
             Happening::JobDone { at, boot, job } => self.tell_node(at, boot, Incoming::Job(job)),
             Happening::Arrive { id, side } => self.arrive(id, side),
             Happening::Dialed { dial } => self.dialed(dial),
-            Happening::Connected { party, dials, id } => self.connected(party, dials, id),
+            Happening::Connected { party, dials, id } => self.dial_answered(party, dials, id),
             Happening::Step { client } => self.client_step(client),
             Happening::AskOn { client, id } => self.ask_on(client, id),
             Happening::Patience { client, dials, sent } => self.patience(client, dials, sent),
             Happening::Work { worker } => self.work(worker),
             Happening::WalkAway { worker, dials, since } => self.walk_away(worker, dials, since),
+            Happening::SessionStep { session } => self.session_step(session),
+            Happening::HangUp { session, id } => self.hang_up_session(session, id),
+            Happening::MemoryReturns { at } => drop(self.measure_memory(at, false)),
             Happening::Gulp { client, id } => self.gulp(client, id),
             Happening::ReadsAgain { id } => self.reads_again(id),
             Happening::Fault { number } => self.fault(number),

@@ -516,7 +516,7 @@ impl World {
             }
             if replica.applied < replica.commit || !process.behind.is_empty() {
                 // Scripts count as more than their bytes, and an entry may wait for many turns.
-                let has_scripts = self.config.workload.scripts_percent > 0;
+                let has_scripts = self.config.has_scripts();
                 let before = process.behind.remove(&replica.shard).filter(|_| !has_scripts);
                 match lag::check(&process.node, &replica, before, read) {
                     Ok(behind) => {
@@ -694,7 +694,7 @@ impl World {
         let silent = !killed && self.random.chance(50);
         let mine = |party: Party| match party {
             Party::Node { at: a, boot: b, .. } => (a, b) == (at, boot),
-            Party::Client { .. } | Party::Worker { .. } => false,
+            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
         };
         for id in self.network.select(|connection| connection.parties.iter().any(|p| mine(*p))) {
             let Some(connection) = self.network.connection(id) else { continue };

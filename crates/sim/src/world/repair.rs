@@ -162,6 +162,7 @@ impl World {
                 // What hangs is switched off and on.
                 self.power_goes(at);
             }
+            self.measure_memory(at, false);
             let machine = &mut self.machines[at];
             machine.disk_trouble = None;
             machine.fails_change = None;

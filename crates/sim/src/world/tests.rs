@@ -4,15 +4,16 @@ use flotilla_storage::{Disk as _, MemoryDisk};
 
 use super::World;
 use crate::config::Config;
+use crate::features::Features;
 use crate::queue::Micros;
-use crate::scenario::family;
+use crate::scenario::family_with;
 
 const SECOND: Micros = 1_000_000;
 
 /// A founded cluster of three in which nothing goes wrong by itself, after two seconds of work.
 fn well() -> World {
     let config = (0..100)
-        .map(|seed| family("partitions", seed))
+        .map(|seed| family_with("partitions", seed, Features::NONE))
         .find(|config| config.layout.nodes.len() == 3)
         .expect("many have three nodes");
     let mut world = World::new(1, Config { plan: Vec::new(), ..config }, None);

@@ -1,5 +1,5 @@
-//! Programs of two feature levels: machines are given the later one, or the earlier one again,
-//! while an operator wants the cluster to use what the later one brings.
+//! Programs of all feature levels: machines get a later program, or an earlier one again, while an
+//! operator raises the level of the cluster.
 
 use flotilla_shard::FEATURE_LEVEL;
 
@@ -21,9 +21,20 @@ impl World {
     pub(super) fn install_programs(&mut self, seed: u64) {
         // Another sequence than the world's own.
         let mut random = Random::new(seed ^ 0x01d_1e7e1);
+        let old_level = random.below(FEATURE_LEVEL.into()) as u8;
         for machine in &mut self.machines {
             let is_old = self.config.old_percent > 0 && random.chance(self.config.old_percent);
-            machine.known_level = FEATURE_LEVEL - u8::from(is_old);
+            machine.known_level = if is_old { old_level } else { FEATURE_LEVEL };
+        }
+    }
+
+    /// Restarts every machine that has an old program with the latest one.
+    pub(crate) fn upgrade_all_programs(&mut self) {
+        for at in 0..self.machines.len() {
+            if std::mem::replace(&mut self.machines[at].known_level, FEATURE_LEVEL) < FEATURE_LEVEL
+            {
+                self.power_goes(at);
+            }
         }
     }
 
@@ -38,7 +49,11 @@ impl World {
             let process = self.machines[at].process.as_ref();
             return process.is_some_and(|process| process.node.level() < FEATURE_LEVEL);
         }
-        let known = FEATURE_LEVEL - u8::from(fault == Fault::Downgrade);
+        let known = match (fault, self.machines[at].known_level) {
+            (Fault::Downgrade, known) => known.saturating_sub(1),
+            (_, known) if random.chance(30) => FEATURE_LEVEL.min(known + 1),
+            _ => FEATURE_LEVEL,
+        };
         let changes = std::mem::replace(&mut self.machines[at].known_level, known) != known;
         if changes {
             self.tell(|| format!("node {} gets a program that knows level {known}", at + 1));

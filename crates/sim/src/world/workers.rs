@@ -365,7 +365,8 @@ impl World {
         match code {
             // Attempts to take something have no deadline, so what became of them is known.
             "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
-            "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" => {
+            "OOM" if !self.has_lacked_memory() => return Err(format!("{error} has no cause")),
+            "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {
                 if let Asked::Push(number) = asked.1 {
                     self.workers.jobs.pushed(number, Pushed::No);
                 }
@@ -462,12 +463,14 @@ fn publication(channel: &str, text: String) -> Request {
 
 #[cfg(test)]
 mod tests {
+    use crate::features::Features;
     use crate::run::run;
-    use crate::scenario::family;
+    use crate::scenario::family_with;
 
     #[test]
     fn workers_have_work() {
-        let counters = run(1, family("queues", 1), None).expect("all is well").counters;
+        let counters =
+            run(1, family_with("queues", 1, Features::NONE), None).expect("all is well").counters;
         assert!(counters.jobs_taken > 100 && counters.jobs_checked >= counters.jobs_taken / 2);
         assert!(counters.messages_heard > 100);
     }

@@ -1,0 +1,145 @@
+//! Users, functions and loaded scripts: an acknowledged change counts on every node (P16, P19).
+//!
+//! Each document of shard 0 is a regular register [Lamport, 1986]. A call may see any version that
+//! was sent before the call's reply, unless a later change was acknowledged before the call was
+//! sent.
+
+use std::collections::BTreeMap;
+
+use crate::mixed::composer::is_publish;
+use crate::mixed::{KEYS, Step};
+use crate::queue::Micros;
+
+/// A document that sessions change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Document {
+    /// The library of functions.
+    Library,
+    /// The loaded script.
+    Script,
+    /// The restricted user, with a password and [`Rights`] that follow from the version.
+    User,
+    /// Another user's permission for the channel with this number.
+    Grant(u64),
+    /// The password of the user `default`.
+    Password,
+}
+
+/// The permissions of the restricted user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rights {
+    All,
+    NoWrites,
+    /// All keys of a generation but the last.
+    SomeKeys,
+    NoChannels,
+}
+
+impl Rights {
+    pub(crate) fn of(version: u64) -> Self {
+        [Self::All, Self::NoWrites, Self::SomeKeys, Self::NoChannels][version as usize % 4]
+    }
+
+    /// The rules for `ACL SETUSER`.
+    pub(crate) fn rules(self) -> &'static str {
+        match self {
+            Self::All => "~* &* +@all",
+            Self::NoWrites => "~* &* +@all -@write",
+            Self::SomeKeys => "~*:[abc] &* +@all",
+            Self::NoChannels => "~* +@all",
+        }
+    }
+
+    pub(crate) fn allows(self, step: &Step) -> bool {
+        match self {
+            Self::All => true,
+            Self::NoWrites => !step.spec.has_flag("write"),
+            Self::SomeKeys => step.keys >> (KEYS - 1) == 0,
+            Self::NoChannels => !is_publish(step.spec),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    /// 0 if the change removes the document.
+    version: u64,
+    sent: Micros,
+    /// The end of time while the outcome is unknown.
+    acknowledged: Micros,
+}
+
+/// The state before all changes: no document exists.
+const INITIAL: Change = Change { version: 0, sent: 0, acknowledged: 0 };
+
+/// The changes of all documents that may have been applied, by their calls' numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Documents(BTreeMap<Document, BTreeMap<u64, Change>>);
+
+impl Documents {
+    /// Records that a call with a change was sent.
+    pub(crate) fn send(&mut self, document: Document, call: u64, version: u64, now: Micros) {
+        let change = Change { version, sent: now, acknowledged: Micros::MAX };
+        self.0.entry(document).or_default().insert(call, change);
+    }
+
+    /// Records that the change was acknowledged.
+    pub(crate) fn acknowledge(&mut self, document: Document, call: u64, now: Micros) {
+        self.0.entry(document).or_default().entry(call).and_modify(|it| it.acknowledged = now);
+    }
+
+    /// Records that the change was not applied.
+    pub(crate) fn refuse(&mut self, document: Document, call: u64) {
+        self.0.entry(document).or_default().remove(&call);
+    }
+
+    /// The last moment at which a call can be sent and still see a version that `is_wanted`
+    /// accepts; `None` if there has never been such a version.
+    pub(crate) fn visible_until(
+        &self,
+        document: Document,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Option<Micros> {
+        self.visible_without(document, None, is_wanted)
+    }
+
+    /// The last moment at which a call that removes the document can be sent and find none.
+    pub(crate) fn absent_until(&self, document: Document, call: u64) -> Option<Micros> {
+        self.visible_without(document, Some(call), |version| version == 0)
+    }
+
+    fn visible_without(
+        &self,
+        document: Document,
+        call: Option<u64>,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Option<Micros> {
+        let all = || self.0.get(&document).into_iter().flatten();
+        let changes = || all().filter(|(it, _)| Some(**it) != call).map(|(_, change)| change);
+        let wanted = [&INITIAL].into_iter().chain(changes()).filter(|it| is_wanted(it.version));
+        let latest = wanted.map(|it| it.acknowledged).max()?;
+        let later = changes().filter(|it| it.sent > latest);
+        Some(later.map(|it| it.acknowledged).min().unwrap_or(Micros::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_visible_until_a_later_change_is_acknowledged() {
+        let (mut documents, user) = (Documents::default(), Document::User);
+        // Change 3 overlaps change 2, change 4 has no reply, and change 5 is refused.
+        for (version, sent) in [(1, 10), (2, 30), (3, 35), (4, 36), (5, 60)] {
+            documents.send(user, version, version, sent);
+        }
+        for (call, now) in [(1, 20), (2, 40), (3, 50)] {
+            documents.acknowledge(user, call, now);
+        }
+        documents.refuse(user, 5);
+        let until = [0, 1, 2, 3, 4, 5].map(|it| documents.visible_until(user, |other| other == it));
+        let never = Some(Micros::MAX);
+        assert_eq!(until, [Some(20), Some(40), never, never, never, None]);
+    }
+}

@@ -1,0 +1,101 @@
+//! Small histories that have an order, each beside one that has none.
+
+use super::*;
+use crate::mixed::ALL_KEYS;
+use crate::mixed::replies::canonical;
+
+/// An operation on the first key, written `k`. An empty reply is an unknown outcome. The shards'
+/// clocks count one millisecond per unit of time.
+fn operation(kind: Kind, line: &str, reply: &str, (sent, returned): (u64, u64)) -> Operation {
+    let line = line.replace(" k", " mix:0:a");
+    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let step =
+        Step { keys: 1, lives_ms: line.ends_with("PX 50").then_some(50), ..Step::new(&words) };
+    let reply = (!reply.is_empty()).then(|| canonical(format!("{reply}\r\n").as_bytes()));
+    let returned = if reply.is_some() { returned } else { Micros::MAX };
+    Operation {
+        kind,
+        is_optional: reply.is_none(),
+        steps: if matches!(kind, Kind::Aborted(_)) { Vec::new() } else { vec![(step, reply)] },
+        view: ALL_KEYS,
+        shard_keys: ALL_KEYS,
+        sent,
+        returned,
+        clocks_ms: (sent, returned),
+        connection: sent,
+        call: sent,
+    }
+}
+
+fn plain(line: &str, reply: &str, times: (u64, u64)) -> Operation {
+    operation(Kind::Plain, line, reply, times)
+}
+
+fn has_order(operations: &[&Operation]) -> bool {
+    check(Keys::new(0, false), operations.iter().copied().cloned().collect()) == Ok(true)
+}
+
+#[test]
+fn replies_follow_real_time() {
+    let push = plain("RPUSH k x", ":1", (1, 5));
+    assert!(has_order(&[&push, &plain("LLEN k", ":0", (4, 9))]));
+    assert!(!has_order(&[&push, &plain("LLEN k", ":0", (6, 9))]));
+}
+
+#[test]
+fn a_connection_keeps_its_order() {
+    let (first, second) = (plain("INCR k", ":2", (1, 5)), plain("INCR k", ":1", (2, 6)));
+    assert!(has_order(&[&first, &second]));
+    assert!(!has_order(&[&first, &Operation { connection: first.connection, ..second }]));
+}
+
+#[test]
+fn an_unknown_outcome_takes_effect_at_most_once() {
+    let lost = plain("INCR k", "", (1, 0));
+    let has_order = |reply| has_order(&[&lost, &plain("INCR k", reply, (7, 9))]);
+    assert_eq!([":1", ":2", ":3"].map(has_order), [true, true, false]);
+}
+
+#[test]
+fn a_key_expires_neither_early_nor_late() {
+    let set = plain("SET k v PX 50", "+OK", (10, 20));
+    let exists = |(reply, at)| has_order(&[&set, &plain("EXISTS k", reply, (at, at + 1))]);
+    assert_eq!(
+        [(":0", 30), (":0", 65), (":1", 65), (":1", 80)].map(exists),
+        [false, true, true, false]
+    );
+}
+
+#[test]
+fn exec_fails_if_and_only_if_a_watched_key_was_touched() {
+    let watch = operation(Kind::Watch(1), "WATCH k", "+OK", (1, 2));
+    let done = operation(Kind::Exec(1), "ECHO x", "$1\r\nx", (7, 8));
+    let done = Operation { steps: Vec::new(), ..done };
+    let aborted = Operation { kind: Kind::Aborted(1), ..done.clone() };
+    for (between, is_change) in
+        [(plain("INCR k", ":1", (3, 4)), true), (plain("DEL k", ":0", (3, 4)), false)]
+    {
+        assert_eq!(has_order(&[&watch, &between, &done]), !is_change);
+        assert_eq!(has_order(&[&watch, &between, &aborted]), is_change);
+    }
+}
+
+#[test]
+fn a_random_choice_comes_from_the_value_and_counts() {
+    let add = plain("SADD k x y", ":2", (1, 2));
+    let has_order = |(popped, left)| {
+        let pop = plain("SPOP k", &format!("$1\r\n{popped}"), (3, 4));
+        has_order(&[&add, &pop, &plain(&format!("SISMEMBER k {left}"), ":1", (5, 6))])
+    };
+    assert_eq!(
+        [("x", "y"), ("y", "x"), ("x", "x"), ("z", "x")].map(has_order),
+        [true, true, false, false]
+    );
+}
+
+#[test]
+fn a_blocking_command_times_out_only_without_data() {
+    let push = plain("RPUSH k x", ":1", (3, 4));
+    let pop = |sent| operation(Kind::TimedOut, "BLPOP k 1", "_", (sent, 9));
+    assert!(has_order(&[&push, &pop(2)]) && !has_order(&[&push, &pop(5)]));
+}

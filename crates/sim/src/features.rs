@@ -1,0 +1,252 @@
+//! The product's features that a run uses. Each seed draws its own set, whatever its family.
+
+use std::fmt;
+use std::str::FromStr;
+
+use flotilla_node::{LinkSecrets, PasswordHash};
+
+use crate::config::Config;
+use crate::fault::Fault;
+use crate::random::Random;
+use crate::scenario::{MILLI, Mix};
+
+/// The password of the user `default`.
+pub(crate) const PASSWORD: &str = "open-sesame";
+/// The longest value with [`Feature::Limits`], bytes. Only oversized values exceed this.
+pub(crate) const VALUE_BYTES_MAX: usize = 2_500;
+/// The share of seeds without features. Such runs are the quickest, and keep shards idle.
+const PLAIN_PERCENT: u64 = 35;
+/// The shortest request timeout with collections, milliseconds. Their snapshots take longer, and a
+/// follower whose log is full takes no entries until its snapshot is written.
+const COLLECTIONS_TIMEOUT_MS: u64 = 1_000;
+
+macro_rules! features {
+    ($($(#[doc = $doc:literal])* $variant:ident $name:literal $percent:literal,)+) => {
+        /// One feature of the product, or one kind of client.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[doc = $doc])* $variant,)+
+        }
+
+        /// Each feature with its name, and its chance in a seed that has many features, percent.
+        const FEATURES: [(Feature, &str, u64); [$($name),+].len()] =
+            [$((Feature::$variant, $name, $percent)),+];
+    };
+}
+
+features! {
+    /// Sessions send commands from the command table, and a model checks the replies.
+    Commands "commands" 100,
+    /// Hashes, lists, sets, sorted sets and geographic indexes.
+    Collections "collections" 100,
+    /// Streams and consumer groups.
+    Streams "streams" 70,
+    /// Short times to live in sessions.
+    Expiry "expiry" 80,
+    /// `MULTI` and `WATCH` in sessions.
+    Transactions "transactions" 100,
+    /// `EVAL` and its variants.
+    Scripts "scripts" 90,
+    /// Functions and loaded scripts, which shard 0 stores.
+    Functions "functions" 70,
+    /// A restricted user whose rules change.
+    Users "users" 70,
+    /// A password, from the start or set later, and strangers who lack it.
+    Password "password" 50,
+    /// A secret that authenticates the links between nodes.
+    Secrets "secrets" 50,
+    /// Blocking commands in sessions.
+    Blocking "blocking" 80,
+    /// Messages and keyspace events in sessions.
+    Channels "channels" 70,
+    /// Several databases.
+    Databases "databases" 50,
+    /// `FLUSHALL`, `FLUSHDB` and `SWAPDB`. Sessions are then the only clients.
+    Flushes "flushes" 35,
+    /// Low limits on values, batches, entries and queues.
+    Limits "limits" 40,
+    /// Nodes that reach their memory limit.
+    Memory "memory" 35,
+    /// Commands that run as jobs, off the event loop.
+    Jobs "jobs" 60,
+    /// Programs of earlier feature levels, and an operator who upgrades them.
+    Upgrades "upgrades" 20,
+    /// Workers of queues and channels, whose jobs are counted.
+    Queues "queues" 15,
+    /// Transactions over lists, which are searched for cycles.
+    Appends "appends" 30,
+}
+
+/// A set of features. As text: `none`, `all`, or names between spaces or commas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Features(u32);
+
+impl Features {
+    /// No feature: clients use strings alone.
+    pub const NONE: Self = Self(0);
+
+    /// Draws a seed's features. `is_rich` asks for sessions and for many features.
+    pub(crate) fn draw(seed: u64, is_rich: bool) -> Self {
+        // Another sequence than the family's and the world's.
+        let mut random = Random::new(seed ^ 0xfea7_u64 << 40);
+        if !is_rich && random.chance(PLAIN_PERCENT) {
+            return Self::NONE;
+        }
+        let density = *random.pick(if is_rich { &[60, 80, 100] } else { &[30, 60, 90] });
+        let drawn = FEATURES.iter().filter(|(.., percent)| random.chance(percent * density / 100));
+        let features = drawn.fold(Self::NONE, |all, (feature, ..)| all.with(*feature));
+        if is_rich { features.with(Feature::Commands) } else { features }
+    }
+
+    /// Whether the set has this feature.
+    pub fn has(self, feature: Feature) -> bool {
+        self.0 & 1 << feature as u32 != 0
+    }
+
+    /// The set with this feature.
+    pub fn with(self, feature: Feature) -> Self {
+        Self(self.0 | 1 << feature as u32)
+    }
+
+    /// The set without this feature.
+    pub fn without(self, feature: Feature) -> Self {
+        Self(self.0 & !(1 << feature as u32))
+    }
+
+    /// The features in the set.
+    pub fn iter(self) -> impl Iterator<Item = Feature> {
+        FEATURES.into_iter().map(|(feature, ..)| feature).filter(move |it| self.has(*it))
+    }
+
+    /// Adds the features to a family's configuration. Draws nothing from the family's sequence, so
+    /// a seed has the same cluster and the same faults with any features.
+    pub(crate) fn apply(self, config: &mut Config, seed: u64) {
+        let random = &mut Random::new(seed ^ 0xa991_u64 << 40);
+        config.features = self;
+        self.add_faults(config, random);
+        self.configure_nodes(config, seed, random);
+        // These clients expect the latest feature level; sessions follow the level.
+        if config.old_percent == 0 {
+            self.widen_workload(config);
+        }
+        if self.has(Feature::Commands) {
+            config.workload.plain_clients = config.workload.plain_clients.div_ceil(2);
+        }
+        if config.has_flushes() {
+            let workload = &mut config.workload;
+            (workload.plain_clients, workload.cluster_clients) = (0, 0);
+            (workload.ballast, workload.has_workers) = (0, false);
+        }
+    }
+
+    fn add_faults(self, config: &mut Config, random: &mut Random) {
+        let mut mix = Mix { from: 500 * MILLI, every: 400 * MILLI, weights: Vec::new() };
+        if self.has(Feature::Upgrades) && config.old_percent == 0 {
+            config.old_percent = *random.pick(&[60, 100]);
+            mix.every = 150 * MILLI;
+            mix.add(&[(Fault::Upgrade, 12), (Fault::Downgrade, 1), (Fault::FinishUpgrade, 8)]);
+        }
+        if self.has(Feature::Memory) {
+            mix.from += random.below(1_000) * MILLI;
+            mix.every *= 2;
+            mix.add(&[(Fault::MemoryFull, 3)]);
+        }
+        config.plan.extend(mix.plan(config.faults_until, random));
+        config.plan.sort_by_key(|planned| planned.at);
+    }
+
+    fn configure_nodes(self, config: &mut Config, seed: u64, random: &mut Random) {
+        let node = &mut config.node;
+        if self.has(Feature::Jobs) {
+            let usual = node.max_inline_elements;
+            node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);
+        }
+        if self.has(Feature::Secrets) {
+            node.link_secrets = LinkSecrets::new([&b"a secret of the nodes"[..]]);
+        }
+        // Otherwise a session sets the password while the cluster runs.
+        if self.has(Feature::Password) && (random.chance(50) || !self.has(Feature::Commands)) {
+            node.password = Some(PasswordHash::of(PASSWORD.as_bytes()));
+        }
+        if self.has(Feature::Limits) {
+            node.max_value_bytes = VALUE_BYTES_MAX;
+            node.max_batch_bytes = *random.pick(&[100, 1_000, node.max_batch_bytes]);
+            node.max_entry_bytes = *random.pick(&[200, 2_000, node.max_entry_bytes]);
+            node.max_pending_commands = *random.pick(&[8, 32, node.max_pending_commands]);
+            node.max_pending_bytes = *random.pick(&[4_000, node.max_pending_bytes]);
+            node.max_client_pipeline = *random.pick(&[3, 16, node.max_client_pipeline]);
+        }
+    }
+
+    fn widen_workload(self, config: &mut Config) {
+        let workload = &mut config.workload;
+        if self.has(Feature::Collections) {
+            workload.collections_percent = 50;
+        }
+        if self.has(Feature::Streams) {
+            workload.streams_percent = 25;
+        }
+        if self.has(Feature::Scripts) {
+            workload.scripts_percent = 20;
+        }
+        if self.has(Feature::Appends) {
+            workload.appends_percent = workload.appends_percent.max(10);
+        }
+        workload.has_workers |= self.has(Feature::Queues);
+        if self != Self::NONE {
+            let timeout_ms = &mut config.node.request_timeout_ms;
+            *timeout_ms = COLLECTIONS_TIMEOUT_MS.max(*timeout_ms);
+        }
+    }
+}
+
+impl FromStr for Features {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let all = FEATURES.iter().fold(Self::NONE, |all, (feature, ..)| all.with(*feature));
+        let mut names = text.split([' ', ',']).filter(|name| !name.is_empty() && *name != "none");
+        names.try_fold(Self::NONE, |features, name| {
+            match FEATURES.iter().find(|(_, known, _)| *known == name) {
+                Some((feature, ..)) => Ok(features.with(*feature)),
+                None if name == "all" => Ok(all),
+                None => Err(format!("there is no feature '{name}': choose from {all}")),
+            }
+        })
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.iter().map(|feature| FEATURES[feature as usize].1).collect();
+        f.write_str(&if names.is_empty() { "none".to_owned() } else { names.join(",") })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::scenario;
+
+    #[test]
+    fn features_are_read_as_they_are_written() {
+        for features in (0..50).map(|seed| Features::draw(seed, false)) {
+            assert_eq!(features.to_string().parse(), Ok(features));
+        }
+        assert!("scripts,colour".parse::<Features>().is_err_and(|it| it.contains("'colour'")));
+    }
+
+    #[test]
+    fn every_feature_meets_every_other_on_one_shard_and_on_several() {
+        let configs: Vec<Config> = (0..2_000).map(scenario).collect();
+        for (one, ..) in FEATURES {
+            for (other, ..) in FEATURES {
+                let wanted = [one, other, Feature::Commands];
+                let meet = |it: &&Config| wanted.iter().all(|feature| it.features.has(*feature));
+                let shards = || configs.iter().filter(meet).map(|it| it.layout.shard_ids().count());
+                assert!(shards().any(|count| count == 1), "{one:?} and {other:?} on one shard");
+                assert!(shards().any(|count| count > 1), "{one:?} and {other:?} on several");
+            }
+        }
+    }
+}

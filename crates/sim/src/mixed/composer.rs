@@ -1,0 +1,310 @@
+//! Combines drawn commands into calls: alone, in scripts, and in transactions.
+
+use std::collections::VecDeque;
+
+use flotilla_kv::command::{Spec, blocking_timeout};
+
+use super::arguments::Arguments;
+use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
+use super::model::Model;
+use super::vocabulary::{DRAWN, Entry, TYPES, is_among, is_enabled};
+use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace};
+use crate::check::documents::{Document, Rights};
+use crate::features::{Feature, Features, PASSWORD};
+use crate::random::Random;
+use crate::world::sessions::Role;
+
+/// The commands that a stranger tries.
+const INTRUSIONS: [&str; 8] = [
+    "GET mix:secret",
+    "SET mix:secret 1",
+    "DBSIZE",
+    "EVAL return 0",
+    "ACL SETUSER stranger on",
+    "MONITOR",
+    "SUBSCRIBE mix:news",
+    "FUNCTION LIST",
+];
+
+/// The keys of a generation, and the commands that are drawn for them. A theme has few types and
+/// leaves out half of their commands, so that the others meet often [Groce et al., 2012].
+#[derive(Debug)]
+pub(crate) struct Theme {
+    pub(crate) keys: Keys,
+    /// The cluster's feature level when the generation began.
+    pub(crate) level: u8,
+    /// Each key's usual type, as a group of the command table.
+    types: [&'static str; KEYS],
+    /// A command that stands here several times is drawn more often.
+    commands: Vec<&'static Entry>,
+}
+
+/// Draws calls.
+#[derive(Debug)]
+pub(crate) struct Composer {
+    arguments: Arguments,
+    features: Features,
+    /// Whether one shard has all keys. Only then are commands on the whole keyspace atomic.
+    pub(crate) has_one_shard: bool,
+    /// The last two versions of the restricted user that were drawn, the latest first.
+    user_versions: [u64; 2],
+    /// The number of channels that were granted.
+    grants: u64,
+}
+
+impl Composer {
+    /// `filler` is the most bytes that pad a value.
+    pub(crate) fn new(seed: u64, features: Features, filler: usize) -> Self {
+        let arguments = Arguments::new(Random::new(seed ^ 0xc0_u64 << 48), features, filler);
+        Self { arguments, features, has_one_shard: true, user_versions: [0; 2], grants: 0 }
+    }
+
+    pub(crate) fn random(&mut self) -> &mut Random {
+        &mut self.arguments.random
+    }
+
+    /// Whether the run has a feature and a chance of so many percent comes true.
+    fn uses(&mut self, feature: Feature, percent: u64) -> bool {
+        self.features.has(feature) && self.random().chance(percent)
+    }
+
+    /// Draws the theme of a generation.
+    pub(crate) fn theme(&mut self, keys: Keys, level: u8) -> Theme {
+        let features = self.features;
+        let enabled = TYPES.iter().filter(|(_, it, _)| it.is_none_or(|it| features.has(it)));
+        let weight = |group| if matches!(group, "bitmap" | "hyperloglog" | "geo") { 1 } else { 4 };
+        let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
+        // Level 0 has strings alone.
+        let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
+        let random = self.random();
+        let first = *random.pick(&enabled);
+        let second = if random.chance(50) { first } else { *random.pick(&enabled) };
+        let types = [first.0, first.0, second.0, second.0];
+        let mut commands = Vec::new();
+        for entry in DRAWN.iter().filter(|entry| is_enabled(entry.spec, features)) {
+            let spec = entry.spec;
+            let is_typed = TYPES.iter().any(|(group, ..)| *group == spec.group);
+            let (percent, weight) = match spec.name {
+                _ if is_among(spec, first.2) || is_among(spec, second.2) => (100, 14),
+                _ if is_typed && !types.contains(&spec.group) => (2, 1),
+                _ if spec.level > level => (5, 1),
+                "del" | "pexpire" | "publish" => (100, 4),
+                _ if spec.has_flag("blocking") => (70, 4),
+                _ if is_typed => (60, if spec.is_write() { 3 } else { 2 }),
+                _ if spec.is_of_node() => (if spec.name == "spublish" { 50 } else { 6 }, 1),
+                _ => (40, if spec.is_write() { 2 } else { 1 }),
+            };
+            if random.chance(percent) {
+                commands.extend(std::iter::repeat_n(entry, weight));
+            }
+        }
+        Theme { keys, level, types, commands }
+    }
+
+    /// The calls that begin a connection.
+    pub(crate) fn greeting(&mut self, role: Role, database: u8, is_resp3: bool) -> VecDeque<Call> {
+        let greet = |line: &str| Call::Greeting(step_of(line), None);
+        let mut calls = VecDeque::new();
+        let hello = format!("HELLO {}", if is_resp3 { 3 } else { 2 });
+        match role {
+            Role::Stranger => return calls,
+            Role::Restricted => {
+                let is_outdated = self.random().chance(25);
+                let version = self.user_versions[usize::from(is_outdated)];
+                let login = step_of(&format!("AUTH ann p{version}"));
+                calls.extend([Call::Greeting(login, Some(version)), greet(&hello)]);
+            }
+            _ if self.features.has(Feature::Password) => {
+                calls.push_back(greet(&format!("{hello} AUTH default {PASSWORD}")));
+            }
+            _ => calls.push_back(greet(&hello)),
+        }
+        if database > 0 {
+            calls.push_back(greet(&format!("SELECT {database}")));
+        }
+        if role == Role::Subscriber {
+            if self.random().chance(50) {
+                calls.push_back(greet("PSUBSCRIBE __key*"));
+            }
+            let verb = *self.random().pick(&["SUBSCRIBE", "PSUBSCRIBE"]);
+            calls.extend([verb, "SSUBSCRIBE"].map(|verb| greet(&format!("{verb} {PREFIX}news"))));
+        }
+        calls
+    }
+
+    /// The next call of a session. `is_watching` says whether the session watches keys.
+    pub(crate) fn call(&mut self, role: Role, theme: &Theme, is_watching: bool) -> Call {
+        match role {
+            Role::Stranger => {
+                return Call::Intrusion(step_of(self.random().pick::<&str>(&INTRUSIONS)));
+            }
+            Role::Administrator => return self.change(),
+            _ => {}
+        }
+        if is_watching && self.random().chance(3) {
+            return Call::Unchecked(step_of("UNWATCH"));
+        }
+        if self.uses(Feature::Transactions, if is_watching { 45 } else { 12 }) {
+            let count = self.random().between(u64::from(!is_watching), 4);
+            let items = (0..count).map(|_| self.item(role, theme, true)).collect();
+            let closing = match self.random().below(40) {
+                0 => Closing::Discard,
+                1 => Closing::Spoiled,
+                _ => Closing::Exec,
+            };
+            return Call::Transaction(items, closing);
+        }
+        if self.uses(Feature::Transactions, 12) {
+            let keys = 1 << self.random().below(4) | 1 << self.random().below(4);
+            let names = Script::names(&theme.keys, keys);
+            let mut words: Vec<&[u8]> = vec![b"WATCH"];
+            words.extend(names.iter().map(Vec::as_slice));
+            return Call::Watch(Step { keys, ..Step::new(&words) });
+        }
+        match self.item(role, theme, false) {
+            Item::Command(step) if step.keys == 0 && !is_publish(step.spec) => {
+                Call::Unchecked(step)
+            }
+            item => Call::Single(item),
+        }
+    }
+
+    fn item(&mut self, role: Role, theme: &Theme, is_queued: bool) -> Item {
+        if self.uses(Feature::Scripts, 15) {
+            let (has_shebang, is_tidy) = (self.random().chance(25), self.random().chance(30));
+            return self.script(role, theme, Source::Text { has_shebang, is_tidy });
+        }
+        if self.uses(Feature::Functions, 12) {
+            let source = *self.random().pick(&[Source::Function, Source::Function, Source::Loaded]);
+            return self.script(role, theme, source);
+        }
+        Item::Command(self.step(theme, |spec| {
+            let is_local = spec.is_of_node() || spec.is_of_meta();
+            let is_keyless = role == Role::Default && !(is_queued && is_local);
+            spec.has_keys() || is_publish(spec) || is_keyless
+        }))
+    }
+
+    fn script(&mut self, role: Role, theme: &Theme, source: Source) -> Item {
+        let sees_all_keys = self.has_one_shard && role == Role::Default && theme.level >= 2;
+        let is_read_only = self.random().chance(15);
+        let may_write = !is_read_only || self.random().chance(20);
+        let is_allowed = |spec: &Spec| {
+            let is_known = spec.has_keys() || (is_of_keyspace(spec) && sees_all_keys);
+            let is_known = is_known || (is_publish(spec) && !is_read_only);
+            is_known && !spec.has_flag("noscript") && (may_write || !spec.is_write())
+        };
+        let mut steps: Vec<Step> = Vec::new();
+        for _ in 0..self.random().between(1, 3) {
+            let step = self.step(theme, is_allowed);
+            steps.extend((!step.has_word("BLOCK")).then_some(step));
+        }
+        let used = steps.iter().filter(|it| it.spec.has_keys()).fold(0, |all, it| all | it.keys);
+        // A node pipelines a script that has always declared its keys; the tidy ones nearly do.
+        let hides_percent =
+            if matches!(source, Source::Text { is_tidy: true, .. }) { 2 } else { 30 };
+        let hides = self.random().chance(hides_percent);
+        let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
+        let ending = match self.random().below(100) {
+            99 if self.uses(Feature::Jobs, 50) => Ending::Long,
+            _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
+                Ending::Return
+            }
+            0..4 => Ending::Error,
+            4..7 => Ending::Limit,
+            _ => Ending::Return,
+        };
+        let declared = Script::names(&theme.keys, declared);
+        Item::Script(Script { source, steps, declared, is_read_only, ending })
+    }
+
+    /// Draws one of the theme's commands that `is_allowed` accepts.
+    pub(crate) fn step(&mut self, theme: &Theme, is_allowed: impl Fn(&Spec) -> bool) -> Step {
+        loop {
+            let entry = *self.random().pick(&theme.commands);
+            // Every theme has a write; `TYPE` stands in if a theme has no read.
+            let entry = if self.random().chance(1) { type_entry() } else { entry };
+            let is_typed = theme.types.contains(&entry.spec.group);
+            let group = if is_typed { entry.spec.group } else { *self.random().pick(&theme.types) };
+            let preferred: Vec<usize> = (0..KEYS).filter(|at| theme.types[*at] == group).collect();
+            if is_allowed(entry.spec)
+                && let Some(step) = self.arguments.fill(entry, &theme.keys, (group, &preferred))
+            {
+                return step;
+            }
+        }
+    }
+
+    /// A change of shard 0's documents, or a look at one.
+    fn change(&mut self) -> Call {
+        let version = self.arguments.unique();
+        if self.uses(Feature::Password, 15) {
+            let lock = step_of(&format!("CONFIG SET requirepass {PASSWORD}"));
+            return Call::Change(lock, Document::Password, 1);
+        }
+        let has_functions = self.features.has(Feature::Functions);
+        if self.uses(Feature::Users, if has_functions { 50 } else { 100 }) {
+            return self.change_users(version);
+        }
+        if !has_functions {
+            return Call::Unchecked(step_of("ACL USERS"));
+        }
+        let code = library(version);
+        let load: &[&[u8]] = &[b"FUNCTION", b"LOAD", b"REPLACE", &code];
+        match self.random().below(16) {
+            0 => Call::Change(step_of("FUNCTION DELETE mix"), Document::Library, 0),
+            1 => Call::Change(step_of("FUNCTION FLUSH"), Document::Library, 0),
+            2 => {
+                let payload = Model::last_reply(&[load, &[b"FUNCTION", b"DUMP"]]);
+                let restore = Step::new(&[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"]);
+                Call::Change(restore, Document::Library, version)
+            }
+            3 | 4 => Call::Change(step_of("SCRIPT FLUSH"), Document::Script, 0),
+            5..10 => {
+                Call::Change(Step::new(&[b"SCRIPT", b"LOAD", &loaded_text()]), Document::Script, 1)
+            }
+            _ => Call::Change(Step::new(load), Document::Library, version),
+        }
+    }
+
+    fn change_users(&mut self, version: u64) -> Call {
+        match self.random().below(12) {
+            0 => Call::Change(step_of("ACL DELUSER ann"), Document::User, 0),
+            // Changes of one user from several nodes must keep each other's rules.
+            1..4 => {
+                self.grants += 1;
+                let grant = step_of(&format!("ACL SETUSER bob on +publish &c{}", self.grants));
+                Call::Change(grant, Document::Grant(self.grants), 1)
+            }
+            4..7 if self.grants > 0 => {
+                let number = self.grants - self.arguments.random.below(self.grants.min(4));
+                let probe = step_of(&format!("ACL DRYRUN bob PUBLISH c{number} x"));
+                Call::Probe(probe, Document::Grant(number))
+            }
+            _ => {
+                self.user_versions = [version, self.user_versions[0]];
+                let rules = Rights::of(version).rules();
+                let change = step_of(&format!("ACL SETUSER ann reset on >p{version} {rules}"));
+                Call::Change(change, Document::User, version)
+            }
+        }
+    }
+}
+
+/// Whether a command publishes a message.
+pub(crate) fn is_publish(spec: &Spec) -> bool {
+    matches!(spec.name, "publish" | "spublish")
+}
+
+/// The timeout of a command that blocks, milliseconds.
+pub(crate) fn timeout_ms(step: &Step) -> Option<u64> {
+    blocking_timeout(step.args.as_args())?.ok()
+}
+
+fn type_entry() -> &'static Entry {
+    DRAWN.iter().find(|entry| entry.spec.name == "type").expect("TYPE is drawn")
+}
+
+fn step_of(line: &str) -> Step {
+    Step::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}

@@ -1,0 +1,70 @@
+//! The families of runs that are about the mixed workload: short, with busy sessions.
+
+use crate::config::{Config, Ending};
+use crate::fault::Fault;
+use crate::random::Random;
+use crate::scenario::{MILLI, Mix, SECOND, local};
+
+/// Nothing fails, so every wakeup and every message is due in time.
+pub(crate) const CALM: &str = "calm";
+/// Nodes stop, join and leave as an operator asks, which must cost no client its reply.
+pub(crate) const ORDERLY: &str = "orderly";
+/// Nodes restart, lose disks and load snapshots.
+pub(crate) const RESTARTS: &str = "restarts";
+
+pub(crate) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    let nodes = *random.pick(&[1, 3, 3, 3, 4]);
+    config.layout = local(nodes, *random.pick(&[1, 1, 2, 3, 4]), nodes.min(3));
+    config.latency = random.between(100, 400);
+    config.disk_latency = random.between(50, 400);
+    config.node.election_timeout_ms = 400;
+    config.node.heartbeat_ms = 100;
+    config.node.request_timeout_ms = 3_000;
+    config.workload.plain_clients = 1;
+    config.workload.cluster_clients = 0;
+    config.workload.expiring_percent = 0;
+    config.workload.session_rest = *random.pick(&[20, 40, 70]) * MILLI;
+    config.faults_until = random.between(3, 4) * SECOND;
+    config.lasts_max = 500 * MILLI;
+    config.ending = Ending::Whole;
+    mix.weights.clear();
+}
+
+pub(crate) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    calm(config, mix, random);
+    config.layout = local(3, *random.pick(&[1, 1, 2, 3]), 3);
+    config.joiners = random.position(3);
+    config.replica_counts = &[3, 5];
+    config.workload.session_rest = 70 * MILLI;
+    config.faults_until = random.between(5, 9) * SECOND;
+    mix.from = 1_500 * MILLI;
+    mix.every = 300 * MILLI;
+    mix.add(&[(Fault::Stop, 4)]);
+    if config.joiners > 0 {
+        mix.add(&[(Fault::Join, 8), (Fault::Leave, 6), (Fault::ChangeSetting, 1)]);
+    }
+}
+
+pub(crate) fn restarts(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    config.layout = local(*random.pick(&[3, 3, 3, 4]), *random.pick(&[1, 1, 2, 3]), 3);
+    config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 12 << 10, 48 << 10]);
+    config.workload.plain_clients = 1;
+    config.workload.cluster_clients = 0;
+    config.workload.session_rest = *random.pick(&[40, 70]) * MILLI;
+    config.faults_until = random.between(4, 7) * SECOND;
+    config.lasts_max = random.between(100, 900) * MILLI;
+    config.ending = Ending::Whole;
+    mix.every = random.between(150, 600) * MILLI;
+    mix.add(&[
+        (Fault::Crash, 4),
+        (Fault::CrashLeader, 4),
+        (Fault::Kill, 2),
+        (Fault::PowerLoss, 1),
+        (Fault::WipedDisk, 2),
+        (Fault::Isolate, 3),
+        (Fault::LongPause, 2),
+        (Fault::Reset, 4),
+        (Fault::Clog, 2),
+        (Fault::SlowLink, 2),
+    ]);
+}

@@ -1,0 +1,122 @@
+//! Expands a command's syntax, in the notation of the Redis manual, into one valid form.
+//!
+//! | notation | meaning |
+//! |---|---|
+//! | `KEYWORD`, `placeholder` | one argument |
+//! | `[…]` | optional |
+//! | `[… ...]` | repeated |
+//! | `<…>` | a group |
+//! | `A b \| C` | alternatives up to the brackets around them |
+//! | `A\|b` | alternatives for one argument |
+
+use crate::random::Random;
+
+/// The chance of an optional part, percent.
+const OPTIONAL_PERCENT: u64 = 30;
+
+#[derive(Debug)]
+enum Part {
+    Word(&'static str),
+    Group(Alternatives),
+    Optional(Alternatives),
+    Repeated(Alternatives),
+}
+
+type Alternatives = Vec<Vec<Part>>;
+
+/// A parsed syntax.
+#[derive(Debug)]
+pub(super) struct Syntax(Alternatives);
+
+impl Syntax {
+    pub(super) fn parse(mut text: &'static str) -> Self {
+        let (mut alternatives, _) = parse_alternatives(&mut text);
+        // In `AND | OR destkey key`, the arguments follow each of the keywords.
+        if let [first @ .., last] = alternatives.as_mut_slice()
+            && !first.is_empty()
+            && first.iter().all(|it| matches!(it[..], [Part::Word(word)] if is_keyword(word)))
+        {
+            let rest = last.split_off(1);
+            return Self(vec![[Part::Group(alternatives)].into_iter().chain(rest).collect()]);
+        }
+        Self(alternatives)
+    }
+
+    /// Draws keywords and placeholders. Each repeated part comes `width - 1` times, so that the
+    /// lists of one command, such as keys and their weights, have equal lengths.
+    pub(super) fn expand(&self, width: u64, random: &mut Random) -> Vec<&'static str> {
+        let mut words = Vec::new();
+        expand(&self.0, width, random, &mut words);
+        words
+    }
+}
+
+/// Whether a word stands for itself.
+pub(super) fn is_keyword(word: &str) -> bool {
+    !word.contains(|letter: char| letter.is_ascii_lowercase())
+}
+
+/// Parses up to a closing bracket or the end. Also returns whether the part has an ellipsis.
+fn parse_alternatives(text: &mut &'static str) -> (Alternatives, bool) {
+    let (mut alternatives, mut parts, mut is_repeated) = (Vec::new(), Vec::new(), false);
+    while let Some(token) = next_token(text) {
+        match token {
+            "]" | ">" => break,
+            "|" => alternatives.push(std::mem::take(&mut parts)),
+            "..." => is_repeated = true,
+            "<" => parts.push(Part::Group(parse_alternatives(text).0)),
+            "[" => parts.push(match parse_alternatives(text) {
+                (inner, true) => Part::Repeated(inner),
+                (inner, false) => Part::Optional(inner),
+            }),
+            _ if token.contains('|') => {
+                parts.push(Part::Group(token.split('|').map(|it| vec![Part::Word(it)]).collect()));
+            }
+            _ => parts.push(Part::Word(token)),
+        }
+    }
+    alternatives.push(parts);
+    (alternatives, is_repeated)
+}
+
+fn next_token(text: &mut &'static str) -> Option<&'static str> {
+    let rest = text.trim_start();
+    let end = rest.find([' ', '[', ']', '<', '>']).map_or(rest.len(), |at| at.max(1));
+    let token;
+    (token, *text) = rest.split_at(end);
+    (end > 0).then_some(token)
+}
+
+fn expand(from: &Alternatives, width: u64, random: &mut Random, words: &mut Vec<&'static str>) {
+    for part in random.pick(from) {
+        match part {
+            Part::Word(word) => words.push(word),
+            Part::Optional(_) if !random.chance(OPTIONAL_PERCENT) => {}
+            Part::Group(inner) | Part::Optional(inner) => expand(inner, width, random, words),
+            Part::Repeated(inner) => (1..width).for_each(|_| expand(inner, width, random, words)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn forms(text: &'static str, width: u64) -> String {
+        let (syntax, mut random) = (Syntax::parse(text), Random::new(1));
+        let forms: BTreeSet<String> =
+            (0..500).map(|_| syntax.expand(width, &mut random).join(" ")).collect();
+        Vec::from_iter(forms).join(", ")
+    }
+
+    #[test]
+    fn every_form_of_a_syntax_is_drawn() {
+        assert_eq!(forms("key [NX | IFEQ value]", 1), "key, key IFEQ value, key NX");
+        assert_eq!(forms("a <B c | D> *|id", 1), "a B c *, a B c id, a D *, a D id");
+        assert_eq!(forms("f v [f v ...]", 3), "f v f v f v");
+        assert_eq!(forms("AND | OR key", 1), "AND key, OR key");
+        assert_eq!(forms("", 1), "");
+    }
+}

@@ -1,0 +1,161 @@
+//! The commands that sessions draw: all of the command table, except those listed here.
+
+use std::sync::LazyLock;
+
+use flotilla_kv::command::{self, Spec};
+
+use super::syntax::Syntax;
+use crate::features::{Feature, Features};
+
+/// Commands that are never drawn, because sessions send them at chosen moments.
+const STAGED: &str = "auth hello select multi exec discard watch unwatch eval eval_ro \
+    evalsha evalsha_ro fcall fcall_ro script|load script|flush function|load function|delete \
+    function|flush function|restore acl|setuser acl|deluser acl|dryrun config|set subscribe \
+    psubscribe ssubscribe monitor";
+
+/// Commands that are never sent, with the reason.
+const EXCLUDED: [(&str, &str); 6] = [
+    ("quit reset", "they end the session's login; sessions close their connections instead"),
+    ("client|reply", "a session matches replies to commands by counting them"),
+    ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),
+    ("client|unblock", "it makes a blocking command return null although its key has data"),
+    ("flotilla|upgrade flotilla|change", "the simulated operator makes these requests directly"),
+    (
+        "flotilla|attempt flotilla|close flotilla|documents flotilla|eval flotilla|finish \
+         flotilla|hold flotilla|mark flotilla|resolve flotilla|run flotilla|untouched \
+         flotilla|unwatch flotilla|watch flotilla|versions",
+        "nodes send these to each other",
+    ),
+];
+
+/// Options that are never sent: command, keyword and reason.
+const EXCLUDED_OPTIONS: [(&str, &str, &str); 4] = [
+    ("sort sort_ro", "BY", "the model must know all keys of a command from its arguments"),
+    ("sort sort_ro", "GET", "as for BY"),
+    ("debug|protocol", "PUSH", "it sends two replies"),
+    ("debug|protocol", "ATTRIB", "it sends two replies"),
+];
+
+/// The groups of the command table that have a type of value, each with the feature that enables
+/// it and the commands that create such values.
+pub(super) const TYPES: [(&str, Option<Feature>, &str); 9] = [
+    ("string", None, "set"),
+    ("bitmap", None, "setbit"),
+    ("hyperloglog", Some(Feature::Collections), "pfadd"),
+    ("hash", Some(Feature::Collections), "hset"),
+    ("list", Some(Feature::Collections), "rpush"),
+    ("set", Some(Feature::Collections), "sadd"),
+    ("sorted-set", Some(Feature::Collections), "zadd"),
+    ("geo", Some(Feature::Collections), "geoadd"),
+    ("stream", Some(Feature::Streams), "xadd xgroup|create xreadgroup"),
+];
+
+/// A command that sessions draw.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) spec: &'static Spec,
+    pub(super) syntax: Syntax,
+}
+
+/// All commands that sessions draw.
+pub(super) static DRAWN: LazyLock<Vec<Entry>> = LazyLock::new(|| {
+    let is_excluded = |spec: &Spec| EXCLUDED.iter().any(|(names, _)| is_among(spec, names));
+    let drawn = commands().filter(|spec| !is_among(spec, STAGED) && !is_excluded(spec));
+    drawn.map(|spec| Entry { spec, syntax: Syntax::parse(spec.syntax) }).collect()
+});
+
+/// All commands and subcommands of the table, without their containers.
+fn commands() -> impl Iterator<Item = &'static Spec> {
+    command::all().flat_map(|spec| match spec.subcommands {
+        [] => std::slice::from_ref(spec),
+        subcommands => subcommands,
+    })
+}
+
+/// Whether a command is among these names, which spaces separate.
+pub(crate) fn is_among(spec: &Spec, names: &str) -> bool {
+    names.split(' ').any(|name| name == spec.name)
+}
+
+pub(super) fn is_excluded_option(spec: &Spec, keyword: &str) -> bool {
+    EXCLUDED_OPTIONS.iter().any(|(names, option, _)| *option == keyword && is_among(spec, names))
+}
+
+/// Whether a run with these features sends the command.
+pub(super) fn is_enabled(spec: &Spec, features: Features) -> bool {
+    let feature = match spec.name {
+        "flushall" | "flushdb" | "swapdb" => Feature::Flushes,
+        "move" => Feature::Databases,
+        "publish" | "spublish" => Feature::Channels,
+        "xread" | "xreadgroup" => Feature::Streams,
+        _ if spec.has_flag("blocking") => Feature::Blocking,
+        _ => Feature::Commands,
+    };
+    features.has(feature)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use flotilla_resp::{Value, parse_value};
+    use flotilla_shard::FEATURE_LEVEL;
+
+    use super::*;
+    use crate::mixed::Keys;
+    use crate::mixed::composer::{Composer, Theme};
+    use crate::mixed::model::Model;
+    use crate::world::sessions::Role;
+
+    fn all_features() -> Features {
+        "all".parse().expect("a set of features")
+    }
+
+    /// The names of the commands in encoded requests.
+    fn names_in(mut bytes: &[u8], names: &mut BTreeSet<&'static str>) {
+        while let Ok(Some((Value::Array(words), length))) = parse_value(bytes) {
+            let word = |at: usize| words.get(at).and_then(Value::as_bytes).unwrap_or_default();
+            let spec = command::find(word(0));
+            names.extend(spec.map(|spec| spec.subcommand(word(1)).unwrap_or(spec).name));
+            bytes = &bytes[length..];
+        }
+    }
+
+    #[test]
+    fn every_command_is_sent_or_excluded_with_a_reason() {
+        let (mut composer, mut sent) = (Composer::new(1, all_features(), 0), BTreeSet::new());
+        for number in 0..500 {
+            let theme = composer.theme(Keys::new(number, true), FEATURE_LEVEL);
+            for role in Role::ALL {
+                let mut calls = Vec::from(composer.greeting(role, 1, false));
+                let count = if role == Role::Default { 200 } else { 5 };
+                calls.extend((0..count).map(|at| composer.call(role, &theme, at % 8 == 0)));
+                for call in calls {
+                    names_in(&call.encode(), &mut sent);
+                }
+            }
+        }
+        let is_excluded = |spec: &Spec| EXCLUDED.iter().any(|(names, _)| is_among(spec, names));
+        let wrong = commands().filter(|spec| sent.contains(spec.name) == is_excluded(spec));
+        assert_eq!(wrong.map(|spec| spec.name).collect::<Vec<_>>(), [""; 0]);
+    }
+
+    /// A command whose arguments are always invalid is not tested by being sent.
+    #[test]
+    fn every_command_on_keys_succeeds_now_and_then() {
+        let (mut composer, mut succeeded) = (Composer::new(1, all_features(), 0), BTreeSet::new());
+        for number in 0..400 {
+            let theme: Theme = composer.theme(Keys::new(number, true), FEATURE_LEVEL);
+            let mut model = Model::new(theme.keys.clone());
+            for _ in 0..60 {
+                let step = composer.step(&theme, |spec| spec.has_keys());
+                if model.execute(step.args.clone()).as_error().is_none() {
+                    succeeded.insert(step.spec.name);
+                }
+            }
+        }
+        let failed = DRAWN.iter().map(|entry| entry.spec).filter(|spec| spec.has_keys());
+        let failed: Vec<_> = failed.filter(|spec| !succeeded.contains(spec.name)).collect();
+        assert_eq!(failed.iter().map(|spec| spec.name).collect::<Vec<_>>(), [""; 0]);
+    }
+}
