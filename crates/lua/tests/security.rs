@@ -175,6 +175,11 @@ fn a_vararg_function_has_room_for_its_parameters() {
 }
 
 #[test]
+fn a_fourth_expression_of_a_loop_shifts_no_register() {
+    check("for _ in next, {1}, nil, 'fourth' do local x = 'mine' return x end", "mine");
+}
+
+#[test]
 fn no_pattern_overflows_the_stack() {
     for subject in ["''", "1"] {
         check_error(&format!("string.find({subject}, ('a*'):rep(5e5))"), "pattern too complex");
