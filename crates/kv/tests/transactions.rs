@@ -20,12 +20,14 @@ struct Shard {
     index: u64,
     now_ms: u64,
     seq: u64,
+    /// Whether batches go on with their epoch, so that earlier commands keep waiting.
+    keeps_epoch: bool,
 }
 
 impl Shard {
     fn new() -> Self {
         let machine = Machine::new(SEED, &[(Slot(0), Slot(SLOTS - 1))]);
-        Self { machine, index: 0, now_ms: 1_000_000, seq: 0 }
+        Self { machine, index: 0, now_ms: 1_000_000, seq: 0, keeps_epoch: false }
     }
 
     /// Applies joined commands of a node in one entry, and gives all replies that this has brought,
@@ -37,7 +39,7 @@ impl Shard {
 
     fn apply_args(&mut self, node: u32, requests: &[ArgsBuf]) -> Vec<(u64, String)> {
         let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
-        let unsettled = Some(Vec::new());
+        let unsettled = (!self.keeps_epoch).then(Vec::new);
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled };
         let mut chunk = ChunkWriter::begin(&head);
         for (at, args) in requests.iter().enumerate() {
@@ -202,4 +204,16 @@ fn is_for_one_shard(line: &str) -> bool {
         !spec.is_of_node() && !is_cut && spec.argument_error(args.as_args()).is_none()
     };
     resolve(args.as_args()).is_ok_and(is_asked)
+}
+
+#[test]
+fn the_end_of_a_watch_waits_behind_a_watch_on_a_locked_key() {
+    for end in ["FLOTILLA UNTOUCHED 2 1 5", "FLOTILLA UNWATCH 2 1 5"] {
+        let mut shard = Shard::new();
+        shard.replies(1, &["FLOTILLA HOLD 1 1 9 1 WAIT 0", "SET a 1"]);
+        assert_eq!(shard.replies(2, &["FLOTILLA WATCH 2 1 5 a"]), [""; 0]);
+        shard.keeps_epoch = true;
+        assert_eq!(shard.replies(2, &[end]), [""; 0], "{end}");
+        assert_eq!(shard.replies(1, &["FLOTILLA FINISH 1 1 9 COMMIT"]), ["+OK "; 3], "{end}");
+    }
 }

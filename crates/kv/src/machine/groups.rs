@@ -15,7 +15,7 @@ use crate::command::{Spec, entry_of};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
 use crate::execute;
 use crate::execute::transaction::{Finish, Hold};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Watcher};
 use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, Prepared, ReplayContext, State};
@@ -377,8 +377,15 @@ fn locks_of(
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
         spec.is_some_and(|spec| spec.name.starts_with("flotilla|"))
     };
-    if !is_of_node(&group[0]) || is_script(group[0].args) {
+    let first = entry_of(group[0].args).filter(|_| keyspace.level >= 2).map(|spec| spec.name);
+    if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some("flotilla|untouched") {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
+    }
+    // The end of a watch must not overtake a `WATCH` that waits for a locked key.
+    if matches!(first, Some("flotilla|watch" | "flotilla|unwatch"))
+        && let Some(watcher) = Watcher::of(group[0].args)
+    {
+        keys.push((SENDERS, 1 << 63 | u64::from(watcher.node) << 40 ^ watcher.client));
     }
     for ChunkCommand { slot, args, .. } in group {
         if let Some(script) = ScriptCall::of(*args) {

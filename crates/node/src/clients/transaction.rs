@@ -107,7 +107,9 @@ impl Clients {
             return false;
         }
         let Some(caller) = self.callers.get_mut(conn) else { return true };
-        if (is_cross_shard || has_scripts) && caller.client.pending() > 0 {
+        // A `WATCH` may still wait for the locks of a transaction over several shards.
+        let may_overtake = is_watched && cx.data_shards.len() > 1;
+        if (is_cross_shard || has_scripts || may_overtake) && caller.client.pending() > 0 {
             return false;
         }
         if self.monitors.has_any() {
