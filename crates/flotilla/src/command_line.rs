@@ -30,9 +30,11 @@ pub(crate) fn normalized(program: &Command, words: Vec<OsString>) -> Result<Vec<
         line.extend(rest);
         return Ok(line);
     }
+    let (at_place, count) = (rest.iter().position(|it| name_of(text(it)) == "--at"), rest.len());
     let mut flags = take_flags(verb, &mut rest)?;
+    let has_at_in_front = at_place.is_some_and(|place| place < count - rest.len());
     if rest.front().is_some_and(|word| word != "--") {
-        take_trailing_flags(verb, &mut rest, &mut flags)?;
+        take_trailing_flags(verb, &mut rest, &mut flags, has_at_in_front)?;
         rest.push_front("--".into());
     }
     line.extend(flags.into_iter().chain(rest));
@@ -88,14 +90,14 @@ fn take_flags(verb: &Command, rest: &mut Words) -> Result<Vec<OsString>, Error> 
 }
 
 /// Moves the flags behind the command of `shell` to the others. Other words stay arguments of the
-/// command, unless they seem to name a node while no flag does.
+/// command, unless they seem to name a node and no `--at` stood in front.
 fn take_trailing_flags(
     verb: &Command,
     command: &mut Words,
     flags: &mut Vec<OsString>,
+    has_at_in_front: bool,
 ) -> Result<(), Error> {
     let is_in_front = |name: &str| flags.iter().any(|flag| name_of(text(flag)) == name);
-    let has_at_in_front = flags.iter().any(|flag| flag == "--at");
     let (mut rest, mut trailing) = (std::mem::take(command), Words::new());
     while let Some(word) = rest.pop_front() {
         let (name, attached) = (name_of(text(&word)), text(&word).split_once('='));
@@ -241,6 +243,7 @@ mod tests {
             ("", "RPUSH k -- --help"),
             ("-- ", "RPUSH k --at other:7999 --user u -p 7002"),
             ("--at 127.0.0.1:7001 ", "RPUSH k -p 7002 -n 3 --at noon"),
+            ("--at=127.0.0.1:7001 ", "RPUSH k -h other"),
         ] {
             let line = format!("shell {flags}{command}");
             assert_eq!(sent(&line), Ok(format!("127.0.0.1:7001/0 {command}")));
