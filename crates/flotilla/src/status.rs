@@ -122,16 +122,23 @@ fn risks(view: &ClusterView) -> String {
 
 /// Looks until each replica has what was committed at the first look, or for a moment.
 fn look_for_a_moment(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
-    let until = Instant::now() + MOMENT;
-    let mut view = look(first, login)?;
-    let committed = view.committed();
+    look_until_caught_up(|| look(first, login))
+}
+
+fn look_until_caught_up(
+    mut look: impl FnMut() -> anyhow::Result<ClusterView>,
+) -> anyhow::Result<ClusterView> {
+    let mut view = look()?;
+    // Nodes answer one after the other, so under load the first look always finds one behind. The
+    // moment begins after that look, however long it took.
+    let (committed, until) = (view.committed(), Instant::now() + MOMENT);
     loop {
         view.compare_with(&committed);
         if view.has_caught_up() || Instant::now() >= until {
             return Ok(view);
         }
         thread::sleep(LOOK_EVERY);
-        view = look(first, login)?;
+        view = look()?;
     }
 }
 
@@ -371,7 +378,35 @@ fn known(up: bool, number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::is_same;
+    use flotilla_server::{NodeStatus, ReplicaStatus, ShardStatus};
+
+    use super::*;
+
+    /// One node whose replica of shard 0 has applied all but the latest committed entry.
+    fn busy(commit: u64) -> ClusterView {
+        let (role, applied) = ("leader".to_owned(), commit - 1);
+        let replica =
+            ReplicaStatus { role, commit, applied, durable: commit, ..Default::default() };
+        let status = NodeSays {
+            me: 1,
+            nodes: vec![NodeStatus { id: 1, ..NodeStatus::default() }],
+            shards: vec![ShardStatus { voters: vec![1], ..ShardStatus::default() }],
+            replicas: vec![replica],
+            ..NodeSays::default()
+        };
+        ClusterView::merge(&BTreeMap::from([(1, status)]))
+    }
+
+    #[test]
+    fn a_slow_first_look_at_a_busy_cluster_is_followed_by_another() {
+        let mut commit = 0;
+        let view = look_until_caught_up(|| {
+            thread::sleep(if commit == 0 { MOMENT } else { Duration::ZERO });
+            commit += 10;
+            Ok(busy(commit))
+        });
+        assert!(view.expect("the node answers").has_caught_up());
+    }
 
     #[test]
     fn a_node_of_another_cluster_is_not_counted() {

@@ -97,7 +97,12 @@ impl Cluster {
             if output.status.success() && listed == self.nodes.places().len() {
                 break;
             }
-            assert!(Instant::now() < until, "the cluster is not well {PATIENCE:?} after a fault");
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let is_early = Instant::now() < until;
+            assert!(
+                is_early,
+                "the cluster is not well {PATIENCE:?} after a fault: {errors}{status}"
+            );
         }
         self.nodes.places().into_iter().for_each(|place| self.check_log(place));
     }
