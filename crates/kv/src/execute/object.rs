@@ -35,7 +35,7 @@ const NO_FREQUENCY: Failure = Failure::Text(
       when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
-/// The reply of `OBJECT IDLETIME`.
+/// The reply of `OBJECT IDLETIME`. As for `OBJECT FREQ`, only a leader can replace this reply.
 const NO_IDLE_TIME: Failure =
     Failure::Text(b"ERR the time of last access is not kept, so no idle time is known");
 

@@ -2,6 +2,7 @@
 //!
 //! All batches of a turn become one Raft entry (P8). [`reads`] confirms and serves the reads.
 
+mod access_times;
 pub(crate) mod clock;
 pub(crate) mod epoch_gate;
 pub(crate) mod group_commit;
@@ -23,6 +24,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::shards::disk_full::Shortage;
 use crate::shards::forwarded::EncodedBatch;
+use crate::shards::leader::access_times::AccessTimes;
 use crate::shards::leader::clock::{Reading, ShardClock};
 use crate::shards::leader::epoch_gate::EpochGate;
 use crate::shards::leader::group_commit::InFlight;
@@ -91,6 +93,7 @@ pub(crate) struct LeaderState {
     /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) wakeups: WakeupRegistry,
     hot_keys: HotKeys,
+    access_times: AccessTimes,
     next_request: u64,
     /// The number of replica ids that this leader has assigned.
     pub(crate) admitted: u64,
@@ -124,6 +127,7 @@ impl LeaderState {
             heavy_reads: None,
             wakeups: WakeupRegistry::default(),
             hot_keys: HotKeys::default(),
+            access_times: AccessTimes::default(),
             next_request: 1,
             admitted: 0,
             seen_last: Index(0),
@@ -249,7 +253,9 @@ impl LeaderState {
             self.attempts_first(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
         }
         for staged in &self.staged[..count] {
-            self.hot_keys.count_writes(Chunk::validated(&staged.bytes), timestamp);
+            let batch = Chunk::validated(&staged.bytes);
+            self.hot_keys.count_writes(batch, timestamp);
+            self.access_times.on_writes(batch, timestamp);
         }
         let id = self.next_id();
         self.in_entry = Some((id, count));

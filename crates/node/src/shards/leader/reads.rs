@@ -18,6 +18,7 @@ use flotilla_raft::{Index, RequestId};
 use flotilla_resp::encode;
 use flotilla_shard::ShardId;
 
+use super::access_times::AccessTimes;
 use super::hot_keys::HotKeys;
 use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
@@ -261,7 +262,8 @@ impl LeaderState {
                     self.heavy_reads = Some(HeavyReads { reads, now_ms, results: Vec::new() });
                     break;
                 };
-                answer(shard, read, (outcome, start), (&mut self.hot_keys, now_ms), replies);
+                let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
+                answer(shard, read, (outcome, start), uses, replies);
                 (served, joined) = (served + 1, read.joined);
                 let more = work_of(read);
                 (work, replies.work) = (work + more, replies.work + more);
@@ -292,7 +294,8 @@ impl LeaderState {
         }
         for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
             let start = replies.store_owned(reply);
-            answer(shard, read, (outcome, start), (&mut self.hot_keys, done.now_ms), replies);
+            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
+            answer(shard, read, (outcome, start), uses, replies);
         }
     }
 }
@@ -315,21 +318,23 @@ fn answer(
     shard: ShardId,
     read: &LeaderRead,
     (outcome, start): (ReadOutcome, usize),
-    (hot_keys, now_ms): (&mut HotKeys, u64),
+    (hot_keys, access_times, now_ms): (&mut HotKeys, &mut AccessTimes, u64),
     replies: &mut Replies,
 ) {
     let args = read.args.as_args();
     hot_keys.count_read(args, now_ms);
-    // The state machine refuses `OBJECT FREQ` of an existing key: only the leader has counts.
+    access_times.on_read(args, now_ms);
+    // The state machine refuses these two for an existing key: only the leader sees all uses.
     if replies.bytes.get(start) == Some(&b'-')
-        && resolve(args).is_ok_and(|spec| spec.name == "object|freq")
-        && let Some(key) = args.get(2)
+        && let (Ok(spec), Some(key)) = (resolve(args), args.get(2))
+        && let Some(number) = match spec.name {
+            "object|freq" => Some(hot_keys.frequency(args.database(), key, now_ms).into()),
+            "object|idletime" => Some(access_times.idle_seconds(key, now_ms).into()),
+            _ => None,
+        }
     {
         replies.bytes.truncate(start);
-        encode::integer(
-            &mut replies.bytes,
-            hot_keys.frequency(args.database(), key, now_ms).into(),
-        );
+        encode::integer(&mut replies.bytes, number);
     }
     let reply = match outcome {
         ReadOutcome::Done => Some(start..replies.bytes.len()),

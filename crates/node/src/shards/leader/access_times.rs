@@ -1,0 +1,107 @@
+//! The times at which keys were last used, for `OBJECT IDLETIME`.
+//!
+//! No key stores such a time. The leader of a shard sees all its commands, and gives a lower bound:
+//! a key may have been idle for longer, but never for less. Until a client first asks, the leader
+//! keeps one time for the whole shard. From then on it keeps a time for each hash bucket of keys.
+//! The times are not replicated and end with the term.
+
+use flotilla_kv::Args;
+use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::entry::Chunk;
+use xxhash_rust::xxh3::xxh3_64;
+
+const BUCKETS: usize = 1 << 16;
+
+/// The last uses of a shard's keys, in seconds of the shard's clock.
+#[derive(Debug, Default)]
+pub(crate) struct AccessTimes {
+    /// The last use that may have concerned any key; `None` if that may be now.
+    any_key: Option<u32>,
+    /// The last use of a key of each bucket. Empty until a client asks.
+    buckets: Vec<u32>,
+}
+
+impl AccessTimes {
+    /// Records a read.
+    #[inline]
+    pub(crate) fn on_read(&mut self, args: Args<'_>, now_ms: u64) {
+        if self.any_key != Some(seconds(now_ms)) {
+            self.record(args, seconds(now_ms));
+        }
+    }
+
+    /// Records the commands of a batch of writes.
+    pub(crate) fn on_writes(&mut self, batch: Chunk<'_>, now_ms: u64) {
+        if self.buckets.is_empty() {
+            self.any_key = Some(seconds(now_ms));
+        } else {
+            batch.commands().for_each(|command| self.record(command.args, seconds(now_ms)));
+        }
+    }
+
+    /// The seconds for which a key has certainly not been used.
+    pub(crate) fn idle_seconds(&mut self, key: &[u8], now_ms: u64) -> u32 {
+        self.buckets.resize(BUCKETS, 0);
+        let any_key = *self.any_key.get_or_insert(seconds(now_ms));
+        seconds(now_ms).saturating_sub(any_key.max(self.buckets[bucket_of(key)]))
+    }
+
+    #[cold]
+    fn record(&mut self, args: Args<'_>, now: u32) {
+        let spec = resolve(args).ok();
+        if spec.is_some_and(|spec| !uses_keys(spec)) {
+            return;
+        }
+        // Scripts, packs of commands and the patterns of `SORT` use keys that no argument names.
+        let names_keys = |it: &&Spec| it.name != "flotilla|eval" && !it.reads_pattern_keys(args);
+        let Some(spec) = spec.filter(|spec| !self.buckets.is_empty() && names_keys(spec)) else {
+            self.any_key = Some(now);
+            return;
+        };
+        for (_, key) in spec.keys(args).into_iter().flatten() {
+            self.buckets[bucket_of(key)] = now;
+        }
+    }
+}
+
+/// Whether a command counts as a use. As in Redis, looking at a key from outside does not.
+fn uses_keys(spec: &Spec) -> bool {
+    let looks =
+        matches!(spec.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime")
+            || spec.name.starts_with("object|");
+    !looks && (spec.has_keys() || spec.is_write())
+}
+
+fn seconds(millis: u64) -> u32 {
+    (millis / 1_000) as u32
+}
+
+fn bucket_of(key: &[u8]) -> usize {
+    xxh3_64(key) as usize % BUCKETS
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::single_node::Host;
+
+    #[test]
+    fn a_key_is_idle_until_a_command_may_have_used_it() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        host.ask("MSET a 1 b 2");
+        for (commands, expected) in [
+            (&["TTL a", "TYPE a", "EXISTS a", "SCAN 0"][..], ":3 :3 "),
+            (&["TOUCH a"], ":0 :6 "),
+            (&["INCR b"], ":3 :0 "),
+            (&["EVAL return(redis.call('get','a')) 0"], ":0 :0 "),
+        ] {
+            host.wait(3_000_000);
+            commands.iter().for_each(|command| host.ask(command));
+            host.take_answer();
+            host.ask("OBJECT IDLETIME a");
+            host.ask("OBJECT IDLETIME b");
+            assert_eq!(host.take_answer().replace("\r\n", " "), expected, "{commands:?}");
+        }
+    }
+}
