@@ -9,6 +9,7 @@ use hashbrown::HashMap;
 
 use crate::clients::connection::Client;
 use crate::clients::documents::gate::Hold;
+use crate::clients::documents::reloads::VersionCheck;
 use crate::clients::long_requests::LongRequest;
 use crate::clients::pubsub::Subscriptions;
 use crate::clients::requests::queue::RequestKind;
@@ -40,6 +41,8 @@ pub(crate) struct Caller {
     pub(crate) changes_documents: bool,
     /// The client's last wait for the node's lease.
     pub(crate) hold: Option<Hold>,
+    /// The client's last read of the documents' version.
+    pub(crate) version_check: Option<VersionCheck>,
     /// The state of the client's long request, if any.
     pub(crate) long_request: LongRequest,
     /// The client's number among the blocked clients, while blocked on a key.
@@ -62,6 +65,7 @@ impl Caller {
             has_written: false,
             changes_documents: false,
             hold: None,
+            version_check: None,
             long_request: LongRequest::default(),
             blocked_id: None,
             subscriptions: Subscriptions::default(),

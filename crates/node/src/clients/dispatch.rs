@@ -18,6 +18,7 @@ use crate::clients::connection::Next;
 use crate::clients::cross_shard::start::are_cross_shard;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::Decision;
+use crate::clients::documents::reloads::Reload;
 use crate::clients::gather::{Gather, Member};
 use crate::clients::monitors::Monitors;
 use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
@@ -87,6 +88,12 @@ impl Clients {
         if !changes_documents(&caller.client, spec) {
             return self.start_command(cx, shards, cluster, conn, spec, now);
         }
+        match self.try_reload(cx, shards, conn, spec) {
+            Reload::Answered => return None,
+            Reload::Waits => return Some(spec),
+            Reload::Changes => {}
+        }
+        let caller = self.callers.get_mut(conn)?;
         if caller.client.pending() > 0 {
             return Some(spec);
         }

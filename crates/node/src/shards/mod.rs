@@ -200,7 +200,9 @@ impl Shards {
         let mut config = Config::new(id, cx.seed ^ u64::from(shard.0) << 32);
         config.election_timeout = cx.options.election_timeout_ms * 1_000;
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
-        config.reserve_period = cx.options.reserve_micros.min(config.heartbeat_interval);
+        // A change of documents waits for all nodes, so meta delays no follower.
+        let reserve_micros = if shard == META { 0 } else { cx.options.reserve_micros };
+        config.reserve_period = reserve_micros.min(config.heartbeat_interval);
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);

@@ -48,6 +48,15 @@ pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
 }
 
 impl DocumentState {
+    /// The newest version that counts on every node; without leases, on this node.
+    pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
+        if cx.level < LEASE_LEVEL {
+            self.lease.version()
+        } else {
+            self.lease.acknowledged(cx.me, cx.members.voters_of(META))
+        }
+    }
+
     /// Keeps the reply to a client's committed change.
     #[cold]
     pub(crate) fn hold_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
@@ -71,12 +80,7 @@ impl Clients {
         if self.documents.changes.is_empty() {
             return;
         }
-        let lease = &self.documents.lease;
-        let acknowledged = if cx.level < LEASE_LEVEL {
-            lease.version()
-        } else {
-            lease.acknowledged(cx.me, cx.members.voters_of(META))
-        };
+        let acknowledged = self.documents.acknowledged(cx);
         for mut change in std::mem::take(&mut self.documents.changes) {
             match change.progress {
                 Progress::Spreads(version) if version <= acknowledged => {

@@ -12,8 +12,9 @@
 pub(crate) mod changes;
 pub(crate) mod gate;
 mod lease;
+pub(crate) mod reloads;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{ArgsBuf, DocumentKind, Documents};
@@ -62,6 +63,8 @@ pub(crate) struct DocumentState {
     held_attempts: BTreeSet<u64>,
     /// The committed changes whose replies wait.
     changes: Vec<Change>,
+    /// The clients that wait for meta's version, by the number of the request.
+    version_checks: BTreeMap<u64, ConnId>,
 }
 
 /// The progress of a starting node.
@@ -90,6 +93,7 @@ impl DocumentState {
             held: BTreeSet::new(),
             held_attempts: BTreeSet::new(),
             changes: Vec::new(),
+            version_checks: BTreeMap::new(),
         }
     }
 
@@ -301,6 +305,7 @@ impl Clients {
             true
         } else {
             state.on_change_version(number, reply)
+                || self.on_check_reply(number, reply)
                 || self.on_lookup_reply(number, reply)
                 || self.on_users_reply(cx, number, reply)
         };

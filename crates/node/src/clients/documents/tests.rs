@@ -139,3 +139,18 @@ fn a_pipeline_sees_its_own_changes_of_functions_and_scripts() {
     let expected = "$1 l :1 +OK +QUEUED *1 $1 l +OK +QUEUED *1 :2 +OK -ERR Function not found ";
     assert_eq!(host.take_answer().replace("\r\n", " "), expected);
 }
+
+#[test]
+fn loading_the_same_text_again_writes_nothing() {
+    let mut host = Host::start(None, BTreeMap::new());
+    let code = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    let load = |host: &mut Host| {
+        host.ask_args(&["FUNCTION", "LOAD", "REPLACE", code]);
+        host.ask_args(&["SCRIPT", "LOAD", "return 1"]);
+        (host.take_answer(), host.disk[&META].entries.len())
+    };
+    let first = load(&mut host);
+    assert_eq!(load(&mut host), first);
+    host.ask_args(&["FUNCTION", "LOAD", code]);
+    assert_eq!(host.take_answer(), "-ERR Library 'l' already exists\r\n");
+}
