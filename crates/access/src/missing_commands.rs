@@ -24,7 +24,6 @@ const MISSING: &[&str] = &[
     "cluster|set-config-epoch",
     "cluster|setslot",
     "cluster|slaves",
-    "command|getkeysandflags",
     "config|rewrite",
     "failover",
     "lastsave",

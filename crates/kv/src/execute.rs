@@ -55,6 +55,7 @@ mod work;
 pub use glob::Glob;
 pub(crate) use number::parse_i64;
 pub use range::padding;
+pub use stream::with_trimming_block;
 pub use whole::cursor;
 
 use crate::args::Args;

@@ -80,6 +80,11 @@ impl Functions {
         }
     }
 
+    /// The number of functions.
+    pub fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
     /// The function of this name, in any case.
     pub fn get(&self, name: &[u8]) -> Option<&KnownFunction> {
         self.by_name.get(&String::from_utf8_lossy(name).to_ascii_lowercase())

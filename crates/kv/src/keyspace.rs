@@ -98,6 +98,8 @@ pub struct Keyspace {
     lookups: (Counter, Counter),
     /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
+    /// Number of changes to keys since this replica began its last snapshot.
+    pub(crate) changes: u64,
     /// Whether a key has ever held a tree. Until then no command scans a large value.
     pub(crate) has_had_tree: bool,
     /// Index of the last entry that changed all slots at once.
@@ -196,6 +198,7 @@ impl Keyspace {
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
+            changes: 0,
             all_changed_at: 0,
             is_aborted: false,
             generated_bytes: 0,
@@ -318,6 +321,7 @@ impl Keyspace {
             let key = (hash, key, bucket);
             let (bytes, digest) = table.replace_string(&self.hasher, key, value, None);
             table.note_change(self.index);
+            self.changes += 1;
             return self.totals.add(bytes, digest);
         }
         let (key, value) = ((hash, key, found), Flat::string(value));
@@ -763,6 +767,7 @@ impl Keyspace {
             snapshot_view: self.snapshot_view.as_deref_mut(),
             free_queue: &mut self.free_queue,
             observers: self.observers.as_deref_mut(),
+            changes: &mut self.changes,
             at,
         });
         table.note_change(self.index);

@@ -349,6 +349,11 @@ impl Machine {
         self.keyspace.lookups()
     }
 
+    /// Number of changes to keys since this replica began its last snapshot. Not replicated state.
+    pub fn changes_since_snapshot(&self) -> u64 {
+        self.keyspace.changes
+    }
+
     /// Number of keys that this replica removed because they expired. Not replicated state.
     pub fn expired(&self) -> u64 {
         self.keyspace.expired

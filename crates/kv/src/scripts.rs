@@ -19,6 +19,7 @@
 mod all_keys;
 mod cache;
 mod call;
+mod calls;
 mod needs;
 mod node_commands;
 mod notes;
@@ -28,6 +29,7 @@ mod setting;
 pub(crate) use cache::ScriptCache;
 pub use call::ScriptCall;
 pub(crate) use call::is_script;
+pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;

@@ -186,6 +186,7 @@ impl Machine {
     pub fn start_snapshot_in_parts(&mut self, part_min: usize) -> u64 {
         assert!(self.writer.is_none(), "one snapshot is written at a time");
         self.keyspace.begin_view();
+        self.keyspace.changes = 0;
         let keys = self.keyspace.len();
         let end = [keys, self.snapshot_hash(self.keyspace.digest(), keys)];
         let end = piece(END, &[&end[0].to_le_bytes(), &end[1].to_le_bytes()]);

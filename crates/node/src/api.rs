@@ -87,7 +87,7 @@ impl Node {
         let Self { cx, clients, .. } = self;
         clients.activity.note_turn(now.time, clients.commands.total());
         clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.put_command(args));
-        if let Some(warning) = clients.timing.take_warning() {
+        if let Some(warning) = clients.timing.take_warning(now.time) {
             cx.notice(Notice::Warning(warning));
         }
     }

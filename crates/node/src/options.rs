@@ -68,6 +68,9 @@ pub struct Options {
     pub max_unread_bytes: usize,
     /// Replies that one client may have outstanding before its further requests wait.
     pub max_client_pipeline: usize,
+    /// The entries in a block for `XADD` and `XTRIM` with `~`, if a client has set another number
+    /// than the default.
+    pub stream_block_entries: Option<u64>,
     /// Whether this node's previous disk is lost for good. A blank disk then replaces it even while
     /// shards that need the previous disk have no leader (P4).
     pub former_disk_is_lost: bool,
@@ -134,6 +137,7 @@ impl Default for Options {
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,
             max_client_pipeline: 16_384,
+            stream_block_entries: None,
             former_disk_is_lost: false,
             password: None,
             known_level: flotilla_shard::FEATURE_LEVEL,

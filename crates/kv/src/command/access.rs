@@ -35,7 +35,7 @@ impl Spec {
         &self,
         args: Args<'a>,
     ) -> impl Iterator<Item = (usize, &'a [u8], KeyUse)> + use<'a> {
-        let first = self.use_of_first(args);
+        let first = key_use_of(self.flags_of_key(args, self.first_key as usize));
         let others =
             if self.other_key_flags.is_empty() { first } else { key_use_of(self.other_key_flags) };
         let first_key = self.first_key as usize;
@@ -58,11 +58,16 @@ impl Spec {
         named.map(move |(at, name)| ChannelUse { at, name, is_pattern })
     }
 
-    fn use_of_first(&self, args: Args<'_>) -> KeyUse {
+    /// Redis's flags for a request's key at this argument number.
+    pub(super) fn flags_of_key(&self, args: Args<'_>, at: usize) -> &'static [&'static str] {
         match self.name {
-            "set" => KeyUse { reads: args.iter().skip(3).any(reads_former_value), writes: true },
-            "bitfield" => KeyUse { reads: true, writes: !only_gets(args) },
-            _ => key_use_of(self.key_flags),
+            _ if at != self.first_key as usize && !self.other_key_flags.is_empty() => {
+                self.other_key_flags
+            }
+            "set" if !args.iter().skip(3).any(reads_former_value) => &["OW", "update"],
+            "bitfield" if only_gets(args) => &["RO", "access"],
+            "set" | "bitfield" => &["RW", "access", "update"],
+            _ => self.key_flags,
         }
     }
 }

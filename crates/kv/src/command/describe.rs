@@ -28,7 +28,8 @@ fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
         "command" => every_info(out),
         "command|count" => encode::integer(out, all().count() as i64),
         "command|docs" => docs(args, end, out),
-        "command|getkeys" => get_keys(args, out),
+        "command|getkeys" => get_keys(args, false, out),
+        "command|getkeysandflags" => get_keys(args, true, out),
         "command|help" => help_reply(find(b"command").expect("COMMAND is in the table"), out),
         "command|info" if args.len() == 2 => every_info(out),
         "command|info" => {
@@ -232,7 +233,8 @@ fn documented(specs: &[&Spec], end: usize, out: &mut Vec<u8>) {
     }
 }
 
-fn get_keys(args: Args<'_>, out: &mut Vec<u8>) {
+/// `COMMAND GETKEYS` and `GETKEYSANDFLAGS`.
+fn get_keys(args: Args<'_>, has_flags: bool, out: &mut Vec<u8>) {
     let words: Vec<&[u8]> = args.iter().skip(2).collect();
     let whole = ArgsBuf::from_slices(&words);
     let Some(spec) = entry_of(whole.as_args()) else {
@@ -240,26 +242,32 @@ fn get_keys(args: Args<'_>, out: &mut Vec<u8>) {
     };
     match spec.keys(whole.as_args()) {
         Ok(keys) => {
-            let keys: Vec<&[u8]> = keys.map(|(_, key)| key).collect();
+            let keys: Vec<_> = keys.collect();
             encode::array_header(out, keys.len());
-            for key in &keys {
+            for (at, key) in keys {
+                if has_flags {
+                    encode::array_header(out, 2);
+                }
                 encode::bulk(out, key);
+                if has_flags {
+                    set_of_words(spec.flags_of_key(whole.as_args(), at), out);
+                }
             }
         }
         Err(error) => encode::error(out, error.to_string()),
     }
 }
 
-/// `COMMAND LIST`: includes subcommands only if there is a filter, as Redis does.
+/// `COMMAND LIST`: the names of commands and subcommands.
 fn list(args: Args<'_>, out: &mut Vec<u8>) {
     let words: Vec<&[u8]> = args.iter().skip(2).collect();
+    let every = all().flat_map(|spec| core::iter::once(spec).chain(spec.subcommands));
     let names: Vec<&str> = match words.as_slice() {
-        [] => all().map(|spec| spec.name).collect(),
+        [] => every.map(|spec| spec.name).collect(),
         [by, kind, wanted] if by.eq_ignore_ascii_case(b"filterby") => {
             let Some(filter) = Filter::of(kind, wanted) else {
                 return encode::error(out, "ERR syntax error");
             };
-            let every = all().flat_map(|spec| core::iter::once(spec).chain(spec.subcommands));
             every.filter(|spec| filter.admits(spec)).map(|spec| spec.name).collect()
         }
         _ => return encode::error(out, "ERR syntax error"),

@@ -20,6 +20,7 @@ use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
 use ids::{NewId, strict_id};
 use trimming::Trimming;
+pub use trimming::with_trimming_block;
 
 const ZERO_ID: Failure = Failure::Text(b"ERR The ID specified in XADD must be greater than 0-0");
 const LOW_ID: Failure = Failure::Text(
@@ -31,7 +32,7 @@ const NO_MORE_IDS: Failure =
 /// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
 /// [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, rest) = Trimming::of_xadd(call.args)?;
+    let (trimming, rest) = Trimming::of_xadd(call.args, call.keyspace.level)?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));
@@ -64,12 +65,13 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// The number of entries that an `XADD` visits to trim this stream.
 pub(crate) fn xadd_work(args: crate::Args<'_>, stream: &StreamTree) -> usize {
-    Trimming::of_xadd(args).map_or(0, |(trimming, _)| trimming.work(stream.entries()))
+    Trimming::of_xadd(args, flotilla_shard::FEATURE_LEVEL)
+        .map_or(0, |(trimming, _)| trimming.work(stream.entries()))
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, key) = (Trimming::of_xtrim(call.args)?, call.arg(1));
+    let (trimming, key) = (Trimming::of_xtrim(call.args, call.keyspace.level)?, call.arg(1));
     let mut count = 0;
     if let Some(stream) = call.stream(key)? {
         trimming.check_work(stream.entries())?;

@@ -18,6 +18,8 @@ pub(super) struct Change<'a> {
     pub(super) snapshot_view: Option<&'a mut SnapshotView>,
     pub(super) free_queue: &'a mut FreeQueue,
     pub(super) observers: Option<&'a mut Observers>,
+    /// The keyspace's count of changed keys.
+    pub(super) changes: &'a mut u64,
     pub(super) at: TableId,
 }
 
@@ -25,6 +27,7 @@ impl Change<'_> {
     /// Notifies the observers that a key has changed.
     #[inline]
     pub(super) fn touch(&mut self, hash: u64) {
+        *self.changes += 1;
         if let Some(observers) = &mut self.observers {
             observers.touch((self.at, hash));
         }

@@ -1,4 +1,4 @@
-//! The notes of a script for its client's node: questions, and the denials for `ACL LOG`.
+//! The notes of a script for its client's node: questions, denials, and its commands.
 //!
 //! Notes wrap a shard's [answer](super::needs) in a RESP3 push: `NOTE`, the answer, and then a tag
 //! and a text for each note.
@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `Q` | a node-local command whose reply the script lacks; nothing has changed |
 //! | `C`, `K`, `H` | the command, key or channel that the user was denied |
+//! | others | see [`ScriptCalls`] |
 
 use flotilla_resp::{Value, encode, parse_value};
 
+use super::ScriptCalls;
 use crate::args::{Args, ArgsBuf};
 use crate::permissions::Denied;
 
@@ -27,6 +29,8 @@ pub struct ScriptNotes {
     pub questions: Vec<ArgsBuf>,
     /// The denied commands, keys and channels. Argument positions are not kept.
     pub denials: Vec<(Denied, Vec<u8>)>,
+    /// The script's commands, if the call's setting asks for them.
+    pub calls: ScriptCalls,
 }
 
 impl ScriptNotes {
@@ -42,7 +46,8 @@ impl ScriptNotes {
         while let (Some(tag), Some(text)) = (words.next(), words.next()) {
             match DENIALS.iter().find(|(_, known)| *known == tag) {
                 Some((denied, _)) => notes.denials.push((*denied, text.to_vec())),
-                None => notes.questions.push(Args::parse(text).ok()?.into()),
+                None if tag == b"Q" => notes.questions.push(Args::parse(text).ok()?.into()),
+                None => notes.calls.read(tag, text)?,
             }
         }
         Some((notes, inner))
@@ -50,6 +55,7 @@ impl ScriptNotes {
 
     /// Adds the notes of another run.
     pub fn extend(&mut self, other: Self) {
+        self.calls.extend(other.calls);
         other.questions.into_iter().for_each(|question| self.ask(question));
         other.denials.iter().for_each(|(denied, object)| self.deny(*denied, object));
     }
@@ -68,7 +74,7 @@ impl ScriptNotes {
 
     /// Appends the answer that `write` gives, with the notes if there are any.
     pub(crate) fn write_around(&self, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
-        let count = self.questions.len() + self.denials.len();
+        let count = self.questions.len() + self.denials.len() + self.calls.note_count();
         if count == 0 {
             return write(out);
         }
@@ -77,6 +83,7 @@ impl ScriptNotes {
         encode::push_header(out, 2 + 2 * count);
         let mut put = |words: [&[u8]; 2]| words.into_iter().for_each(|it| encode::bulk(out, it));
         put([b"NOTE", &inner]);
+        self.calls.write(&mut put);
         self.questions.iter().for_each(|question| put([b"Q", question.as_args().bytes()]));
         for (denied, object) in &self.denials {
             let kind = std::mem::discriminant(denied);

@@ -11,11 +11,11 @@ use flotilla_shard::{Slot, slot_of};
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
 use super::{
-    INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_ELEMENTS_MAX, SHORT_INSTRUCTIONS_MAX,
-    ScriptCall, ScriptNotes, ScriptSetting,
+    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_ELEMENTS_MAX,
+    SHORT_INSTRUCTIONS_MAX, ScriptCall, ScriptNotes, ScriptSetting,
 };
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Combine, Cost, PartReply, Spec, find, resolve, split};
+use crate::command::{Combine, Cost, PartReply, Rejected, Spec, find, resolve, split};
 use crate::execute::{self, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::permissions::Permissions;
@@ -36,6 +36,9 @@ const PUBLISHED_BYTES_MAX: usize = execute::MAX_REPLY_BYTES;
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
 const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 thread_local! {
     /// The engine keeps no state from earlier scripts.
@@ -135,7 +138,8 @@ pub fn run_script_with(
     let (level, is_short) = (context.level, context.level >= 2 && !setting.is_long);
     let is_seeded = level >= 2 || call.function.is_some();
     let seed = if is_seeded { context.keyspace.next_seed() as u32 } else { 0 };
-    let limit = if is_short { SHORT_INSTRUCTIONS_MAX } else { LONG_INSTRUCTIONS_MAX };
+    let long_limit = setting.instructions_max.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
+    let limit = if is_short { SHORT_INSTRUCTIONS_MAX } else { long_limit };
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
     let (script, instructions) = (text.unwrap_or_default(), (level >= 2).then_some(limit));
     let run = Run { script, function: *function, keys, args, seed, level, instructions };
@@ -159,6 +163,7 @@ pub fn run_script_with(
             *text = format!("{cause}; the script has changed nothing");
         }
     }
+    run.notes.calls.end(&reply);
     encode::value(&mut run.reply, &reply);
     run
 }
@@ -250,15 +255,40 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         let Some(spec) = spec.filter(is_known) else {
             let is_known = command.args.first().is_some_and(|name| find(name).is_some());
-            return Err(if is_known {
-                "ERR Wrong number of args calling Redis command from script"
-            } else {
-                "ERR Unknown Redis command called from script"
+            return Err(match resolve(args) {
+                // The subcommands of Redis that are missing here would change the cluster.
+                Err(Rejected::UnknownSubcommand { container, .. })
+                    if level >= 2 && container.name == "cluster" =>
+                {
+                    NOT_ALLOWED
+                }
+                Err(Rejected::UnknownSubcommand { .. }) if level >= 2 => UNKNOWN,
+                _ if is_known => "ERR Wrong number of args calling Redis command from script",
+                _ => UNKNOWN,
             });
         };
-        if let Some(text) = self.refusal(spec, args, is_read_only) {
-            return Ok(Value::Error(text));
+        let refusal = self.refusal(spec, args, is_read_only);
+        let is_executed = refusal.is_none();
+        if is_executed && self.setting.report == CallReport::Commands {
+            self.run.notes.calls.show(args);
         }
+        let reply = refusal.map_or_else(
+            || self.perform(spec, command, buffer).unwrap_or_else(|text| Value::Error(text.into())),
+            Value::Error,
+        );
+        if self.setting.report != CallReport::Nothing {
+            self.run.notes.calls.count(spec, is_executed, &reply);
+        }
+        Ok(reply)
+    }
+
+    /// Executes a command that the script may run.
+    fn perform(
+        &mut self,
+        spec: &'static Spec,
+        command: &Command<'_>,
+        buffer: &mut ArgsBuf,
+    ) -> Result<Value, &'static str> {
         if spec.is_of_node() {
             return self.answer(spec, command);
         }
@@ -272,14 +302,14 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.admit_keys(spec, buffer.as_args());
             self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
-            if level >= 2 && spec.cost == Cost::Shard {
+            if self.context.level >= 2 && spec.cost == Cost::Shard {
                 elements = self.context.keyspace.len();
             }
             self.execute_keyless(spec, buffer.as_args(), &mut out);
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
-        if level >= 2 && spec.group == "geo" && !command.is_resp3 {
+        if self.context.level >= 2 && spec.group == "geo" && !command.is_resp3 {
             // Coordinates have more digits than a parsed double keeps.
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
@@ -293,7 +323,7 @@ impl<'a, 'b> Runner<'a, 'b> {
     /// The error for a command that this script may not run.
     fn refusal(&mut self, spec: &Spec, args: Args<'_>, is_read_only: bool) -> Option<String> {
         if !is_allowed(spec, self.context.level) {
-            return Some("ERR This Redis command is not allowed from script".to_owned());
+            return Some(NOT_ALLOWED.to_owned());
         }
         if let Some(text) = self.denial(spec, args, false) {
             return Some(text);

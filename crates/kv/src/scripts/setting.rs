@@ -10,16 +10,19 @@
 //! | 1 | the script is long |
 //! | 2 | the script may ask for a channel's receivers |
 //! | 4 | the records name all subscriptions |
+//! | 8, 16 | the notes count the script's commands; the notes also show them |
 //!
 //! | tag | second word | third word |
 //! |---|---|---|
 //! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
+//! | `L` | empty | a lower instruction limit for a long script, 8 bytes |
 //! | `G` | empty | the error for commands that add data |
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
 
 use flotilla_lua::sha1;
 
+use super::CallReport;
 use super::call::HOW_AT;
 use crate::args::{Args, ArgsBuf};
 use crate::execute::Glob;
@@ -27,6 +30,8 @@ use crate::execute::Glob;
 const IS_LONG: u8 = 1;
 const MAY_ASK: u8 = 2;
 const HAS_SUBSCRIPTIONS: u8 = 4;
+const COUNTS_CALLS: u8 = 8;
+const SHOWS_CALLS: u8 = 16;
 
 /// The setting of one call of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +42,10 @@ pub struct ScriptSetting<'a> {
     /// Whether the script may begin anew to learn the receivers of a message. Otherwise an unknown
     /// number of receivers counts as 0.
     pub may_ask_for_receivers: bool,
+    /// The notes that the node wants about the script's commands.
+    pub report: CallReport,
+    /// A lower instruction limit than [`LONG_INSTRUCTIONS_MAX`](super::LONG_INSTRUCTIONS_MAX).
+    pub instructions_max: Option<u64>,
     /// The encoded permissions of the user; `None` if the user may do everything.
     pub permissions: Option<Named<'a>>,
     /// The error for a command that can add data, unless the script has written already.
@@ -98,6 +107,11 @@ impl<'a> ScriptSetting<'a> {
         let mut setting = Self {
             is_long: flags & IS_LONG != 0,
             may_ask_for_receivers: flags & MAY_ASK != 0,
+            report: match flags & (COUNTS_CALLS | SHOWS_CALLS) {
+                0 => CallReport::Nothing,
+                COUNTS_CALLS => CallReport::Counts,
+                _ => CallReport::Commands,
+            },
             subscriptions: (flags & HAS_SUBSCRIPTIONS != 0).then(Vec::new),
             ..Self::default()
         };
@@ -119,6 +133,7 @@ impl<'a> ScriptSetting<'a> {
                 let text = Some(value).filter(|text| !text.is_empty());
                 self.permissions = Some(Named { sha1, text });
             }
+            b"L" => self.instructions_max = value.try_into().ok().map(u64::from_le_bytes),
             b"G" => self.growth_error = str::from_utf8(value).ok(),
             b"A" => self.answers.extend(Args::parse(name).map(|question| (question, value))),
             _ => {
@@ -138,6 +153,8 @@ impl<'a> ScriptSetting<'a> {
         out.push(
             flag(self.is_long, IS_LONG)
                 | flag(self.may_ask_for_receivers, MAY_ASK)
+                | flag(self.report != CallReport::Nothing, COUNTS_CALLS)
+                | flag(self.report == CallReport::Commands, SHOWS_CALLS)
                 | flag(self.subscriptions.is_some(), HAS_SUBSCRIPTIONS),
         );
         let mut records: Option<ArgsBuf> = None;
@@ -147,6 +164,9 @@ impl<'a> ScriptSetting<'a> {
         };
         if let Some(Named { sha1, text }) = &self.permissions {
             put([b"U", sha1, text.unwrap_or_default()]);
+        }
+        if let Some(instructions) = self.instructions_max {
+            put([b"L", b"", &instructions.to_le_bytes()]);
         }
         if let Some(error) = self.growth_error {
             put([b"G", b"", error.as_bytes()]);
@@ -200,6 +220,8 @@ mod tests {
         let full = ScriptSetting {
             is_long: true,
             may_ask_for_receivers: true,
+            report: CallReport::Commands,
+            instructions_max: Some(9),
             permissions: Some(Named::new(b"rules")),
             growth_error: Some("OOM"),
             subscriptions: Some(KINDS.map(subscription).into()),

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Spec, by_full_name};
+use flotilla_kv::scripts::ScriptCalls;
 
 use crate::clients::connection::{ErrorCounter, Errors};
 
@@ -104,13 +105,30 @@ impl CommandCounts {
             match counted {
                 ErrorCounter::Rejected(spec) => self.of(spec).rejected += count,
                 ErrorCounter::Failed(spec) => self.of(spec).failed += count,
-                ErrorCounter::Code(code) => {
-                    self.errors += count;
-                    if self.codes.len() < CODES_MAX || self.codes.contains_key(&code) {
-                        *self.codes.entry(code).or_default() += count;
-                    }
-                }
+                ErrorCounter::Code(code) => self.add_code(code, count),
             }
+        }
+    }
+
+    /// Adds the commands that scripts have called. Their time counts for the scripts.
+    pub(crate) fn add_calls_of_scripts(&mut self, calls: &ScriptCalls) {
+        for called in &calls.counts {
+            let Some(spec) = by_full_name(called.name.as_bytes()) else { continue };
+            let count = self.of(spec);
+            count.calls += u64::from(called.calls);
+            count.rejected += u64::from(called.rejected);
+            count.failed += u64::from(called.failed);
+            self.total_before_run += u64::from(called.calls);
+        }
+        for (code, count) in &calls.errors {
+            self.add_code(code.clone(), u64::from(*count));
+        }
+    }
+
+    fn add_code(&mut self, code: Vec<u8>, count: u64) {
+        self.errors += count;
+        if self.codes.len() < CODES_MAX || self.codes.contains_key(&code) {
+            *self.codes.entry(code).or_default() += count;
         }
     }
 

@@ -423,7 +423,7 @@ fn next_command(
         Next::Command(spec) => {
             commands.count(spec);
             // Monitors see `EXEC` later, together with the transaction's commands.
-            if monitors.has_any() && spec.name != "exec" {
+            if monitors.has_any() && !(spec.name == "exec" && caller.client.may_execute()) {
                 monitors.record(&caller.client, spec, caller.client.args(), now);
             }
             Some(spec)

@@ -42,11 +42,21 @@ impl Monitors {
     /// Records the start of a command. As in Redis, admin commands are not shown.
     #[cold]
     pub(crate) fn record(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
-        if spec.has_flag("admin") {
-            return;
+        if !spec.has_flag("admin") {
+            self.add_line(client.remote(), args, now);
         }
+    }
+
+    /// Records a command of a script, once the script has ended.
+    pub(crate) fn record_of_script(&mut self, args: Args<'_>, now: Now) {
+        if self.has_any() {
+            self.add_line("lua", args, now);
+        }
+    }
+
+    fn add_line(&mut self, remote: &str, args: Args<'_>, now: Now) {
         let (seconds, micros) = (now.wall_ms / 1_000, now.wall_ms % 1_000 * 1_000);
-        let (database, remote) = (args.database(), client.remote());
+        let database = args.database();
         write!(self.lines, "+{seconds}.{micros:06} [{database} {remote}]").expect(INFALLIBLE_WRITE);
         for word in redacted_args(args) {
             self.lines.push(' ');
@@ -153,6 +163,8 @@ mod tests {
             let transaction = monitor_lines(&mut host, "MULTI\nSET a 1\nGET b\nEXEC");
             let expected = [r#"0 "MULTI""#, r#"0 "SET" "a" "1""#, r#"0 "GET" "b""#, r#"0 "EXEC""#];
             assert_eq!(transaction, expected);
+            let aborted = monitor_lines(&mut host, "MULTI\nNOSUCH\nEXEC");
+            assert_eq!(aborted, [r#"0 "MULTI""#, r#"0 "EXEC""#]);
             assert_eq!(
                 monitor_lines(&mut host, "CONFIG GET port\nCLIENT LIST\nNOSUCH a\nGET"),
                 [""; 0]
@@ -171,6 +183,28 @@ mod tests {
             assert!(host.take_answer_of(MONITOR).ends_with("+RESET\r\n"));
             assert_eq!(monitor_lines(&mut host, "GET a"), [""; 0]);
             assert!(!host.node.clients.monitors.has_any());
+        }
+    }
+
+    #[test]
+    fn monitors_and_statistics_include_the_commands_of_scripts() {
+        for shards in [1, 3] {
+            let mut host = Host::with_shards(shards, None, BTreeMap::new());
+            host.ask_as(MONITOR, "MONITOR");
+            let script = "redis.call('set', 'a', 1) redis.call('set', 'b', 2) \
+                          redis.pcall('lpop', 'a') return redis.call('lpop', 'b')";
+            host.ask_args(&["EVAL", script, "2", "a", "b"]);
+            let lines = host.take_answer_of(MONITOR);
+            let of_script = lines.lines().filter_map(|line| Some(line.split_once("[0 lua] ")?.1));
+            let expected = r#""set" "a" "1","set" "b" "2","lpop" "a","lpop" "b""#;
+            assert_eq!(of_script.collect::<Vec<_>>().join(","), expected);
+            host.ask("INFO commandstats errorstats");
+            let info = host.take_answer();
+            for line in
+                ["cmdstat_set:calls=2,", "failed_calls=2\r", "errorstat_WRONGTYPE:count=2\r"]
+            {
+                assert!(info.contains(line), "{line}: {info}");
+            }
         }
     }
 

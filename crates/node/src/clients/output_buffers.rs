@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::shards::Shards;
 use crate::transport::peers::SILENT_MICROS;
 
-/// The buffers of all clients may take one part in this many of the memory limit.
+/// By default the buffers of all clients may take one part in this many of the memory limit.
 const MEMORY_SHARE: u64 = 4;
 /// A client that only has replies unread counts as stuck after this long without progress,
 /// microseconds. Back pressure bounds the buffer of such a client while the client reads.
@@ -163,7 +163,8 @@ impl Clients {
 
     /// Closes clients, the largest buffer first, until all buffers fit into their share of memory.
     fn enforce_total_limit(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
-        let limit = shards.growth.memory.map_or(0, |memory| memory.max_bytes / MEMORY_SHARE);
+        let max_memory = shards.growth.memory.map_or(0, |memory| memory.max_bytes);
+        let limit = self.settings.clients_memory(max_memory).unwrap_or(max_memory / MEMORY_SHARE);
         let fits = |clients: &Self| limit == 0 || clients.output_buffers.total as u64 <= limit;
         if fits(self) {
             return;
@@ -177,7 +178,8 @@ impl Clients {
         behind.sort_unstable();
         for (_, conn) in behind {
             if !fits(self) {
-                let why = "all clients' unread bytes exceed a quarter of the memory limit";
+                let why =
+                    "all clients' unread bytes exceed maxmemory-clients, or a quarter of maxmemory";
                 self.abort(cx, shards, conn, why);
             }
         }

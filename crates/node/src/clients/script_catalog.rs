@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
 use flotilla_kv::scripts::ScriptCall;
-use flotilla_kv::{Args, Documents};
+use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1, sha1_hex};
 use flotilla_resp::encode;
 
@@ -136,6 +136,18 @@ impl ScriptCatalog {
         let (keys, rest) = rest.split_at(count.unwrap_or(0).min(rest.len()));
         (call.keys, call.args, call.is_read_only) = (keys.to_vec(), rest.to_vec(), is_read_only);
         Ok((call, flags))
+    }
+
+    /// The number of scripts, functions and libraries.
+    pub(crate) fn counts(&self, shards: &Shards) -> [usize; 3] {
+        let Some(documents) = documents(shards) else { return [self.texts.len(), 0, 0] };
+        let names =
+            documents.iter(DocumentKind::Scripts).filter_map(|it| str::from_utf8(it.0).ok());
+        let is_other = |name: &&str| {
+            !self.texts.contains_key(*name) && loaded_script(documents, name).is_some()
+        };
+        let libraries = documents.iter(DocumentKind::Functions).count();
+        [self.texts.len() + names.filter(is_other).count(), self.functions.count(), libraries]
     }
 
     /// Ends a client's lookup of a script.

@@ -216,13 +216,18 @@ impl Clients {
             let found = self.catalog.call(documents(shards), request.args());
             let (call, flags) = found.map_err(ScriptPlanError::into_reply)?;
             let known = self.knowledge_for(shards, &cx.data_shards, &call, flags);
-            let args = call.to_args_with(&known.setting(user, &[]));
+            let args = call.to_args_with(&known.setting(user, &[], self.script_options()));
             let mut request =
                 Request::whole(META, WHOLE_SHARD, args.with_context_of(request.args()));
             request.spans_shards = true;
             Ok(request)
         };
         requests.into_iter().map(spread).collect()
+    }
+
+    /// Whether a monitor listens, and the setting `busy-reply-threshold` in microseconds.
+    fn script_options(&self) -> (bool, u64) {
+        (self.monitors.has_any(), self.timing.slow_script_micros)
     }
 
     fn knowledge_for(
@@ -352,7 +357,7 @@ impl Clients {
         let (mut call, flags) = self.catalog.call(documents(shards), args).ok()?;
         let (habits, known) =
             (history.habits(&call), self.knowledge_for(shards, &[shard], &call, flags));
-        let mut setting = known.setting(user, &job.answers);
+        let mut setting = known.setting(user, &job.answers, self.script_options());
         setting.may_ask_for_receivers =
             job.client.is_some() && job.restarts < RESTARTS_FOR_RECEIVERS;
         let mut is_sent = |named: Named<'_>| {
@@ -398,12 +403,21 @@ impl Clients {
                 }
             }
         }
-        self.log_denials_of_script(conn, run.notes.denials, cx.last_now);
+        self.record_notes(conn, run.notes, cx.last_now);
         self.publish_all(cx, run.to_publish);
         if let Some(client) = job.client {
             return self.answer_waiting(cx, &client, &job.watched, &replies);
         }
         self.answer_combined(conn, gather.place, &replies[0]);
+    }
+
+    /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
+    pub(crate) fn record_notes(&mut self, conn: ConnId, notes: ScriptNotes, now: Now) {
+        self.commands.add_calls_of_scripts(&notes.calls);
+        for args in &notes.calls.shown {
+            self.monitors.record_of_script(args.as_args(), now);
+        }
+        self.log_denials_of_script(conn, notes.denials, now);
     }
 
     /// Restarts a script that lacked its text, some keys or some replies, and so had no effect.

@@ -91,6 +91,8 @@ pub(crate) struct Growth {
     pub(crate) memory_peak: u64,
     /// The memory limit that a client has set, until the driver fetches it.
     pub(crate) max_memory_asked: Option<u64>,
+    /// The memory limit before a client first changed it.
+    pub(crate) max_memory_at_start: Option<u64>,
     /// The capacity levels that this node reports to its peers.
     pub(crate) own: Capacities,
     /// The worst levels reported to the operator since both were last ample.

@@ -33,13 +33,13 @@ pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
 }
 
 impl Shards {
-    /// Applies a client's new memory limit at once. 0 means the limit at startup, which only the
-    /// driver knows.
+    /// Applies a client's new memory limit at once. 0 means the limit at startup. Any other limit
+    /// counts, however low: test suites provoke `OOM` with 1.
     pub(crate) fn change_max_memory(&mut self, cx: &mut Context, max_bytes: u64, now: Now) {
         self.growth.max_memory_asked = Some(max_bytes);
-        if let Some(memory) = self.growth.memory
-            && max_bytes > 0
-        {
+        if let Some(memory) = self.growth.memory {
+            let at_start = *self.growth.max_memory_at_start.get_or_insert(memory.max_bytes);
+            let max_bytes = if max_bytes == 0 { at_start } else { max_bytes };
             self.on_memory_use(cx, MemoryUse { max_bytes, ..memory }, now);
         }
     }
@@ -80,5 +80,10 @@ mod tests {
         assert_eq!(ask(&mut host, "CONFIG GET maxmemory"), told);
         assert_eq!(host.node.take_max_memory(), Some(1 << 30));
         assert_eq!(host.node.take_max_memory(), None);
+        host.tell(Event::Memory(MemoryUse { used_bytes: 1 << 20, max_bytes: 1 << 30 }));
+        for (limit, reply) in [(1, "-OOM "), (0, "+OK")] {
+            ask(&mut host, &format!("CONFIG SET maxmemory {limit}"));
+            assert!(ask(&mut host, "SET key value").starts_with(reply), "{limit}");
+        }
     }
 }

@@ -53,6 +53,8 @@ pub(crate) struct TableFigures {
     pub(crate) bytes: u64,
     /// The key lookups by reads, and the hits.
     pub(crate) lookups: (u64, u64),
+    /// The changes to keys since the last snapshot began.
+    pub(crate) changes: u64,
     /// The lead of the shard's clock over the wall clock, milliseconds.
     pub(crate) ahead_ms: u64,
 }
@@ -155,6 +157,7 @@ impl Replica {
                 databases: machine.other_databases(),
                 bytes: machine.bytes(),
                 lookups: machine.lookups(),
+                changes: machine.changes_since_snapshot(),
                 ahead_ms: machine.ahead_ms(),
             },
             State::Offloaded(away) => away.figures.clone(),

@@ -125,6 +125,7 @@ impl Clients {
             self.timing.configure(&self.settings);
             self.idle.start(now.time);
             self.share_event_classes(cx);
+            cx.options.stream_block_entries = self.settings.stream_block_entries();
         }
         change.users = change.users.or(default_user);
         if let Some(action) = change.action.take() {
@@ -515,6 +516,14 @@ impl View for Overview<'_> {
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
         let shard = self.cx.map.as_ref()?.owner(slot)?;
         Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
+    }
+
+    fn changes_since_snapshots(&self) -> u64 {
+        self.shards.replicas.values().map(|replica| replica.table_figures().changes).sum()
+    }
+
+    fn script_counts(&self) -> [usize; 3] {
+        self.clients.catalog.counts(self.shards)
     }
 
     fn durability(&self) -> Durability {

@@ -65,6 +65,8 @@ const CLUSTER_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "cluster|info",
+        difference: "On the plain port, go-redis and RESP3 clients without a library name get the \
+                     error of a server without a cluster.",
         tips: &["nondeterministic_output"],
         summary: "Describes the state of the cluster.",
         since: "3.0.0",
@@ -131,7 +133,8 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Lists ranges of slots with the nodes that serve them.",
         since: "3.0.0",
         complexity: PER_NODE,
-        difference: "The ports are cluster ports; of a node that has none, the plain one.",
+        difference: "The ports are cluster ports; of a node that has none, the plain one. On the \
+                     plain port, rueidis gets the error of a server without a cluster.",
         ..CLUSTER
     },
 ];

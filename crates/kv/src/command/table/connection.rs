@@ -179,7 +179,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Asks that the connection's commands leave the time of last access alone.",
         syntax: "ON | OFF",
         since: "7.2.0",
-        difference: "Accepted; no time of last access is kept.",
+        difference: "Accepted; the client's commands still count for `OBJECT IDLETIME`.",
         ..CLIENT
     },
     Spec {

@@ -70,8 +70,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["admin", "noscript", "loading", "stale"],
         summary: "Has the connection told each command as it is begun.",
         since: "1.0.0",
-        difference: "Those of the clients of this node, to the millisecond. What a script calls is \
-                     not shown, nor more than 4 KiB of an argument.",
+        difference: "Those of the clients of this node, to the millisecond. At most 4 KiB of an \
+                     argument are shown, and the first 64 KiB of a script's commands, at its end.",
         ..ADMIN
     },
     Spec {

@@ -55,7 +55,7 @@ const FUNCTION_WRITE: Spec = Spec {
     acl_categories: &["@write", "@slow", "@scripting"],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     reach: Reach::Write,
-    difference: "Counts on all nodes; those that are behind follow within a tenth of a second.",
+    difference: "Counts on all nodes once it is acknowledged.",
     ..FUNCTION
 };
 

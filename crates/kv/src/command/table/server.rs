@@ -154,6 +154,15 @@ const COMMAND_COMMANDS: &[Spec] = &[
         ..COMMAND
     },
     Spec {
+        name: "command|getkeysandflags",
+        arity: -4,
+        summary: "Gives the keys of a whole command, and how each is used.",
+        syntax: "command [argument ...]",
+        since: "7.0.0",
+        complexity: "O(N) in the number of arguments",
+        ..COMMAND
+    },
+    Spec {
         name: "command|help",
         arity: 2,
         summary: "Lists the subcommands.",
@@ -211,10 +220,14 @@ const CONFIG_COMMANDS: &[Spec] = &[
         syntax: "parameter value [parameter value ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
-        difference: "Changes `maxmemory` of the process that is asked, where 0 is what it began \
-                     with, and `slowlog-log-slower-than`, `slowlog-max-len` and \
-                     `latency-monitor-threshold`. `requirepass` changes the user `default` as \
-                     `ACL SETUSER` does, and is not told. \
+        difference: "Changes the node that is asked: `maxmemory`, where 0 is what the process \
+                     began with, `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
+                     `loglevel`, `stream-node-max-entries`, and the settings of the slow log and \
+                     the latency monitor. A script that takes longer than `busy-reply-threshold` \
+                     (`lua-time-limit`) is logged; other clients wait and get no `BUSY`. Below 5000, \
+                     that setting also lowers the limit of `EVAL` to 2 million instructions per \
+                     millisecond, but not below 20 million. `requirepass` changes the \
+                     user `default` as `ACL SETUSER` does, and is not told. \
                      Settings by which only Redis lays out, tidies and dumps memory are kept and \
                      have no effect. Others can only be set to what they are.",
         ..CONFIG

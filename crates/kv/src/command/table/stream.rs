@@ -187,8 +187,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         syntax: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
                  [field value ...]",
         complexity: "O(log N), and O(N) in the entries that are trimmed",
-        difference: "Ids go by the shard's replicated clock. With `~`, blocks of 100 entries are \
-                     trimmed, however long these are.",
+        difference: "Ids go by the shard's replicated clock. For `~` see `XTRIM`.",
         run: Run::Write(stream::xadd),
         ..CHANGE
     },
@@ -315,7 +314,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Removes the first entries of a stream, and counts them.",
         syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
-        difference: "With `~`, blocks of 100 entries are trimmed, however long these are.",
+        difference: "With `~`, blocks of `stream-node-max-entries` entries are trimmed, however \
+                     long these are; in scripts, blocks of 100.",
         cost: Cost::Values,
         run: Run::Write(stream::xtrim),
         ..CHANGE

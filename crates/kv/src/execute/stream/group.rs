@@ -33,7 +33,7 @@ pub(crate) fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
         return Err(Failure::Text(b"BUSYGROUP Consumer Group name already exists"));
     }
-    let group = Group::new(last_id, entries_read);
+    let group = Group::new(last_id, within_added(call, stream, entries_read));
     call.edit(key, |stream: &mut StreamEdit| stream.put_group(name, group))?;
     encode::ok(out);
     Ok(())
@@ -48,6 +48,7 @@ pub(crate) fn setid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         b"$" => last_id(Some(stream)),
         id => any_id(id)?,
     };
+    let entries_read = within_added(call, Some(stream), entries_read);
     call.edit(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |_, group| {
             (group.last_id, group.entries_read) = (last_id, entries_read);
@@ -79,6 +80,16 @@ fn options(call: &WriteCall<'_>, is_create: bool) -> Result<(bool, Option<u64>),
         }
     }
     Ok((may_create, entries_read))
+}
+
+/// Limits a number of read entries to those ever added, from level 2 on, as Redis 8 does.
+fn within_added(
+    call: &WriteCall<'_>,
+    stream: Option<&StreamTree>,
+    read: Option<u64>,
+) -> Option<u64> {
+    let added = stream.map_or(0, |stream| stream.entries().head().entries_added);
+    read.map(|read| if call.keyspace.level >= 2 { read.min(added) } else { read })
 }
 
 fn last_id(stream: Option<&StreamTree>) -> StreamId {

@@ -1,21 +1,23 @@
 //! The options of `XADD` and `XTRIM`, and the number of entries to trim.
 //!
 //! With `~`, Redis removes only whole blocks, which hold 100 entries if these are short. This
-//! module emulates that, with a block boundary after every 100 entries ever added.
+//! module emulates that, with a block boundary after every 100 entries ever added. From level 2 on,
+//! a node whose `stream-node-max-entries` is another number appends that number to the `~`.
 
 use super::count_of;
 use super::ids::{NewId, strict_id};
-use crate::args::{Args, ArgsIter};
+use crate::args::{Args, ArgsBuf, ArgsIter};
 use crate::execute::check_work;
 use crate::execute::failure::Failure;
-use crate::execute::number::integer;
+use crate::execute::number::{integer, parse_i64};
 use crate::values::stream::{Entries, StreamId};
 
 /// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
 
-/// The default limit on the entries that approximate trimming removes.
-const LIMIT: usize = 100 * BLOCK;
+/// By default, approximate trimming removes at most this many blocks, and this many entries.
+const LIMIT_BLOCKS: usize = 100;
+const LIMIT_ENTRIES: usize = 1_000_000;
 
 const TWO_THRESHOLDS: Failure = Failure::Text(
     b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -34,8 +36,10 @@ enum Threshold {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Trimming {
     threshold: Option<Threshold>,
-    /// Whether only whole blocks are removed.
-    is_approximate: bool,
+    /// The entries in a block, if only whole blocks are removed.
+    block: Option<usize>,
+    /// The feature level of the command.
+    level: u8,
     /// Maximum number of entries to remove; 0 means no limit.
     limit: Option<usize>,
     /// `NOMKSTREAM`: don't create a missing stream.
@@ -46,8 +50,9 @@ impl Trimming {
     /// The options of `XADD`; then the id, if there is any, and the fields.
     pub(super) fn of_xadd(
         args: Args<'_>,
+        level: u8,
     ) -> Result<(Self, Option<(NewId, ArgsIter<'_>)>), Failure> {
-        let mut options = Self::default();
+        let mut options = Self { level, ..Self::default() };
         let mut words = args.iter();
         words.nth(1);
         let mut rest = None;
@@ -63,8 +68,8 @@ impl Trimming {
     }
 
     /// The options of `XTRIM`.
-    pub(super) fn of_xtrim(args: Args<'_>) -> Result<Self, Failure> {
-        let mut options = Self::default();
+    pub(super) fn of_xtrim(args: Args<'_>, level: u8) -> Result<Self, Failure> {
+        let mut options = Self { level, ..Self::default() };
         let mut words = args.iter();
         words.nth(1);
         while let Some(word) = words.next() {
@@ -92,8 +97,8 @@ impl Trimming {
             }
             let has_more = words.len() > 1;
             let mut value = words.next().unwrap_or_default();
-            self.is_approximate = has_more && value == b"~";
-            if has_more && matches!(value, b"~" | b"=") {
+            self.block = block_of(value, self.level).filter(|_| has_more);
+            if self.block.is_some() || (has_more && value == b"=") {
                 value = words.next().unwrap_or_default();
             }
             self.threshold = Some(if is_len {
@@ -121,7 +126,7 @@ impl Trimming {
             (None, Some(1..)) => Err(Failure::Text(
                 b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             )),
-            (_, Some(_)) if !self.is_approximate => Err(Failure::Text(
+            (_, Some(_)) if self.block.is_none() => Err(Failure::Text(
                 b"ERR syntax error, LIMIT cannot be used without the special ~ option",
             )),
             _ => Ok(()),
@@ -136,17 +141,15 @@ impl Trimming {
             Some(Threshold::Len(kept)) => len.saturating_sub(kept),
             Some(Threshold::Id(id)) => entries.position(id),
         };
-        if !self.is_approximate {
-            return all;
-        }
-        let limit = self.limit.unwrap_or(LIMIT);
+        let Some(block) = self.block else { return all };
+        let limit = self.limit.unwrap_or(block.saturating_mul(LIMIT_BLOCKS).min(LIMIT_ENTRIES));
         let most = if limit == 0 { all } else { all.min(limit) };
         if most == len {
             return len;
         }
         let gone = (entries.head().entries_added as usize).wrapping_sub(len);
-        let first = BLOCK - gone % BLOCK;
-        most.checked_sub(first).map_or(0, |rest| first + rest / BLOCK * BLOCK)
+        let first = block - gone % block;
+        most.checked_sub(first).map_or(0, |rest| first + rest / block * block)
     }
 
     /// Fails if trimming would visit too many entries; ignores an entry that `XADD` is about to
@@ -160,4 +163,31 @@ impl Trimming {
         let excess = self.excess(entries);
         excess.min(entries.len() - excess)
     }
+}
+
+/// The entries in a block, if `word` asks for approximate trimming.
+fn block_of(word: &[u8], level: u8) -> Option<usize> {
+    match word.strip_prefix(b"~")? {
+        b"" => Some(BLOCK),
+        _ if level < 2 => None,
+        digits => usize::try_from(parse_i64(digits)?).ok().filter(|block| *block > 0),
+    }
+}
+
+/// Rewrites an `XADD` or `XTRIM` that has `~` to trim blocks of this many entries. Returns `None`
+/// if the command trims exactly, or not at all.
+pub fn with_trimming_block(args: Args<'_>, entries: u64) -> Option<ArgsBuf> {
+    let is = |word: &[u8], names: &[&str]| {
+        names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    let mut at = 2;
+    while !is(args.get(at)?, &["maxlen", "minid"]) {
+        let option = args.get(at).filter(|word| is(word, &["nomkstream", "limit"]))?;
+        at += 1 + usize::from(is(option, &["limit"]));
+    }
+    args.get(at + 1).filter(|word| *word == b"~")?;
+    let sign = format!("~{entries}");
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    words[at + 1] = sign.as_bytes();
+    Some(ArgsBuf::from_slices(&words).with_context_of(args))
 }

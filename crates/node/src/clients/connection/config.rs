@@ -8,8 +8,9 @@ use flotilla_resp::encode;
 use super::local::{error_about, ok};
 use super::settings::Changed;
 use super::{Client, View};
+use crate::PortKind;
 use crate::clients::access::replication::UserChange;
-use crate::{PortKind, memory_bytes};
+use crate::shards::max_memory::size_bytes;
 
 /// Limits the patterns of `CONFIG GET`: compiling one is slow, and a request can hold a million.
 const PATTERNS_MAX: usize = 1_024;
@@ -75,9 +76,8 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
         let outcome = if again {
             Err("duplicate parameter".to_owned())
         } else if *known == "maxmemory" {
-            let bytes =
-                if *value == b"0" { Ok(0) } else { memory_bytes(&String::from_utf8_lossy(value)) };
-            bytes.map(|bytes| changes.max_memory = Some(bytes))
+            size_bytes(&String::from_utf8_lossy(value))
+                .map(|bytes| changes.max_memory = Some(bytes))
         } else if *known == "requirepass" {
             let rule = if value.is_empty() { b"nopass".to_vec() } else { [b">", *value].concat() };
             let (name, rules) = (DEFAULT.to_vec(), vec![b"resetpass".to_vec(), rule]);
@@ -87,6 +87,9 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
             read.map(|changed| changes.settings.push(changed))
         } else if value.eq_ignore_ascii_case(present.as_bytes()) {
             Ok(())
+        } else if *known == "port" {
+            Err("Unable to listen on this port: restart the node with another --advertise"
+                .to_owned())
         } else {
             Err(format!("can't set immutable config: its value is '{present}'"))
         };
@@ -102,7 +105,10 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
 
 /// Every parameter and its value, by name.
 fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String)> {
-    let options = view.options();
+    let (options, status) = (view.options(), view.status());
+    let me = status.nodes.iter().find(|node| node.id == status.me);
+    let port =
+        me.map_or(0, |me| if port_kind == PortKind::Cluster { me.cluster_port } else { me.port });
     let (cluster, databases) =
         if port_kind == PortKind::Cluster { ("yes", "1") } else { ("no", "16") };
     // The node keeps only a hash of the password.
@@ -116,11 +122,15 @@ fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String
         ("appendonly", "yes"),
         ("cluster-enabled", cluster),
         ("cluster-require-full-coverage", "no"),
+        ("daemonize", "no"),
         ("databases", databases),
         ("maxmemory-policy", "noeviction"),
+        ("replicaof", ""),
         ("requirepass", password),
+        ("slaveof", ""),
     ];
     let limits = [
+        ("client-query-buffer-limit", options.max_unread_bytes as u64),
         ("cluster-node-timeout", options.election_timeout_ms),
         ("election-timeout-ms", options.election_timeout_ms),
         ("heartbeat-ms", options.heartbeat_ms),
@@ -129,8 +139,9 @@ fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String
         ("max-request-bytes", options.max_request_bytes as u64),
         ("max-unsettled-bytes", options.max_pending_bytes as u64),
         ("max-unsettled-commands", options.max_pending_commands as u64),
-        ("maxmemory", view.status().max_memory),
+        ("maxmemory", status.max_memory),
         ("max-value-bytes", options.max_value_bytes as u64),
+        ("port", port.into()),
         ("proto-max-bulk-len", options.max_value_bytes as u64),
         ("snapshot-log-bytes", options.snapshot_log_bytes),
     ];

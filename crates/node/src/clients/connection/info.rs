@@ -150,6 +150,10 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
     }
     lines.size("used_memory_peak", inputs.status.used_memory_peak.max(used));
     lines.field("used_memory_dataset", bytes);
+    let [scripts, functions, libraries] = inputs.view.script_counts();
+    lines.field("number_of_cached_scripts", scripts);
+    lines.field("number_of_functions", functions);
+    lines.field("number_of_libraries", libraries);
     lines.size("maxmemory", inputs.status.max_memory);
     lines.field("maxmemory_policy", "noeviction");
 }
@@ -163,6 +167,8 @@ fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
         lines.field("loading_loaded_perc", percent);
     }
     lines.field("async_loading", 0);
+    // A snapshot stands for a save. The log has these changes on disk as well.
+    lines.field("rdb_changes_since_last_save", inputs.view.changes_since_snapshots());
     // The node never forks a background save.
     lines.field("rdb_bgsave_in_progress", 0);
     lines.field("aof_enabled", 1);

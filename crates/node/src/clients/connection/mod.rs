@@ -66,6 +66,7 @@ use std::sync::Arc;
 
 use flotilla_access::{Denial, Place, Reason, User, Users};
 use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_resp::{Limits, RequestDecoder, encode};
@@ -745,7 +746,7 @@ impl Client {
 
     /// The client's line in `CLIENT LIST`.
     pub(crate) fn description(&self, now: Now) -> String {
-        session_commands::line(self, false, now)
+        session_commands::line(self, session_commands::Activity::Other, now)
     }
 
     /// The port that the client connected to.
@@ -833,16 +834,24 @@ impl Client {
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
-                self.add_context(spec);
+                self.add_context(spec, options, level);
                 Some(spec)
             }
-            _ => self.refuse(options, level).inspect(|spec| self.add_context(spec)),
+            _ => self.refuse(options, level).inspect(|spec| self.add_context(spec, options, level)),
         }
     }
 
-    /// Adds the client's context for the shard to the arguments: the database, and the protocol if
-    /// the reply depends on it.
-    fn add_context(&mut self, spec: &Spec) {
+    /// Adds the client's context for the shard to the arguments: the database, the protocol if
+    /// the reply depends on it, and the block size for trimming a stream.
+    #[inline]
+    fn add_context(&mut self, spec: &Spec, options: &Options, level: u8) {
+        if let Some(entries) = options.stream_block_entries
+            && level >= 2
+            && matches!(spec.name, "xadd" | "xtrim")
+            && let Some(args) = with_trimming_block(self.args(), entries)
+        {
+            self.args = args;
+        }
         if self.session.database > 0 {
             self.args.set_database(self.session.database);
         }

@@ -74,7 +74,7 @@ impl Client {
                 }
                 Ok(spec) if self.transaction.rejects_in_multi(spec, &mut out) => {}
                 Ok(spec) if self.transaction.should_queue(spec) => {
-                    self.add_context(spec);
+                    self.add_context(spec, options, level);
                     if let Some(database) = self.transaction.database() {
                         self.args.set_database(database);
                     }

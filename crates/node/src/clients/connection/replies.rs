@@ -201,6 +201,11 @@ impl Replies {
         self.ready.len() + self.held_live
     }
 
+    /// The size of the buffers for replies, bytes.
+    pub(super) fn capacity(&self) -> usize {
+        self.ready.capacity() + self.held.capacity()
+    }
+
     /// Whether bytes are ready to send.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()

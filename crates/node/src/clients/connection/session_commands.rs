@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use flotilla_access::DEFAULT;
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_resp::encode;
+use flotilla_resp::{encode, encode_command};
 
 use super::identity::Identity;
 use super::local::{Change, error_about, integer, ok, syntax_error, text};
@@ -226,7 +226,7 @@ pub(super) fn client_command(
 ) -> Option<Session> {
     match verb {
         "id" => encode::integer(out, client.id() as i64),
-        "info" => text(out, &(line(client, false, view.now()) + "\n")),
+        "info" => text(out, &(line(client, Activity::Asking, view.now()) + "\n")),
         "list" => list(client, view, out),
         "getname" if client.session.name.is_empty() => encode::null(out),
         "getname" => encode::bulk(out, &client.session.name),
@@ -341,7 +341,12 @@ fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             let (now, blocked) = (view.now(), view.blocked_clients());
             let mut visit = |other: &Client| {
                 if selection.includes(other) {
-                    lines.push((other.id(), line(other, blocked.contains(&other.id()), now)));
+                    let activity = match other.id() {
+                        id if id == client.id() => Activity::Asking,
+                        id if blocked.contains(&id) => Activity::Blocked,
+                        _ => Activity::Other,
+                    };
+                    lines.push((other.id(), line(other, activity, now)));
                 }
             };
             visit(client);
@@ -413,8 +418,18 @@ fn selection(client: &Client) -> Result<Selection, Vec<u8>> {
     }
 }
 
-/// A client's line, without the newline, with the Redis fields that are meaningful here.
-pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
+/// A client's part in a listing of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Activity {
+    /// The client has asked for the listing.
+    Asking,
+    Blocked,
+    Other,
+}
+
+/// A client's line, without the newline. The fields of Redis 7.0 come first, in their order. The
+/// node knows no file descriptors.
+pub(super) fn line(client: &Client, activity: Activity, now: Now) -> String {
     let session = &client.session;
     let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let seconds = |micros: u64| micros / 1_000_000;
@@ -423,7 +438,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         ('O', client.is_monitor),
         ('P', client.is_subscribed),
         ('x', client.transaction.is_open()),
-        ('b', is_blocked),
+        ('b', activity == Activity::Blocked),
         ('r', session.read_only),
         ('e', session.no_evict),
         ('T', session.no_touch),
@@ -436,12 +451,19 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         flags.push('N');
     }
     let [channels, patterns, shard_channels] = client.subscription_counts;
+    // As in Redis, the request that is being answered still counts as buffered.
+    let mut request = Vec::new();
+    if activity == Activity::Asking {
+        encode_command(&client.args().iter().collect::<Vec<_>>(), &mut request);
+    }
+    let (running_bytes, reply_room) = (request.len(), client.replies.capacity());
     let mut line = String::new();
     write!(
         line,
-        "id={} addr={} laddr={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
-         multi={} watch={} qbuf={} qbuf-free={} argv-mem={} obl={} oll={} omem={} tot-mem={} \
-         events=r cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} \
+         ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={reply_room} \
+         rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} user={} redir=-1 \
+         resp={} lib-name={} lib-ver={} watch={}",
         client.id(),
         client.connected.remote,
         client.connected.local,
@@ -453,10 +475,10 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         patterns,
         shard_channels,
         client.queued().map_or(-1, |queued| queued.len() as i64),
-        client.watched_keys,
-        client.unread(),
+        client.unread() + running_bytes,
         client.buffer.capacity() - client.buffer.len(),
         client.args().bytes().len(),
+        client.transaction.bytes(),
         client.reply_bytes(),
         client.pending(),
         client.reply_bytes() + client.unsent,
@@ -466,6 +488,7 @@ pub(super) fn line(client: &Client, is_blocked: bool, now: Now) -> String {
         session.protocol.number(),
         shown(&session.library_name),
         shown(&session.library_version),
+        client.watched_keys,
     )
     .expect("writing to a String cannot fail");
     line

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub(crate) use output_limits::OutputLimit;
 use output_limits::OutputLimits;
 
+use crate::shards::max_memory::size_bytes;
+
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
 /// The type of a setting's value.
@@ -23,6 +25,8 @@ enum ValueType {
     Integer(i64, i64),
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// A number of bytes, or a percentage.
+    BytesOrPercent,
     /// Any text.
     Text,
     /// Letters for classes of keyspace events.
@@ -65,8 +69,10 @@ const KNOWN: &[(&str, &str, ValueType)] = &[
     ),
     // Keyspace notifications go to all subscribers, regardless of this setting.
     ("notify-keyspace-events", "", ValueType::Events),
+    ("maxmemory-clients", "0", ValueType::BytesOrPercent),
     ("rdb-save-incremental-fsync", "yes", ValueType::Flag),
     ("rdbcompression", "yes", ValueType::Flag),
+    ("sanitize-dump-payload", "yes", ValueType::Choice(&["no", "yes", "clients"])),
     ("save", "", ValueType::Text),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
@@ -126,6 +132,22 @@ impl Settings {
     /// The value of an integer setting.
     pub(crate) fn number(&self, name: &str) -> i64 {
         self.text(name).parse().expect("an integer setting")
+    }
+
+    /// The setting `stream-node-max-entries`, unless that is the default or sets no limit.
+    pub(crate) fn stream_block_entries(&self) -> Option<u64> {
+        let entries = self.number("stream-node-max-entries").unsigned_abs();
+        (!matches!(entries, 0 | 100)).then_some(entries)
+    }
+
+    /// The setting `maxmemory-clients` in bytes, unless it is 0.
+    pub(crate) fn clients_memory(&self, max_memory: u64) -> Option<u64> {
+        let text = self.text("maxmemory-clients");
+        let bytes = match text.strip_suffix('%') {
+            Some(percent) => max_memory / 100 * percent.parse::<u64>().ok()?,
+            None => text.parse().ok()?,
+        };
+        (bytes > 0).then_some(bytes)
     }
 
     /// The limits on the unsent bytes of a subscriber, or of any other client.
@@ -194,6 +216,11 @@ impl ValueType {
                     || format!("argument(s) must be one of the following: {}", words.join(", "));
                 word.map(|word| (*word).to_owned()).ok_or_else(error)
             }
+            Self::BytesOrPercent => match text.strip_suffix('%').map(str::parse::<u64>) {
+                Some(Ok(percent @ ..=100)) => Ok(format!("{percent}%")),
+                Some(Ok(_)) => Err("percentage argument must be less or equal to 100".to_owned()),
+                _ => size_bytes(&text).map(|bytes| bytes.to_string()),
+            },
             Self::Text if text.len() > TEXT_MAX => {
                 Err(format!("argument has more than {TEXT_MAX} bytes"))
             }

@@ -66,6 +66,11 @@ impl Transaction {
         }
     }
 
+    /// The memory of the queued commands, bytes.
+    pub(super) fn bytes(&self) -> usize {
+        if let Self::Open(queue) = self { queue.bytes } else { 0 }
+    }
+
     /// The queued commands, mutably.
     pub(super) fn commands_mut(&mut self) -> &mut [Queued] {
         match self {

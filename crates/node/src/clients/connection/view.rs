@@ -48,6 +48,12 @@ pub trait View {
     /// The number of keys in a slot; `None` if this node has no replica of the slot's shard.
     fn keys_in_slot(&self, slot: Slot) -> Option<u64>;
 
+    /// The changes to keys in this node's replicas since their last snapshots.
+    fn changes_since_snapshots(&self) -> u64;
+
+    /// The number of scripts, functions and libraries that this node knows.
+    fn script_counts(&self) -> [usize; 3];
+
     /// Whether synced data survives a power loss.
     fn durability(&self) -> Durability;
 

@@ -415,7 +415,7 @@ impl Clients {
         if !missing.is_empty() {
             return self.restart_computation(cx, computation, missing);
         }
-        self.log_denials_of_script(computation.client.conn, missing.notes.denials, cx.last_now);
+        self.record_notes(computation.client.conn, missing.notes, cx.last_now);
         // For a pop or an `XREADGROUP`, the replies come from the shards that execute it.
         let replies = if computation.gather.is_complete() {
             computation.gather.answers()

@@ -4,7 +4,8 @@
 use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::scripts::{
-    ScriptCall, ScriptSetting, Subscription, SubscriptionKind, receivers_question,
+    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Subscription,
+    SubscriptionKind, receivers_question,
 };
 use flotilla_lua::Flags;
 use flotilla_resp::encode;
@@ -24,6 +25,9 @@ const SUBSCRIPTION_BYTES: usize = 21;
 /// With more subscriptions, a script carries the receivers of this many of its keys and arguments.
 const GUESSED_CHANNELS_MAX: usize = 16;
 const CHANNEL_BYTES_MAX: usize = 256;
+
+/// The default `busy-reply-threshold` of 5 s stands for the full instruction limit.
+const INSTRUCTIONS_PER_MICRO: u64 = LONG_INSTRUCTIONS_MAX / 5_000_000;
 
 /// The parts of a setting that a node computes for one call.
 pub(super) struct NodeKnowledge<'a> {
@@ -60,8 +64,11 @@ impl<'a> NodeKnowledge<'a> {
         &'b self,
         user: &'b User,
         answers: &'b [(ArgsBuf, Vec<u8>)],
+        (is_monitored, time_limit_micros): (bool, u64),
     ) -> ScriptSetting<'b> {
         let mut setting = ScriptSetting::default();
+        setting.report = if is_monitored { CallReport::Commands } else { CallReport::Counts };
+        setting.instructions_max = instruction_limit(time_limit_micros);
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
         setting.subscriptions.clone_from(&self.subscriptions);
@@ -69,6 +76,13 @@ impl<'a> NodeKnowledge<'a> {
         setting.answers = answers.map(|(asked, reply)| (asked.as_args(), &reply[..])).collect();
         setting
     }
+}
+
+/// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. No
+/// client can kill a script, so the script stops itself where Redis would long have allowed that.
+fn instruction_limit(threshold_micros: u64) -> Option<u64> {
+    let instructions = threshold_micros.saturating_mul(INSTRUCTIONS_PER_MICRO);
+    (1..LONG_INSTRUCTIONS_MAX).contains(&instructions).then(|| instructions.max(INSTRUCTIONS_MAX))
 }
 
 /// The error for a script's commands that add data, if one of these shards has no room.

@@ -30,6 +30,9 @@ const GROUP_SEARCH_MAX: usize = 8;
 /// The most groups kept until the driver reports the end of the turn.
 const GROUPS_MAX: usize = 4_096;
 
+/// The least interval between warnings about slow scripts, microseconds.
+const WARNING_INTERVAL_MICROS: u64 = 10_000_000;
+
 /// A command that waits for its reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimedCommand {
@@ -65,9 +68,11 @@ pub struct Timing {
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: Spikes,
     /// The setting `busy-reply-threshold`, microseconds; 0 for none.
-    slow_script_micros: u64,
+    pub(crate) slow_script_micros: u64,
     /// The longest latency of a script above that threshold, until the node has warned of it.
     slow_script: Option<(u64, &'static str)>,
+    /// The time of the next such warning at the earliest.
+    next_warning_at: Time,
 }
 
 /// Commands with the same name and the same latency.
@@ -105,11 +110,12 @@ impl Timing {
     }
 
     /// Returns the warning about the slowest script since the last call, if one was too slow.
-    pub(crate) fn take_warning(&mut self) -> Option<String> {
-        let (micros, command) = self.slow_script.take()?;
+    pub(crate) fn take_warning(&mut self, now: Time) -> Option<String> {
+        let (micros, command) = self.slow_script.take_if(|_| now >= self.next_warning_at)?;
+        self.next_warning_at = now + WARNING_INTERVAL_MICROS;
         Some(format!(
-            "slow script: {} took {} ms, more than busy-reply-threshold; the other commands of its \
-             shard have waited; see SLOWLOG GET",
+            "slow script: {} took {} ms from arrival to reply, more than busy-reply-threshold; \
+             see SLOWLOG GET",
             command.to_ascii_uppercase(),
             micros / 1_000
         ))

@@ -200,12 +200,13 @@ fn client_list_is_a_line_per_client_by_id() {
     assert_eq!(lines.len(), 3);
     assert!(
         lines[0].starts_with(
-            "id=2 addr=10.9.9.9:40002 laddr=10.0.0.1:7001 name=worker age=65 idle=0 flags=r db=0 "
+            "id=2 addr=10.9.9.9:40002 laddr=10.0.0.1:7001 fd=-1 name=worker age=65 idle=0 flags=r "
         ),
         "{list}"
     );
     assert!(lines[0].contains(" oll=1 ") && lines[0].contains(" cmd=get "), "{list}");
     assert!(lines[1].starts_with("id=5 ") && lines[1].contains(" cmd=client|list "), "{list}");
+    assert!(lines[1].contains(" multi=-1 qbuf=26 ") && lines[1].contains(" multi-mem=0 rbs="));
     assert!(lines[2].starts_with("id=9 ") && lines[2].contains(" idle=65 "), "{list}");
     assert!(lines[2].contains(" cmd=NULL user=default redir=-1 resp=2 lib-name= lib-ver="));
 
@@ -229,10 +230,11 @@ fn client_list_is_a_line_per_client_by_id() {
 
 #[test]
 fn config_get_matches_patterns() {
-    let pair = "$9\r\nmaxmemory\r\n$1\r\n0\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n";
+    let pair = "$9\r\nmaxmemory\r\n$1\r\n0\r\n$17\r\nmaxmemory-clients\r\n$1\r\n0\r\n\
+                $16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n";
     let save = "$4\r\nsave\r\n$0\r\n\r\n";
     let request = "CONFIG GET MAXMEM* sav?";
-    both(PortKind::Plain, request, &format!("*6\r\n{pair}{save}"), &format!("%3\r\n{pair}{save}"));
+    both(PortKind::Plain, request, &format!("*8\r\n{pair}{save}"), &format!("%4\r\n{pair}{save}"));
     both(PortKind::Plain, "CONFIG GET nosuch", "*0\r\n", "%0\r\n");
     let many = format!("CONFIG GET{}", " ?".repeat(1_025));
     same(&many, "-ERR more than 1024 patterns: split the call\r\n");
@@ -341,7 +343,8 @@ fn info_has_redis_sections() {
     text_in_both(
         PortKind::Plain,
         "INFO persistence keyspace",
-        "# Persistence\r\nloading:0\r\nasync_loading:0\r\nrdb_bgsave_in_progress:0\r\n\
+        "# Persistence\r\nloading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:0\r\n\
+         rdb_bgsave_in_progress:0\r\n\
          aof_enabled:1\r\naof_rewrite_in_progress:0\r\n\
          aof_last_write_status:ok\r\ndisk_full:no\r\ndurable:yes\r\n\r\n\
          # Keyspace\r\ndb0:keys=11,expires=2,avg_ttl=0\r\n",
@@ -370,6 +373,7 @@ fn info_has_redis_sections() {
          # Memory\r\nused_memory:110\r\nused_memory_human:110B\r\nused_memory_rss:3145728\r\n\
          used_memory_rss_human:3.00M\r\nmem_fragmentation_ratio:28597.53\r\n\
          used_memory_peak:110\r\nused_memory_peak_human:110B\r\nused_memory_dataset:110\r\n\
+         number_of_cached_scripts:0\r\nnumber_of_functions:0\r\nnumber_of_libraries:0\r\n\
          maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n\r\n\
          # Stats\r\ntotal_connections_received:9\r\ntotal_commands_processed:12\r\n\
          instantaneous_ops_per_sec:2\r\ntotal_net_input_bytes:3000\r\n\

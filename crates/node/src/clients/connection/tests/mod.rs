@@ -2,6 +2,7 @@
 
 mod conversation;
 mod local;
+mod settings;
 mod tools;
 mod topology;
 
@@ -85,6 +86,14 @@ impl View for World {
 
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
         self.keys.get(&slot.0).copied()
+    }
+
+    fn changes_since_snapshots(&self) -> u64 {
+        0
+    }
+
+    fn script_counts(&self) -> [usize; 3] {
+        [0; 3]
     }
 
     fn durability(&self) -> Durability {

@@ -116,6 +116,7 @@ fn replies_are_left_out_as_a_client_wants() {
             ("PING", ""),
             ("PING", "+PONG "),
             ("CLIENT REPLY SKIP\r\nNOSUCH\r\nPING", "+PONG "),
+            ("CLIENT REPLY SKIP\r\nCLIENT REPLY ON\r\nPING", "+OK +PONG "),
             ("CLIENT REPLY OFF", ""),
             ("PING", ""),
             ("NOSUCH", ""),

@@ -227,3 +227,28 @@ fn links_are_those_that_are_up() {
     };
     assert_eq!(links.len(), 2, "to nodes 2 and 3");
 }
+
+/// The first commands of each program, from its source code.
+#[test]
+fn programs_that_detect_a_cluster_find_none_on_the_plain_port() {
+    let world = world();
+    for (protocol, library, request, detects) in [
+        (3, "go-redis(,go1.23.4)", "CLUSTER INFO", true),
+        (3, "", "CLUSTER INFO", true),
+        (3, "rueidis", "CLUSTER SLOTS", true),
+        (3, "valkey", "CLUSTER SHARDS", true),
+        (2, "", "CLUSTER INFO", false),
+        (3, "ioredis", "CLUSTER INFO", false),
+        (3, "go-redis(,go1.23.4)", "CLUSTER SLOTS", false),
+        (3, "redis-py", "CLUSTER SLOTS", false),
+        (3, "valkey-py", "CLUSTER SLOTS", false),
+        (2, "jedis", "CLUSTER SLOTS", false),
+    ] {
+        for port_kind in [PortKind::Plain, PortKind::Cluster] {
+            let mut client = client_with_protocol(port_kind, protocol);
+            ask(&mut client, &world, &format!("CLIENT SETINFO LIB-NAME \"{library}\""));
+            let is_refused = ask(&mut client, &world, request).contains("cluster support disabled");
+            assert_eq!(is_refused, detects && port_kind == PortKind::Plain, "{library} {request}");
+        }
+    }
+}

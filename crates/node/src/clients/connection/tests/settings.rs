@@ -1,0 +1,128 @@
+//! The effects of settings, and replies that need a whole node.
+
+use std::collections::BTreeMap;
+
+use crate::event::Event;
+use crate::single_node::{CLIENT, Host};
+
+/// Sends lines as one pipeline and returns the replies.
+fn answers(host: &mut Host, lines: &str) -> String {
+    host.take_answer();
+    host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
+    host.take_answer().replace("\r\n", " ")
+}
+
+fn host() -> Host {
+    Host::with_shards(1, None, BTreeMap::new())
+}
+
+#[test]
+fn subscriptions_are_confirmed_while_replies_are_off() {
+    let mut host = host();
+    answers(&mut host, "HELLO 3");
+    let answer = answers(&mut host, "CLIENT REPLY OFF\nSUBSCRIBE c\nPING\nUNSUBSCRIBE");
+    assert_eq!(answer, ">3 $9 subscribe $1 c :1 >3 $11 unsubscribe $1 c :0 ");
+}
+
+#[test]
+fn no_client_is_killed_for_an_age_of_zero() {
+    let answer = answers(&mut host(), "CLIENT KILL MAXAGE 0 SKIPME no\nPING");
+    assert_eq!(answer, "-ERR maxage should be greater than 0 +PONG ");
+}
+
+#[test]
+fn output_limits_are_changed_class_by_class() {
+    let mut host = host();
+    let set = |value: &str| format!("CONFIG SET client-output-buffer-limit \"{value}\"");
+    assert_eq!(answers(&mut host, &set("pubsub 1kb 2 3 REPLICA 0 0 0")), "+OK ");
+    assert_eq!(answers(&mut host, &set("normal 4 5 6")), "+OK ");
+    for wrong in ["pubsub 1 2", "master 1 2 3", "normal 1 2 -3", "normal 7 7 7 pubsub x 2 3"] {
+        assert!(answers(&mut host, &set(wrong)).starts_with("-ERR CONFIG SET failed"), "{wrong}");
+    }
+    let answer = answers(&mut host, "CONFIG GET client-output-buffer-limit");
+    assert!(answer.ends_with(" normal 4 5 6 slave 0 0 0 pubsub 1024 2 3 "), "{answer}");
+}
+
+#[test]
+fn the_driver_learns_the_log_level() {
+    let mut host = host();
+    assert!(answers(&mut host, "CONFIG SET loglevel loud").contains("must be one of"));
+    assert_eq!(host.node.log_level(), "notice");
+    answers(&mut host, "CONFIG SET loglevel WARNING");
+    assert_eq!(host.node.log_level(), "warning");
+}
+
+#[test]
+fn a_script_beyond_the_time_limit_is_logged() {
+    for (limit_ms, warnings) in [(5_000, 0), (50, 1)] {
+        let mut host = host();
+        host.may_warn = true;
+        answers(&mut host, &format!("CONFIG SET lua-time-limit {limit_ms}\nCLIENT PAUSE 100"));
+        answers(&mut host, "EVAL \"return 1\" 1 k");
+        host.wait(200_000);
+        let slow = host.warnings.iter().filter(|text| text.starts_with("slow script: EVAL took"));
+        assert_eq!(slow.count(), warnings);
+    }
+}
+
+#[test]
+fn streams_are_trimmed_in_blocks_of_the_configured_size() {
+    let mut host = host();
+    answers(&mut host, &"XADD s * f v\n".repeat(99));
+    assert_eq!(answers(&mut host, "XTRIM s MAXLEN ~ 55"), ":0 ");
+    answers(&mut host, "CONFIG SET stream-node-max-entries 10");
+    let added = answers(&mut host, "XADD s NOMKSTREAM LIMIT 30 MAXLEN ~ 55 * maxlen ~\nXLEN s");
+    assert!(added.ends_with(" :70 "), "{added}");
+    assert_eq!(answers(&mut host, "MULTI\nXTRIM s MAXLEN ~ 55\nEXEC"), "+OK +QUEUED *1 :10 ");
+    let field = answers(&mut host, "XADD t 1 maxlen ~\nXRANGE t - +");
+    assert!(field.ends_with(" $6 maxlen $1 ~ "), "{field}");
+}
+
+#[test]
+fn info_counts_changes_and_scripts() {
+    let mut host = host();
+    answers(&mut host, "SET a 1\nSET a 2\nSETBIT b 0 1\nSETBIT b 0 1\nDEL a c");
+    answers(&mut host, "SCRIPT LOAD \"return 1\"\nEVAL \"return 1\" 0\nEVAL \"return 2\" 0");
+    let info = answers(&mut host, "INFO");
+    for field in [" rdb_changes_since_last_save:4 ", " number_of_cached_scripts:2 "] {
+        assert!(info.contains(field), "{field}: {info}");
+    }
+}
+
+#[test]
+fn a_lower_time_limit_stops_an_endless_script_sooner() {
+    let mut host = host();
+    host.may_warn = true;
+    answers(&mut host, "CONFIG SET busy-reply-threshold 10");
+    answers(&mut host, "EVAL \"redis.call('set', 'k', 1) while true do end\" 1 k\nGET k");
+    host.wait(200_000);
+    let answer = host.take_answer();
+    assert!(answer.contains(" 20000000 instructions") && answer.ends_with("$-1\r\n"), "{answer}");
+}
+
+#[test]
+fn the_memory_of_clients_is_limited_in_bytes_or_percent() {
+    let mut host = host();
+    for (value, expected) in [("10%", Some(100)), ("2kb", Some(2_048)), ("0", None), ("200%", None)]
+    {
+        answers(&mut host, &format!("CONFIG SET maxmemory-clients {value}"));
+        assert_eq!(host.node.clients.settings.clients_memory(1_000), expected, "{value}");
+    }
+}
+
+#[test]
+fn a_group_has_read_no_more_entries_than_were_added() {
+    for command in ["CREATE s h 0", "SETID s g 0"] {
+        let lines = format!("XADD s 1 f v\nXGROUP CREATE s g 0\nXGROUP {command} ENTRIESREAD 7");
+        let answer = answers(&mut host(), &format!("{lines}\nXINFO GROUPS s"));
+        assert!(answer.ends_with(" entries-read :1 $3 lag :0 "), "{answer}");
+    }
+}
+
+#[test]
+fn a_script_is_told_why_a_subcommand_does_not_run() {
+    for (command, error) in [("'cluster', 'reset'", "not allowed"), ("'object', 'x'", "Unknown")] {
+        let answer = answers(&mut host(), &format!("EVAL \"redis.call({command})\" 0"));
+        assert!(answer.contains(error), "{answer}");
+    }
+}
