@@ -46,7 +46,10 @@ fn knock(stranger: &mut Session, ledger: &Ledger) -> Outcome {
     logins.rotate_left(first);
     let write = || vec!["SET", "forbidden", "1"];
     let commands: Vec<_> = logins.into_iter().flat_map(|login| [login, write()]).collect();
-    for (command, reply) in commands.iter().zip(stranger.exchange(&commands)?) {
+    // A node that is cut off takes a login by the users that it knows, so that an operator can ask
+    // for its status (P19). The write behind each login shows whether that login counts.
+    let replies = commands.iter().zip(stranger.exchange(&commands)?);
+    for (command, reply) in replies.filter(|(command, _)| command[0] != "AUTH") {
         let node = &stranger.address;
         claim!(matches!(reply, Value::Error(_)), "{node} answers {command:?} with {reply:?}");
     }
