@@ -221,8 +221,8 @@ impl Cluster {
     }
 }
 
-/// The number of a node that is named by number or address. A node that has lost its disk shares its
-/// address with its successor for a while.
+/// The number of a node that is named by number or address. A node that has lost its disk shares
+/// its address with its successor for a while.
 fn number_of(name: &str, nodes: &[(u32, &str)]) -> anyhow::Result<u32> {
     let there: Vec<u32> = nodes.iter().filter(|node| node.1 == name).map(|node| node.0).collect();
     match there[..] {

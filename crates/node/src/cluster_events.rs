@@ -133,6 +133,7 @@ impl Node {
     /// Handles a membership change in the cluster map.
     fn on_members_changed(&mut self, before: &Membership, now: Now) {
         self.follow_members(now);
+        self.shards.forget_reports(&self.cx, before);
         self.shards.follow_preferred_leaders(&self.cx, before, now.time);
         self.shards.update_growth_limits(&mut self.cx, now);
     }

@@ -99,9 +99,9 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
     planner.members
 }
 
-/// Like [`next_steps`], but the `displaced` nodes leave: they are silent, and a newer node has joined
-/// at their address, most likely the same machine with an empty disk. The membership records only
-/// the end of such a leave, so a node that returns before then just stays.
+/// Like [`next_steps`], but the `displaced` nodes leave: they are silent, and a newer node has
+/// joined at their address, most likely the same machine with an empty disk. The membership records
+/// only the end of such a leave, so a node that returns before then just stays.
 pub fn next_steps_without(
     members: &Membership,
     survey: &Survey,

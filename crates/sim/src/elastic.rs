@@ -185,7 +185,7 @@ pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &m
         // Of five shards with one replica, every node gets one.
         Play::OneAfterDeath | Play::OneAfterWipe => config.layout = local(3, 5, 3),
         Play::BlankSeed | Play::LeftSeed => (config.layout, config.joiners) = (local(1, 1, 1), 3),
-        Play::DeposedAssigner => config.layout = local(3, 1, 3),
+        Play::ThreeAfterDeaths | Play::DeposedAssigner => config.layout = local(3, 1, 3),
         Play::LongReplay => {
             (config.layout, config.joiners) = (local(3, 1, 3), 0);
             (config.node.max_inline_elements, config.node.snapshot_log_bytes) = (0, 64 << 20);

@@ -8,8 +8,8 @@
 //! *introduces* itself every second at the seeds and at the last addresses of the missing nodes,
 //! whichever node answers there. Both sides exchange hellos and their directories, and close the
 //! connection. Nodes of `serve` always dial the seeds at which no member runs, so that a blank node
-//! there joins. A seed that is blank or has left passes its callers' addresses on: after all members
-//! have moved, the seed may be the only address that they have in common.
+//! there joins. A seed that is blank or has left passes its callers' addresses on: after all
+//! members have moved, the seed may be the only address that they have in common.
 //!
 //! Invariants: a new address never closes a working link; a disk that runs at one address is not
 //! accepted as the node at a second address.

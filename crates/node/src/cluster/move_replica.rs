@@ -15,7 +15,7 @@
 //! is deleted by its id, and is durably marked dead first.
 
 use flotilla_raft::{Input, ReplicaId, Time};
-use flotilla_shard::{META, NodeId, Placement, ShardId};
+use flotilla_shard::{META, Membership, NodeId, Placement, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::replace_replica::REQUEST_EVERY;
@@ -75,6 +75,18 @@ impl Shards {
         let configuration = replica.raft.configuration();
         let learners = [&configuration.learners[..], &[id]].concat();
         self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
+    }
+
+    /// Forgets the members' reports in the shards whose placement has changed: a member may have
+    /// died between its report for one goal and the next goal.
+    pub(crate) fn forget_reports(&mut self, cx: &Context, before: &Membership) {
+        let changed =
+            cx.members.placements().filter(|(it, now)| before.placement(*it) != Some(now));
+        for (shard, _) in changed {
+            if let Some(replica) = self.replicas.get_mut(shard) {
+                replica.ready_at.clear();
+            }
+        }
     }
 
     /// Takes the next step towards the goal of a shard that this node leads, or removes learners

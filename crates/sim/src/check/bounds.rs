@@ -65,7 +65,7 @@ impl World {
         Ok(())
     }
 
-    /// The time that a replica needs for the entries that wait behind its job, if each is a job too.
+    /// The time that a replica needs for the entries behind its job, if each is a job too.
     /// A job takes as long as a message here, and a restarted node runs the jobs of its log again.
     pub(crate) fn time_for_jobs(&self) -> Micros {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());

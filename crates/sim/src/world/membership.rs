@@ -10,8 +10,8 @@ use crate::scenario::{MILLI, SECOND};
 
 /// A pause that outlasts an election, and the wait of a blank disk.
 const LONG_PAUSE: Micros = 2 * SECOND;
-/// The time of a job while a log is replayed, and that of all the log's jobs: more than a run grants
-/// a replica without jobs.
+/// The time of a job while a log is replayed, and that of all the log's jobs: more than a run
+/// grants a replica without jobs.
 const JOB_TIME: Micros = 20 * MILLI;
 const REPLAY_TIME: Micros = 12 * SECOND;
 
@@ -40,8 +40,8 @@ impl World {
         self.forbid(is_replaced, "a blank disk replaces a disk that the majority needs")
     }
 
-    /// A blank machine starts at the address of a node that is only down, and becomes that node. The
-    /// node's own machine returns at another address, and must become a member again.
+    /// A blank machine starts at the address of a node that is only down, and becomes that node.
+    /// The node's own machine returns at another address, and must become a member again.
     pub(super) fn take_the_address_of_a_down_node(&mut self) -> Result<(), String> {
         let down = self.grow_by_one()?;
         let node = self.id_of(down);
@@ -89,10 +89,13 @@ impl World {
         victims.retain(|at| self.has_data(self.id_of(*at)));
         victims.truncate(usize::from(from / 2));
         let dead: Vec<NodeId> = victims.iter().map(|at| self.id_of(*at)).collect();
+        if to > 1 {
+            // No link breaks, and the victims' reports for the last goal are still fresh.
+            let all = 0..self.machines.len();
+            self.set_cut(victims.iter().flat_map(|at| all.clone().map(|other| (*at, other))));
+        }
         for at in victims {
-            // The links of a killed process break; those of a machine without power stay silent.
-            let loss = *self.random.pick(&[Loss::Nothing, Loss::Unsynced]);
-            self.process_ends(at, loss);
+            self.process_ends(at, Loss::Nothing);
         }
         self.resize(to)?;
         let is_kept = dead.iter().any(|node| self.has_data(*node));
