@@ -312,7 +312,7 @@ impl Search<'_> {
                 let step = &operation.steps[0].0;
                 let mut data = visible(&state.data, operation.view);
                 self.model.load(&data, cells_of(step));
-                let reply = self.model.execute(step.args.clone());
+                let reply = self.model.execute(&step.args);
                 self.model.store(&mut data, cells_of(step));
                 match reply {
                     Value::Null | Value::Error(_) => Ok(()),
@@ -330,7 +330,10 @@ impl Search<'_> {
             self.model.load(&data, cells);
             let checked = match reply {
                 Some(reply) => self.model.check(step, reply, operation.view),
-                None => Ok(drop(self.model.execute(step.args.clone()))),
+                None => {
+                    self.model.execute(&step.args);
+                    Ok(())
+                }
             };
             if step.spec.is_write() {
                 self.model.store(&mut data, cells);

@@ -136,11 +136,11 @@ impl Model {
     pub(super) fn ask(&mut self, database: u8, words: &[&[u8]]) -> Value {
         let mut args = ArgsBuf::from_slices(words);
         args.set_database(database);
-        self.execute(args)
+        self.execute(&args)
     }
 
     /// Executes a command, and returns the reply as a RESP2 client sees it.
-    pub(crate) fn execute(&mut self, args: ArgsBuf) -> Value {
+    pub(crate) fn execute(&mut self, args: &ArgsBuf) -> Value {
         let args = args.as_args();
         let spec = resolve(args).expect("only known commands reach the model");
         if let Some(error) = spec.argument_error(args) {

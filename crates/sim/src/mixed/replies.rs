@@ -50,11 +50,11 @@ impl Model {
         if step.has_random_effect() && matches!(reply, Value::Bulk(_) | Value::Array(_)) {
             return self.repeat_choice(step, reply);
         }
-        let expected = self.execute(step.args.clone());
+        let expected = self.execute(&step.args);
         let has_tip = |tip: &str| spec.tips.contains(&tip);
         let is_alike = (*reply == Value::Null) == (expected == Value::Null);
         let is_right = match (spec.name, reply.as_error(), expected.as_error()) {
-            ("object|freq", ..) => is_alike,
+            ("object|freq" | "object|idletime", ..) => is_alike,
             (_, Some(error), Some(other)) => code(error) == code(other),
             (_, Some(_), _) | (_, _, Some(_)) => false,
             _ if step.is_of_keyspace() && !spec.is_write() => self.is_listing(step, reply, view),
@@ -92,10 +92,10 @@ impl Model {
         if step.spec.name == "xadd" {
             let at = words.iter().position(|word| *word == b"*").expect("the id is automatic");
             let id = reply.as_bytes().unwrap_or_default();
-            let expected = self.execute(with_args_replaced(args, &[(at, id)]));
+            let expected = self.execute(&with_args_replaced(args, &[(at, id)]));
             return if expected == *reply { Ok(()) } else { Err(expected) };
         }
-        let sample = self.execute(with_args_replaced(args, &[(0, b"SRANDMEMBER")]));
+        let sample = self.execute(&with_args_replaced(args, &[(0, b"SRANDMEMBER")]));
         let mut removal = vec![&b"SREM"[..], words[1]];
         removal.extend(chosen.iter().filter_map(|it| it.as_bytes()));
         let is_right = sample.as_error().is_none()

@@ -149,7 +149,7 @@ mod tests {
             let mut model = Model::new(theme.keys.clone());
             for _ in 0..60 {
                 let step = composer.step(&theme, |spec| spec.has_keys());
-                if model.execute(step.args.clone()).as_error().is_none() {
+                if model.execute(&step.args).as_error().is_none() {
                     succeeded.insert(step.spec.name);
                 }
             }

@@ -1,7 +1,8 @@
 //! Sessions: the clients of the mixed workload ([`crate::mixed`]). This file has their connections;
-//! `outcomes.rs` judges each reply, and `generations.rs` keeps the histories.
+//! `judge.rs` judges each reply, `outcomes.rs` records it, and `generations.rs` keeps the histories.
 
 mod generations;
+mod judge;
 mod messages;
 mod outcomes;
 

@@ -1,22 +1,17 @@
-//! Judges the replies to a call, and records the commands that ran.
-//!
-//! A *refusal* is an error that the model knows nothing of, such as `OOM` or `NOPERM`. Each refusal
-//! needs a cause in the run, and each command that ran needs the absence of such causes.
+//! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
 use flotilla_resp::Value;
-use flotilla_shard::FEATURE_LEVEL;
 
+use super::judge::Judge;
 use super::{Pending, Role, World};
 use crate::check::documents::{Document, Rights};
 use crate::check::sequential::{Kind, Operation};
 use crate::clock::right_ms;
 use crate::fault::Fault;
-use crate::features::VALUE_BYTES_MAX;
 use crate::marks::Mark;
-use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
+use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{is_publish, timeout_ms};
 use crate::mixed::families::CALM;
-use crate::mixed::replies::code;
 use crate::mixed::{ALL_KEYS, Step, members};
 use crate::queue::Micros;
 use crate::scenario::MILLI;
@@ -26,20 +21,6 @@ use crate::transactions::LOCKS;
 const SETTLED_AFTER: Micros = 1_500 * MILLI;
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;
-const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
-
-/// The judgement of one call.
-struct Hearing<'a> {
-    world: &'a World,
-    pending: &'a Pending,
-    role: Role,
-    machine: usize,
-    /// The commands that ran, each with its reply, and whether a script ran the command.
-    ran: Vec<(&'a Step, Option<&'a Value>, bool)>,
-    /// Whether the replies leave open what ran.
-    is_uncertain: bool,
-    marks: Vec<Mark>,
-}
 
 impl World {
     /// Judges a call that has all its replies.
@@ -49,18 +30,16 @@ impl World {
         id: u64,
         pending: &Pending,
     ) -> Result<(), String> {
-        let (role, machine) =
-            (self.sessions.all[at].role, self.sessions.all[at].connection.machine);
-        let (ran, marks) = (Vec::new(), Vec::new());
-        let mut hearing =
-            Hearing { world: self, pending, role, machine, ran, is_uncertain: false, marks };
-        let is_done = hearing.judge_call()?;
-        let Hearing { ran, is_uncertain, marks, .. } = hearing;
+        let mut judge = Judge::new(self, at, pending);
+        let is_done = judge.judge_call()?;
+        let Judge { ran, is_uncertain, marks, .. } = judge;
         let steps: Vec<_> = ran
             .into_iter()
             .map(|(step, reply, in_script)| (self.in_context(at, step, in_script), reply.cloned()))
             .collect();
-        marks.into_iter().for_each(|mark| self.counters.marks.reach(mark));
+        for mark in marks {
+            self.counters.marks.reach(mark);
+        }
         self.counters.completed += u64::from(is_done);
         let kind = self.follow_watch(at, pending, is_done)?;
         if is_uncertain {
@@ -75,7 +54,7 @@ impl World {
                 self.sessions.documents.refuse(document, pending.number);
             }
         }
-        self.record_messages(machine, pending, &steps)?;
+        self.record_messages(at, pending, &steps)?;
         self.record(at, Operation { kind, ..self.operation(id, pending, steps) }, pending);
         Ok(())
     }
@@ -120,15 +99,16 @@ impl World {
 
     fn record_messages(
         &mut self,
-        machine: usize,
+        at: usize,
         pending: &Pending,
         ran: &[(Step, Option<Value>)],
     ) -> Result<(), String> {
-        let is_calm = self.is_calm_at(pending.sent);
+        let (machine, is_calm) =
+            (self.sessions.all[at].connection.machine, self.is_calm_at(pending.sent));
         for step in pending.call.steps().filter(|step| is_publish(step.spec)) {
             let text = step.words()[2];
             if ran.iter().any(|(it, _)| is_publish(it.spec) && it.words()[2] == text) {
-                let reaches = |at| is_calm || at == machine;
+                let reaches = |other| is_calm || other == machine;
                 self.sessions.messages.publish(text, (pending.number, self.now), reaches);
             } else {
                 self.sessions.messages.refuse(text)?;
@@ -219,7 +199,7 @@ impl World {
     }
 
     /// Whether nothing can refuse single commands of a call.
-    fn runs_all_steps(&self, role: Role, pending: &Pending) -> bool {
+    pub(super) fn runs_all_steps(&self, role: Role, pending: &Pending) -> bool {
         let exists = |step: &Step| step.spec.level_of(step.args.as_args()) <= pending.level;
         role == Role::Default
             && !self.may_lack_disk()
@@ -268,269 +248,16 @@ impl World {
     }
 
     /// Whether all that happens from this moment on is planned by an operator.
-    fn is_orderly_at(&self, moment: Micros) -> bool {
+    pub(super) fn is_orderly_at(&self, moment: Micros) -> bool {
         self.config.is_orderly() && moment > self.began + SETTLED_AFTER
     }
 
     /// Whether no node and no link changes from this moment on.
-    fn is_calm_at(&self, moment: Micros) -> bool {
+    pub(super) fn is_calm_at(&self, moment: Micros) -> bool {
         self.config.family == CALM && self.is_orderly_at(moment)
     }
 
-    fn may_lack_disk(&self) -> bool {
+    pub(super) fn may_lack_disk(&self) -> bool {
         self.config.family == LOCKS || self.config.plan.iter().any(|it| it.fault == Fault::NoSpace)
-    }
-}
-
-impl<'a> Hearing<'a> {
-    /// Returns whether the call has succeeded as a whole.
-    fn judge_call(&mut self) -> Result<bool, String> {
-        let pending = self.pending;
-        let reply = pending.replies.last().expect("a call has a reply");
-        match &pending.call {
-            Call::Single(item) => self.judge_item(item, reply)?,
-            Call::Transaction(items, closing) => self.judge_transaction(items, *closing)?,
-            Call::Watch(step) => self.judge_step(step, reply, false)?,
-            Call::Unchecked(_) => {}
-            Call::Intrusion(_) => {
-                let refusals = ["NOAUTH", "LOADING", "CLUSTERDOWN", "UNAVAILABLE", "ERR"];
-                if !reply.as_error().is_some_and(|error| refusals.contains(&code(error))) {
-                    return Err("a stranger gets an answer".to_owned());
-                }
-                self.marks.push(Mark::StrangerRefused);
-            }
-            _ if self.is_refusal(&[], reply)? => {}
-            Call::Greeting(_, Some(version)) => match reply.as_error() {
-                Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
-                None => self.sees(Document::User, |it| it == *version && it > 0)?,
-            },
-            Call::Probe(_, document) => {
-                let exists = matches!(reply, Value::Simple(_));
-                self.sees(*document, |version| (version > 0) == exists)?;
-            }
-            // There was nothing to remove.
-            Call::Change(_, document, 0)
-                if matches!(reply, Value::Error(_) | Value::Integer(0)) =>
-            {
-                let until = self.world.sessions.documents.absent_until(*document, pending.number);
-                return self.is_in_time(*document, until).map(|()| false);
-            }
-            // At level 0 there are no users and databases.
-            Call::Greeting(..) | Call::Change(..)
-                if reply.as_error().is_some() && pending.level > 0 =>
-            {
-                return Err("a valid command fails".to_owned());
-            }
-            Call::Greeting(..) | Call::Change(..) => {}
-        }
-        Ok(reply.as_error().is_none())
-    }
-
-    fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {
-        let [multi, queued @ .., last] = self.pending.replies.as_slice() else {
-            unreachable!("a transaction has two replies at least")
-        };
-        if self.is_refusal(&[], multi)? {
-            let is_refused = |reply: &Value| reply.as_error().is_some();
-            let is_whole = queued.iter().all(is_refused);
-            return is_whole.then_some(()).ok_or("MULTI is refused, and its commands run".into());
-        }
-        let mut is_spoiled = closing == Closing::Spoiled;
-        for (item, reply) in items.iter().zip(queued) {
-            if self.is_refusal(item.steps(), reply)? {
-                is_spoiled = true;
-            } else if reply.as_bytes() != Some(b"QUEUED") {
-                return Err("a command is not queued".to_owned());
-            }
-        }
-        let steps: Vec<Step> = self.pending.call.steps().cloned().collect();
-        match last {
-            Value::Simple(_) if closing == Closing::Discard => Ok(()),
-            Value::Error(error) if is_spoiled && code(error) == "EXECABORT" => Ok(()),
-            Value::Error(_) if self.is_refusal(&steps, last)? => Ok(()),
-            // A script that reaches a limit undoes its whole transaction.
-            Value::Error(_)
-                if items.iter().any(Item::reaches_limit) && self.world.level >= Some(2) =>
-            {
-                Ok(())
-            }
-            Value::Null if !is_spoiled => Ok(()),
-            Value::Array(replies) if !is_spoiled && replies.len() == items.len() => {
-                items.iter().zip(replies).try_for_each(|(item, reply)| self.judge_item(item, reply))
-            }
-            _ => Err("the transaction has a wrong reply".to_owned()),
-        }
-    }
-
-    fn judge_item(&mut self, item: &'a Item, reply: &'a Value) -> Result<(), String> {
-        match item {
-            Item::Command(step) => self.judge_step(step, reply, false),
-            Item::Script(script) if self.is_refusal(&script.steps, reply)? => Ok(()),
-            Item::Script(script) => self.judge_script(script, reply),
-        }
-    }
-
-    fn judge_script(&mut self, script: &'a Script, reply: &'a Value) -> Result<(), String> {
-        let document = match script.source {
-            Source::Text { .. } => None,
-            Source::Loaded => Some(Document::Script),
-            Source::Function => Some(Document::Library),
-        };
-        let sees = |it: &Self, is_wanted: &dyn Fn(u64) -> bool| {
-            document.map_or(Ok(()), |document| it.sees(document, is_wanted))
-        };
-        let may_run = |step: &&Step| !script.is_read_only || !step.spec.is_write();
-        match (reply, script.ending) {
-            (Value::Error(error), _)
-                if document.is_some()
-                    && (code(error) == "NOSCRIPT" || error.contains("not found")) =>
-            {
-                sees(self, &|version| version == 0)
-            }
-            (Value::Error(_), Ending::Limit) if self.pending.level >= 2 => {
-                self.marks.push(Mark::ScriptStopped);
-                Ok(())
-            }
-            (Value::Error(_), Ending::Error | Ending::Limit) => {
-                let is_known = self.world.runs_all_steps(self.role, self.pending);
-                self.is_uncertain |= !is_known || script.ending == Ending::Limit;
-                self.ran.extend(script.steps.iter().filter(may_run).map(|step| (step, None, true)));
-                Ok(())
-            }
-            (Value::Array(parts), Ending::Return | Ending::Long) => {
-                let [Value::Integer(version), Value::Array(replies)] = parts.as_slice() else {
-                    return Err("the script has a wrong reply".to_owned());
-                };
-                sees(self, &|it| it == *version as u64)?;
-                if replies.len() != script.steps.len() {
-                    return Err("the script has a wrong number of replies".to_owned());
-                }
-                self.check_memory(script.steps.first().filter(may_run).zip(replies.first()), 2)?;
-                for (step, reply) in script.steps.iter().zip(replies) {
-                    if may_run(&step) {
-                        self.judge_step(step, reply, true)?;
-                    } else if reply.as_error().is_none() {
-                        return Err("a read-only script has written".to_owned());
-                    }
-                }
-                Ok(())
-            }
-            _ => Err("the script has a wrong reply".to_owned()),
-        }
-    }
-
-    fn judge_step(
-        &mut self,
-        step: &'a Step,
-        reply: &'a Value,
-        is_in_script: bool,
-    ) -> Result<(), String> {
-        let is_alone = matches!(self.pending.call, Call::Single(Item::Command(_)));
-        let may_grow = step.spec.has_flag("denyoom");
-        if is_alone && !may_grow && reply.as_error().map(code) == Some("OOM") {
-            return Err("a command that needs no memory is refused".to_owned());
-        }
-        if self.is_refusal(std::slice::from_ref(step), reply)? {
-            // Other shards may have done their parts.
-            let is_split = is_alone && step.is_of_keyspace() && step.spec.is_write();
-            self.is_uncertain |= is_split && !self.world.sessions.composer.has_one_shard;
-            return Ok(());
-        }
-        let level = step.spec.level_of(step.args.as_args());
-        if reply.as_error().is_some() {
-            // A script does not learn why a command is unknown. Level 2 has widened some commands.
-            let is_widened = step.is_of_keyspace() && self.pending.level < 2;
-            if is_in_script && (level > self.pending.level || is_widened) {
-                return Ok(());
-            }
-        } else if self.world.level.is_some_and(|highest| highest < level) {
-            return Err(format!("a command of feature level {level} runs too early"));
-        } else if self.role == Role::Restricted {
-            self.sees(Document::User, |it| it > 0 && Rights::of(it).allows(step))?;
-        }
-        if !is_in_script {
-            self.check_memory(Some((step, reply)), 0)?;
-        }
-        if !is_in_script && self.is_oversized(std::slice::from_ref(step)) {
-            return Err("a value above the limit is accepted".to_owned());
-        }
-        self.ran.push((step, Some(reply), is_in_script));
-        Ok(())
-    }
-
-    /// A node that is at its memory limit lets no data grow, from this feature level on.
-    fn check_memory(&self, ran: Option<(&Step, &Value)>, level: u8) -> Result<(), String> {
-        let Some((step, reply)) = ran.filter(|_| self.pending.level >= level) else {
-            return Ok(());
-        };
-        let grows = step.spec.has_flag("denyoom") && reply.as_error().is_none();
-        let is_full = self.world.is_calm_at(self.pending.sent)
-            && self.world.lacks_memory_since(self.machine, self.pending.sent);
-        if grows && is_full { Err("data grows above the memory limit".to_owned()) } else { Ok(()) }
-    }
-
-    /// Whether a reply to these commands is a refusal.
-    ///
-    /// # Errors
-    /// The refusal has no cause.
-    fn is_refusal(&mut self, steps: &[Step], reply: &Value) -> Result<bool, String> {
-        let Some(error) = reply.as_error() else { return Ok(false) };
-        let error = error.strip_prefix(ABORTED).unwrap_or(error);
-        let (world, Pending { sent, level, .. }) = (self.world, self.pending);
-        let has = |text: &str| error.contains(text);
-        let has_cause = match code(error) {
-            "UNCERTAIN" => {
-                self.is_uncertain = true;
-                !world.is_orderly_at(*sent)
-            }
-            // A node that starts or leaves refuses at once; a timeout is the cluster's failure.
-            "CLUSTERDOWN" | "UNAVAILABLE" if !has("load") && world.is_orderly_at(*sent) => {
-                world.now - sent < world.config.node.request_timeout_ms * MILLI * 7 / 8
-            }
-            "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
-            "MISCONF" => world.may_lack_disk(),
-            "OOM" => {
-                self.marks.push(Mark::NoMemory);
-                world.has_lacked_memory()
-            }
-            "NOAUTH" => false,
-            _ if has("NOPERM") || has("user executing the script") || has("ACL failure") => {
-                self.marks.push(Mark::Denied);
-                let denies = |it| it == 0 || !steps.iter().all(|step| Rights::of(it).allows(step));
-                self.sees(Document::User, denies)?;
-                self.role == Role::Restricted
-            }
-            _ if has("feature level") => *level < FEATURE_LEVEL,
-            _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
-            _ if has("a cross-shard transaction can do only") => {
-                (!world.sessions.composer.has_one_shard || *level < 2)
-                    && steps.iter().any(Step::is_of_keyspace)
-            }
-            _ => return Ok(false),
-        };
-        if has_cause { Ok(true) } else { Err("a refusal has no cause".to_owned()) }
-    }
-
-    fn is_oversized(&self, steps: &[Step]) -> bool {
-        let mut words = steps.iter().flat_map(|step| step.args.as_args().iter());
-        self.world.config.node.max_value_bytes == VALUE_BYTES_MAX
-            && words.any(|word| word.len() > VALUE_BYTES_MAX)
-    }
-
-    /// Checks that the call can have seen a version of the document that `is_wanted` accepts.
-    fn sees(&self, document: Document, is_wanted: impl Fn(u64) -> bool) -> Result<(), String> {
-        self.is_in_time(document, self.world.sessions.documents.visible_until(document, is_wanted))
-    }
-
-    fn is_in_time(&self, document: Document, until: Option<Micros>) -> Result<(), String> {
-        match until {
-            None => Err(format!("the reply fits no version of {document:?}")),
-            Some(until) if until < self.pending.sent && self.world.config.checks_freshness() => {
-                Err(format!(
-                    "the reply ignores a change of {document:?} acknowledged at {until} µs"
-                ))
-            }
-            Some(_) => Ok(()),
-        }
     }
 }
