@@ -37,3 +37,4 @@ mod tls;
 mod together;
 mod tools;
 mod upgrading;
+mod waiting;
