@@ -26,7 +26,7 @@ impl Node {
             .min(clients.next_second_phase_at())
             .min(clients.next_recovery_at(shards))
             .min(clients.blocked.deadline())
-            .min(clients.next_delivery_at(cx))
+            .min(clients.next_pubsub_work_at(cx))
             .min(clients.pause.deadline())
             .min(clients.idle.deadline())
             .min(clients.documents.deadline())

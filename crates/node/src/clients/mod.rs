@@ -201,7 +201,7 @@ impl Clients {
             self.output_buffers.remove(conn);
             self.release_long_request(&mut caller);
             self.forget_watches(cx, &mut caller);
-            self.remove_subscriptions(conn, &caller.subscriptions);
+            self.remove_subscriptions(conn, caller.subscriptions);
             self.monitors.remove(conn);
         }
     }

@@ -14,6 +14,7 @@ mod patterns;
 mod subscribers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter;
 
 use flotilla_kv::Args;
 use flotilla_kv::execute::Glob;
@@ -41,6 +42,9 @@ const BYTES_PER_TURN: usize = 4 << 20;
 const MESSAGE_COST_BYTES: usize = 128;
 /// With more waiting bytes of peers' messages, a turn delivers them whatever its budget.
 const ARRIVED_BYTES_MAX: usize = 16 << 20;
+
+/// The most subscriptions of closed clients that a turn removes, and the most counts that it sends.
+const NAMES_PER_TURN: usize = 4_096;
 
 /// The most subscriptions per client.
 const SUBSCRIPTIONS_MAX: usize = 1 << 20;
@@ -126,6 +130,8 @@ pub(crate) struct Channels {
     requests: SmallMap<NodeId, CountRequest>,
     /// The names whose changed counts have not been sent to peers yet.
     changed: BTreeSet<Name>,
+    /// The subscriptions of closed clients that are not removed yet.
+    abandoned: Vec<(ConnId, BTreeSet<Name>)>,
     classes: EventClasses,
     /// Whether any subscriber may get a keyspace notification.
     want_key_events: bool,
@@ -406,9 +412,13 @@ impl Clients {
         encode::integer(out, count as i64);
     }
 
-    /// Removes a client's subscriptions from the node's tables.
-    pub(crate) fn remove_subscriptions(&mut self, conn: ConnId, subscriptions: &Subscriptions) {
-        subscriptions.names.iter().for_each(|name| self.channels.remove(name, conn));
+    /// Removes a closed client's subscriptions from the node's tables; many of them in later turns.
+    pub(crate) fn remove_subscriptions(&mut self, conn: ConnId, subscriptions: Subscriptions) {
+        if subscriptions.names.len() > NAMES_PER_TURN {
+            self.channels.abandoned.push((conn, subscriptions.names));
+        } else {
+            subscriptions.names.iter().for_each(|name| self.channels.remove(name, conn));
+        }
     }
 
     /// Cancels all subscriptions of a client after `RESET`.
@@ -416,7 +426,7 @@ impl Clients {
         if let Some(caller) = self.callers.get_mut(conn) {
             caller.client.set_subscription_counts([0; 3]);
             let subscriptions = std::mem::take(&mut caller.subscriptions);
-            self.remove_subscriptions(conn, &subscriptions);
+            subscriptions.names.iter().for_each(|name| self.channels.remove(name, conn));
         }
     }
 
@@ -500,9 +510,12 @@ impl Clients {
         self.channels.renew_budget();
     }
 
-    /// The time of the next delivery of messages from peers: now, if a turn has left some.
-    pub(crate) fn next_delivery_at(&self, cx: &Context) -> Time {
-        let is_due = !self.channels.arrived.is_empty() && self.may_deliver_messages();
+    /// The time of the next work on messages and subscriptions: now, if a turn has left some.
+    pub(crate) fn next_pubsub_work_at(&self, cx: &Context) -> Time {
+        let Channels { arrived, changed, abandoned, .. } = &self.channels;
+        let is_due = (!arrived.is_empty() && self.may_deliver_messages())
+            || (!changed.is_empty() && cx.level > 0)
+            || !abandoned.is_empty();
         if is_due { cx.last_now.time } else { Time::NEVER }
     }
 
@@ -535,15 +548,20 @@ impl Clients {
         }
     }
 
-    /// Sends the changed subscriber counts to all peers.
+    /// Removes some subscriptions of closed clients, and sends some changed counts to all peers.
     pub(crate) fn send_changed_counts(&mut self, cx: &mut Context) {
+        if let Some((conn, mut names)) = self.channels.abandoned.pop() {
+            for name in iter::from_fn(|| names.pop_first()).take(NAMES_PER_TURN) {
+                self.channels.remove(&name, conn);
+            }
+            self.channels.abandoned.extend((!names.is_empty()).then_some((conn, names)));
+        }
         if self.channels.changed.is_empty() || cx.level == 0 {
             // Keep the changes: a peer may learn the feature level first and have asked already.
             return;
         }
-        let changed = std::mem::take(&mut self.channels.changed);
         self.channels.update_want_key_events();
-        for name in changed {
+        for name in iter::from_fn(|| self.channels.changed.pop_first()).take(NAMES_PER_TURN) {
             let conns = self.channels.subscribers.local(name.0).get(&name.1);
             let count = conns.map_or(0, |conns| conns.len() as u64);
             send_to_peers(cx, (name.0, &name.1, ChannelUpdate::Subscribers(count)));
@@ -636,6 +654,19 @@ mod tests {
             assert!(pushes.contains("second") && pushes.contains("third"), "{pushes}");
             assert_eq!((host.node.clients.callers.len(), &host.closed[..]), (1, &[][..]));
         }
+    }
+
+    #[test]
+    fn many_subscriptions_of_a_closed_client_go_in_several_turns() {
+        let mut host = Host::start(None, BTreeMap::new());
+        let names: Vec<String> = (0..2 * NAMES_PER_TURN).map(|number| number.to_string()).collect();
+        host.ask_as(LISTENER, &format!("SUBSCRIBE {}", names.join(" ")));
+        host.node.handle(host.now, Event::Closed { conn: LISTENER });
+        assert!(host.node.end_turn(host.now, &mut Vec::new()).is_none());
+        assert_eq!(host.node.clients.channels.local_counts(), [NAMES_PER_TURN, 0, 0]);
+        assert_eq!(host.node.deadline(), host.now.time);
+        host.tell(Event::Wake);
+        assert_eq!(host.node.clients.channels.local_counts(), [0; 3]);
     }
 
     #[test]

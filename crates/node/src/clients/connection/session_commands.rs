@@ -338,12 +338,13 @@ fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     match selection(client) {
         Err(error) => return encode::error(out, error),
         Ok(selection) => {
-            let (now, blocked) = (view.now(), view.blocked_clients());
+            let (now, mut blocked) = (view.now(), view.blocked_clients());
+            blocked.sort_unstable();
             let mut visit = |other: &Client| {
                 if selection.includes(other) {
                     let activity = match other.id() {
                         id if id == client.id() => Activity::Asking,
-                        id if blocked.contains(&id) => Activity::Blocked,
+                        id if blocked.binary_search(&id).is_ok() => Activity::Blocked,
                         _ => Activity::Other,
                     };
                     lines.push((other.id(), line(other, activity, now)));
