@@ -44,11 +44,13 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Blocking",
         "Clients are woken in the order in which they blocked, one per element, and then each \
-         takes its element with a command of its own. If a key has more than 32 elements, clients \
-         of different nodes may get them in another order. A command that does not block, such as \
-         an `LPOP` pipelined behind the `RPUSH`, may take an element before a woken client, which \
-         then keeps its place. A null reply after a timeout needs the shards' leaders; without \
-         them the reply is `CLUSTERDOWN`.",
+         takes its element with a command of its own. If a client's keys are in one shard, that \
+         command comes before all commands sent after the reply to the push, unless the client's \
+         node is silent for 100 ms. A command sent earlier, such as an `LPOP` pipelined behind \
+         the `RPUSH`, may take the element; the woken client then keeps its place. Clients of \
+         different nodes that find more than 32 elements may get them in another order. A null \
+         reply after a timeout needs the shards' leaders; without them the reply is \
+         `CLUSTERDOWN`.",
     ),
     (
         "SCAN",

@@ -593,7 +593,7 @@ mod tests {
                 break;
             }
         }
-        host.wait(10_000);
+        host.wait(50_000);
         host.take_answer().split_once("\r\n").expect("two replies").1.to_owned()
     }
 
@@ -611,6 +611,9 @@ mod tests {
             OTHERS.into_iter().zip(waits).for_each(|(conn, wait)| host.ask_as(conn, wait));
             assert_eq!(right_after(&mut host, push, next), expected, "{waits:?} {next}");
         }
+        let mut host = host(16);
+        host.ask_as(OTHERS[0], moves);
+        assert_eq!(right_after(&mut host, rpush, "LLEN a\n"), ":0\r\n", "b is in another shard");
     }
 
     /// Registers clients of a node that never answers.

@@ -7,6 +7,8 @@
 //! 2. The attempts then go first in their entry, in the order in which their clients blocked.
 //! 3. A read that may use these keys waits until the attempt is applied.
 //!
+//! A move to a key of another shard is a transaction, and its reservation only delays reads.
+//!
 //! The push itself is answered at once, and an attempt is usually there before the pusher's next
 //! command. Reservations only order and delay commands; no result depends on them.
 
@@ -54,8 +56,26 @@ pub(crate) struct Reservations {
 struct Reservation {
     number: u64,
     keys: Vec<AwaitedKey>,
-    /// The attempt's sequence number, once announced.
-    seq: Option<u64>,
+    attempt: Attempt,
+}
+
+/// The leader's knowledge of a woken client's attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    Unannounced,
+    /// A write with this sequence number.
+    Announced(u64),
+    /// A transaction over several shards, which is never announced.
+    CrossShard,
+}
+
+/// The keys to reserve for a client.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    /// The keys of the client's command in this shard.
+    pub(super) keys: Vec<AwaitedKey>,
+    /// Whether the command also has a key in another shard.
+    pub(super) is_cross_shard: bool,
 }
 
 /// The progress of a group of reads that has met a reservation.
@@ -71,7 +91,8 @@ pub(super) struct ReadWait {
 impl Reservations {
     /// Reserves keys for a woken client. `is_chained` says that another client waits for a key to
     /// which this client pushes.
-    pub(super) fn add(&mut self, client: BlockedClient, keys: Vec<AwaitedKey>, is_chained: bool) {
+    pub(super) fn add(&mut self, client: BlockedClient, claim: Claim, is_chained: bool) {
+        let Claim { keys, is_cross_shard } = claim;
         self.remove(client);
         self.last_number += 1;
         let number = self.last_number;
@@ -80,17 +101,20 @@ impl Reservations {
         }
         keys.iter().for_each(|key| *self.keys.entry(*key).or_default() += 1);
         self.numbers.insert(number);
-        self.all.insert(client, Reservation { number, keys, seq: None });
-        (self.unannounced, self.checked_below) = (self.unannounced + 1, 0);
+        let attempt = if is_cross_shard { Attempt::CrossShard } else { Attempt::Unannounced };
+        self.all.insert(client, Reservation { number, keys, attempt });
+        self.unannounced += usize::from(!is_cross_shard);
+        self.checked_below = 0;
     }
 
     /// Ends a client's reservation, if any.
     pub(super) fn remove(&mut self, client: BlockedClient) {
-        let Some(Reservation { number, keys, seq }) = self.all.remove(&client) else { return };
+        let Some(Reservation { number, keys, attempt }) = self.all.remove(&client) else { return };
         self.numbers.remove(&number);
-        match seq {
-            Some(seq) => _ = self.attempts.remove(&(client.1, seq)),
-            None => self.unannounced -= 1,
+        match attempt {
+            Attempt::Unannounced => self.unannounced -= 1,
+            Attempt::Announced(seq) => _ = self.attempts.remove(&(client.1, seq)),
+            Attempt::CrossShard => {}
         }
         for key in keys {
             if let Some(count) = self.keys.remove(&key).filter(|count| *count > 1) {
@@ -105,8 +129,10 @@ impl Reservations {
 
     /// Records the sequence number of a client's attempt. The attempt follows on the same link.
     pub(super) fn announce(&mut self, client: BlockedClient, seq: u64) {
-        if let Some(reservation) = self.all.get_mut(&client).filter(|it| it.seq.is_none()) {
-            reservation.seq = Some(seq);
+        if let Some(reservation) =
+            self.all.get_mut(&client).filter(|it| it.attempt == Attempt::Unannounced)
+        {
+            reservation.attempt = Attempt::Announced(seq);
             self.unannounced -= 1;
             self.attempts.insert((client.1, seq), client);
         }
@@ -132,15 +158,13 @@ impl Reservations {
         self.holds_writes
     }
 
-    /// Whether a client has a reservation.
-    pub(super) fn has(&self, client: BlockedClient) -> bool {
-        self.all.contains_key(&client)
-    }
-
-    /// Whether a client's attempt has reached this leader.
-    pub(super) fn has_arrived(&self, client: BlockedClient) -> bool {
-        let seq = self.all.get(&client).and_then(|reservation| reservation.seq);
-        seq.is_some_and(|seq| self.staged_through.get(&client.1) >= Some(&seq))
+    /// Whether a client's attempt has reached this leader; `None` if the leader expects none.
+    pub(super) fn has_arrived(&self, client: BlockedClient) -> Option<bool> {
+        match self.all.get(&client)?.attempt {
+            Attempt::Unannounced => Some(false),
+            Attempt::Announced(seq) => Some(self.staged_through.get(&client.1) >= Some(&seq)),
+            Attempt::CrossShard => None,
+        }
     }
 
     /// The client whose attempt has this sequence number.
@@ -194,7 +218,10 @@ impl LeaderState {
     pub(crate) fn await_attempts(&mut self, machine: &Machine) {
         let reservations = &mut self.wakeups.reservations;
         let lacks_any = reservations.unannounced > 0
-            || reservations.attempts.values().any(|client| !reservations.has_arrived(*client));
+            || reservations
+                .attempts
+                .values()
+                .any(|client| reservations.has_arrived(*client) == Some(false));
         let mut unchecked = self.staged.iter().filter(|it| it.number >= reservations.checked_below);
         let conflicts = |staged: &Staged| {
             let mut commands = Chunk::validated(&staged.bytes).commands();

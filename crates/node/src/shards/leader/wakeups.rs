@@ -23,7 +23,7 @@ use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
-use super::reservations::{RESERVATIONS_LEVEL, Reservations};
+use super::reservations::{Claim, RESERVATIONS_LEVEL, Reservations};
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
@@ -69,8 +69,8 @@ struct Registration {
     args: ArgsBuf,
     /// The awaited keys in this shard, in the command's order.
     keys: Vec<(AwaitedKey, Vec<u8>)>,
-    /// All keys of the command, if the command removes elements and has no key elsewhere.
-    reservable: Option<Vec<AwaitedKey>>,
+    /// The keys to reserve, if the command removes elements and waits only in this shard.
+    claim: Option<Claim>,
     /// The check that follows the registration, if a new client has found data: a client that this
     /// check wakes was never blocked.
     first_check: Option<u64>,
@@ -108,9 +108,12 @@ impl WakeupRegistry {
         let first = supplies().find(|readiness| *readiness != Readiness::Nothing);
         let is_error = is_first && first == Some(Readiness::WrongKind);
         let has_data = supplies().any(|readiness| matches!(readiness, Readiness::For(_)));
-        let all_keys = spec.keys(args.as_args()).ok().filter(|_| spec.is_write());
-        let reservable = all_keys
-            .and_then(|all| all.map(|(_, key)| machine.awaited_key(database, key)).collect());
+        let waits_only_here = awaited_keys(spec, args.as_args()).count() == keys.len();
+        let claim = (spec.is_write() && waits_only_here).then(|| {
+            let all = spec.keys(args.as_args()).into_iter().flatten();
+            let all: Vec<_> = all.map(|(_, key)| machine.awaited_key(database, key)).collect();
+            Claim { is_cross_shard: all.contains(&None), keys: all.into_iter().flatten().collect() }
+        });
         for (key, _) in &keys {
             machine.set_awaited(*key, true);
             self.unchecked.extend(has_data.then_some(*key));
@@ -121,7 +124,7 @@ impl WakeupRegistry {
         }
         let first_check = (is_first && has_data).then_some(self.checks + 1);
         let (state, is_extended) = (Wait::Blocked, false);
-        let registration = Registration { args, keys, reservable, first_check, state, is_extended };
+        let registration = Registration { args, keys, claim, first_check, state, is_extended };
         self.all.insert(client, registration);
         is_error
     }
@@ -163,7 +166,7 @@ impl WakeupRegistry {
     /// Records that a client's attempt is on its way. A client that was not woken, as at its
     /// timeout, now counts as woken: its node would ignore a wakeup.
     fn on_attempt(&mut self, client: BlockedClient, seq: u64, now: Time) {
-        if let Some(Registration { state: Wait::Blocked, reservable: Some(_), keys, .. }) =
+        if let Some(Registration { state: Wait::Blocked, claim: Some(_), keys, .. }) =
             self.all.get(&client)
             && let Some(&(key, _)) = keys.first()
         {
@@ -239,12 +242,12 @@ impl WakeupRegistry {
         let Some(registration) = self.all.get_mut(&client) else { return };
         let has_arrived = self.reservations.has_arrived(client);
         if let Wait::Woken(key, _) = registration.state
-            && has_arrived
+            && has_arrived == Some(true)
             && !std::mem::replace(&mut registration.is_extended, true)
         {
             return self.set_state(client, Wait::Woken(key, now + ATTEMPT_TIMEOUT_MICROS));
         }
-        if self.reservations.has(client) && !has_arrived {
+        if has_arrived == Some(false) {
             self.silent.entry(client.1).or_default();
         }
         self.set_state(client, Wait::Over);
@@ -253,12 +256,12 @@ impl WakeupRegistry {
     fn reserve(&mut self, client: BlockedClient) {
         let Some(registration) = self.all.get_mut(&client) else { return };
         registration.is_extended = false;
-        let keys = registration.reservable.clone().unwrap_or_default();
-        let mut destinations = keys.iter().skip(registration.keys.len());
+        let Some(claim) = registration.claim.clone() else { return };
+        let mut destinations = claim.keys.iter().skip(registration.keys.len());
         let has_others =
             |key| self.by_key.get(key).is_some_and(|it| it.iter().any(|it| *it != client));
         let is_chained = destinations.any(has_others);
-        self.reservations.add(client, keys, is_chained);
+        self.reservations.add(client, claim, is_chained);
     }
 
     /// Registers all clients again after `SWAPDB`, since their key names now refer to other keys.
@@ -298,15 +301,16 @@ impl WakeupRegistry {
             let readiness = name.map(|name| machine.readiness(registration.args.as_args(), name));
             match readiness {
                 Some(Readiness::For(count)) if count > already_woken => {
-                    let reserves = level >= RESERVATIONS_LEVEL
-                        && registration.reservable.is_some()
-                        && registration.first_check != Some(self.checks);
+                    let has_waited = registration.first_check != Some(self.checks);
+                    let claim = registration.claim.as_ref();
+                    let claim = claim.filter(|_| level >= RESERVATIONS_LEVEL && has_waited);
+                    let is_ordered = claim.is_some_and(|claim| !claim.is_cross_shard);
                     let is_of_other_node = *first_node.get_or_insert(client.1) != client.1;
-                    if is_of_other_node && !reserves && count <= BACKLOG {
+                    if is_of_other_node && !is_ordered && count <= BACKLOG {
                         break;
                     }
                     already_woken += 1;
-                    woken.push((*client, reserves));
+                    woken.push((*client, claim.is_some()));
                 }
                 // Later clients may wait for another type of value.
                 Some(Readiness::WrongKind) => {}
