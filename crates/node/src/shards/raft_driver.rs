@@ -12,6 +12,7 @@ use crate::shards::leader::LeaderState;
 use crate::shards::leader::clock::Reading;
 use crate::shards::leader::wakeups::send_wakeups;
 use crate::shards::replica::{Halt, Replica, State};
+use crate::transport::codec::Control;
 
 /// The bytes of entries applied per turn as they are committed. The same amount again is applied
 /// from the backlog of earlier turns.
@@ -294,6 +295,9 @@ impl Shards {
             if let Some(lead) = &mut replica.lead {
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
+                if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.level >= 2) {
+                    cx.queue_control(heavy.origin(), &Control::LongRead(shard));
+                }
             }
         }
     }

@@ -224,6 +224,14 @@ impl Clients {
         }
     }
 
+    /// Handles a leader's notice that a job executes a read of this node. A resend would discard
+    /// the job's reply, and start the job anew.
+    pub(crate) fn on_long_read(&mut self, cx: &Context, shard: ShardId) {
+        if let Some(queue) = self.queues.get_mut(shard) {
+            queue.postpone_resend(cx.request_deadline());
+        }
+    }
+
     /// Handles the leader's rejection of an epoch from `from_seq` on.
     fn on_refused(
         &mut self,

@@ -16,7 +16,7 @@ use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_raft::{Index, RequestId};
 use flotilla_resp::encode;
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use super::access_times::AccessTimes;
 use super::hot_keys::HotKeys;
@@ -93,6 +93,11 @@ pub(crate) struct HeavyReads {
 }
 
 impl HeavyReads {
+    /// The node that has sent the reads.
+    pub(crate) fn origin(&self) -> NodeId {
+        NodeId(self.reads[0].origin.node)
+    }
+
     /// Executes the reads, until their joined reply is too long in any case.
     pub(crate) fn execute(&mut self, machine: &Machine) {
         let mut bytes = 0;

@@ -7,8 +7,8 @@
 //!
 //! The leader wakes a key's clients in the order in which they blocked, one per element. If a
 //! client does not execute its command within [`WAKEUP_TIMEOUT_MICROS`], the leader wakes the next
-//! one. A woken client that had to wait gets a [reservation](super::reservations), if this shard has
-//! all its keys. Without one, commands from different nodes could overtake each other. So the
+//! one. A woken client that had to wait gets a [reservation](super::reservations), if it waits only
+//! in this shard. Without one, commands from different nodes could overtake each other. So the
 //! leader wakes such a client of another node only after the earlier clients have their elements,
 //! unless the key has a backlog.
 //!

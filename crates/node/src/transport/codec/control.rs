@@ -1,4 +1,4 @@
-//! Messages about the cluster's nodes: addresses, joins, stops, leases, and reports for the planner.
+//! Messages about the cluster's nodes: addresses, joins, stops, leases, long reads, and reports.
 //!
 //! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
 
@@ -28,6 +28,8 @@ pub(crate) enum Control {
     Removed(ShardId, u64),
     /// The sender's progress with the documents; only from feature level 2 on.
     Lease(LeaseMessage),
+    /// A job executes a read of the receiver in this shard; only from feature level 2 on.
+    LongRead(ShardId),
 }
 
 /// A message of the lease on users, functions and scripts (P19).
