@@ -132,8 +132,7 @@ impl Node {
         for _ in 0..PASSES_MAX {
             let Self { cx, shards, cluster, clients } = self;
             clients.follow_documents(cx, shards, cluster, now.time);
-            // Begin with the first client that found a request queue full last time.
-            while let Some(conn) = clients.ready.next(clients.first_throttled) {
+            while let Some(conn) = clients.next_ready() {
                 clients.drain(cx, shards, cluster, conn, now);
                 if clients.long_requests.has_any() {
                     clients.account_long_request(conn);

@@ -73,6 +73,9 @@ pub(crate) struct Clients {
     pub(crate) callers: Callers,
     /// The clients with input to decode or a command to resume.
     pub(crate) ready: ReadyQueue,
+    /// The subscribers with new input. They go first, because a client may unsubscribe and have
+    /// another client publish without waiting for the confirmation.
+    pub(crate) ready_subscribers: ReadyQueue,
     /// The clients that have used up a budget of this turn, and resume in the next.
     pub(crate) next_turn: Vec<ConnId>,
     /// The clients with output to send.
@@ -128,6 +131,7 @@ impl Clients {
         Self {
             callers: Callers::default(),
             ready: ReadyQueue::default(),
+            ready_subscribers: ReadyQueue::default(),
             next_turn: Vec::new(),
             answered: ReadyQueue::default(),
             long_requests: LongRequests::default(),
@@ -187,8 +191,16 @@ impl Clients {
         self.activity.input_bytes += bytes.len() as u64;
         caller.feed(bytes, now);
         self.long_requests.note(caller.client.unread());
-        self.ready.insert(conn);
+        let is_subscriber = caller.subscriptions.has_any();
+        if is_subscriber { &mut self.ready_subscribers } else { &mut self.ready }.insert(conn);
         true
+    }
+
+    /// The next client with work to do. A pass begins with the subscribers, and goes on with the
+    /// first client that found a request queue full last time.
+    #[inline]
+    pub(crate) fn next_ready(&mut self) -> Option<ConnId> {
+        self.ready_subscribers.next(ConnId(0)).or_else(|| self.ready.next(self.first_throttled))
     }
 
     /// Releases the state of a client whose connection has closed.

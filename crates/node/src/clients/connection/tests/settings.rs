@@ -126,3 +126,12 @@ fn a_script_is_told_why_a_subcommand_does_not_run() {
         assert!(answer.contains(error), "{answer}");
     }
 }
+
+#[test]
+fn a_subscriber_goes_before_a_publisher_of_the_same_turn() {
+    let (mut host, conn) = (host(), crate::event::ConnId(2));
+    answers(&mut host, "PING");
+    host.ask_as(conn, "SUBSCRIBE c");
+    host.node.handle(host.now, Event::Received { conn, bytes: b"UNSUBSCRIBE\r\n" });
+    assert_eq!(answers(&mut host, "PUBLISH c m"), ":0 ");
+}
