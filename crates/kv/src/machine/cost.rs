@@ -19,6 +19,9 @@ use crate::values::stream::stream_of;
 /// An argument or a serialized element takes at least about this many bytes of an entry.
 const ELEMENT_BYTES: usize = 5;
 
+/// Two arguments of a pack are a whole command, which a dry run also saves and undoes.
+const PACKED_ARGUMENT_ELEMENTS: usize = 16;
+
 /// A long script counts as more elements than any host processes on its event loop.
 const LONG_SCRIPT_ELEMENTS: usize = u32::MAX as usize;
 
@@ -58,6 +61,9 @@ impl Machine {
                 Cost::Arguments if spec.group == "string" => 0,
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
+                Cost::Values if spec.name.starts_with("flotilla|pack") => {
+                    values() + args.len() * PACKED_ARGUMENT_ELEMENTS
+                }
                 Cost::Values => values(),
                 Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
                     Some(count @ 2..) => values().min(count as usize),
