@@ -217,3 +217,16 @@ fn the_end_of_a_watch_waits_behind_a_watch_on_a_locked_key() {
         assert_eq!(shard.replies(1, &["FLOTILLA FINISH 1 1 9 COMMIT"]), ["+OK "; 3], "{end}");
     }
 }
+
+#[test]
+fn a_read_of_two_keys_may_miss_a_transaction_once_one_has_changed() {
+    let mut shard = Shard::new();
+    let may_miss = |shard: &Shard, line: &str| {
+        shard.machine.may_miss_transaction([request(line).as_args()].into_iter())
+    };
+    shard.replies(1, &[HOLD, "SET a 1"]);
+    assert!(!may_miss(&shard, "MGET a b"));
+    shard.replies(2, &["SET b 1"]);
+    assert!(may_miss(&shard, "MGET a b"));
+    assert!(!may_miss(&shard, "MGET b c") && !may_miss(&shard, "FLOTILLA MARK a b"));
+}

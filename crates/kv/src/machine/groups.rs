@@ -327,6 +327,29 @@ impl Machine {
         lock_queue.has_lock_conflict(&locks, before)
     }
 
+    /// Whether joined reads of several keys could see a write and miss an earlier transaction: the
+    /// transaction holds one of the keys, and one of the keys has changed since it was prepared.
+    /// Reads with a mark are validated later, and never count.
+    pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
+        let keyspace = &self.keyspace;
+        let Some(lock_queue) = keyspace.lock_queue() else { return false };
+        let (mut keys, mut prepared, mut changed) = (0, u64::MAX, 0);
+        for args in reads {
+            let Some(spec) = entry_of(args) else { continue };
+            if spec.name == "flotilla|mark" {
+                return false;
+            }
+            for (_, key) in spec.keys(args).into_iter().flatten() {
+                let slot = slot_of(key);
+                let held_since = lock_queue.held_since(keyspace.locked_key(slot.0, key));
+                prepared = prepared.min(held_since.unwrap_or(u64::MAX));
+                changed = changed.max(keyspace.changed_at(keyspace.table(slot, args.database())));
+                keys += 1;
+            }
+        }
+        keys > 1 && prepared < changed
+    }
+
     /// The position at the end of the lock queue; `None` if the queue is empty.
     pub fn lock_queue_end(&self) -> Option<u64> {
         self.keyspace.lock_queue().map(|_| self.keyspace.next_place())

@@ -277,6 +277,15 @@ impl LockQueue {
         self.places.get(&number).is_some_and(|place| matches!(place.state, State::Holds(_)))
     }
 
+    /// The index of the entry that prepared the transaction which holds this key.
+    pub(crate) fn held_since(&self, key: LockedKey) -> Option<u64> {
+        let first = [Some(&self.whole), self.by_key.get(&key)].into_iter().flatten();
+        first.filter_map(Queue::first).find_map(|number| match &self.places.get(&number)?.state {
+            State::Holds(prepared) => Some(prepared.context.seed.0),
+            State::Waits(_) => None,
+        })
+    }
+
     /// Whether a transaction holds a lock on this key, or on the whole shard.
     pub(crate) fn is_held(&self, key: LockedKey) -> bool {
         let holds = |places: &Queue| places.first().is_some_and(|first| self.holds(first));

@@ -2,7 +2,8 @@
 //!
 //! A read waits only for the requests that were in its keys' lock queue when the read became
 //! servable, so a busy key cannot starve it. Later reads of the same connection wait behind it,
-//! because a client must not see an older state after a newer one.
+//! because a client must not see an older state after a newer one. A read of several keys also waits
+//! for a later transaction, if one of its keys has changed since that transaction was prepared.
 
 use std::collections::BTreeSet;
 
@@ -99,4 +100,5 @@ fn has_to_wait(joined: &[LeaderRead], machine: &Machine, end: u64) -> bool {
         )
     };
     joined.iter().any(waits)
+        || machine.may_miss_transaction(joined.iter().map(|read| read.args.as_args()))
 }
