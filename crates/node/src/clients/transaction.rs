@@ -599,6 +599,8 @@ mod tests {
             let left =
                 answers(&mut host, "EXISTS a\nPTTL b\nSMEMBERS u\nLRANGE l 0 -1\nLRANGE m 0 -1");
             assert_eq!(left, ":0 :90000 *1 $1 y *1 $1 2 *1 $1 1 ");
+            let wrong = answers(&mut host, "SET a 1\nMULTI\nRPOPLPUSH a e\nEXEC\nDEL a");
+            assert!(wrong.contains("+QUEUED *1 -WRONGTYPE "), "{wrong}");
             let touched = answers(&mut host, "WATCH u\nDEL u\nMULTI\nRENAME b a\nEXEC\nGET b");
             assert!(touched.ends_with("+QUEUED *-1 $1 2 "), "{touched}");
             let failed = answers(&mut host, "RENAME nosuch a\nLPUSH b x\nSMOVE s l x\nGET b");

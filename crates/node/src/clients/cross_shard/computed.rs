@@ -337,7 +337,8 @@ impl Clients {
                 if part.is_multiple_of(2) { &mut borrowed.value } else { &mut borrowed.expires_at };
             *fetched = Some(reply.to_vec());
             computation.bytes += reply.len();
-            let is_expected = computation.group_read.is_some() && is_without_group(reply);
+            let is_expected = (computation.group_read.is_some() && is_without_group(reply))
+                || (computation.moves.is_some() && reply.starts_with(b"-WRONGTYPE "));
             let has_failed = reply.first() == Some(&b'-') && !is_expected;
             if has_failed || computation.bytes > BORROWED_BYTES_MAX {
                 let reply = if has_failed { reply } else { TOO_MUCH };
