@@ -143,6 +143,11 @@ impl Replica {
         (self.heavy_entry.is_some() || self.has_heavy_reads()) && self.machine().is_some()
     }
 
+    /// The number of the job that has the table, if one has.
+    pub(crate) fn job(&self) -> Option<u64> {
+        if let State::Offloaded(away) = &self.state { Some(away.job) } else { None }
+    }
+
     /// Whether the leader has checked heavy reads, which must see the present state.
     pub(crate) fn has_heavy_reads(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.heavy_reads.is_some())

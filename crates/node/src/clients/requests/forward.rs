@@ -293,6 +293,8 @@ impl Clients {
         for place in 0.. {
             let Some(shard) = self.queues.active_at(place) else { return };
             let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let job = shards.replicas.get(shard).and_then(Replica::job);
+            queue.note_job(job, now.time, cx.options.request_timeout_ms * 1_000);
             let expired = queue.expire(now.time);
             let is_loading = shards.replicas.get(shard).is_some_and(Replica::is_loading);
             let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;

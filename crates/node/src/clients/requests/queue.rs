@@ -37,6 +37,8 @@ const RESEND_MAX_MICROS: u64 = 4_000_000;
 /// Delay before writes are resent to a leader whose disk is full, microseconds. Meanwhile rejected
 /// writes do not hold up reads.
 const DISK_FULL_MICROS: u64 = 200_000;
+/// A job that has run this long stops the timeouts of its shard's requests.
+const LONG_JOB_MICROS: u64 = 1_000_000;
 
 /// The ownership generation of every slot, as long as none moves.
 const GENERATION: u32 = 0;
@@ -64,6 +66,10 @@ pub(crate) struct RequestQueue {
     /// The target's disk was full: the queue sends no writes before this time.
     disk_full_until: Time,
     progress_at: Time,
+    /// The job that has the local replica's table, and when the queue first saw that job.
+    job: Option<(u64, Time)>,
+    /// No request times out before this time.
+    timeouts_from: Time,
     /// The current resend timeout, microseconds.
     resend_micros: u64,
     writes: VecDeque<Write>,
@@ -102,6 +108,8 @@ impl RequestQueue {
             not_before: Time(0),
             disk_full_until: Time(0),
             progress_at: Time(0),
+            job: None,
+            timeouts_from: Time(0),
             resend_micros: RESEND_MICROS,
             writes: VecDeque::new(),
             sent: 0,
@@ -437,9 +445,22 @@ impl RequestQueue {
         }
     }
 
+    /// Records which job has the local replica's table. The shard is alive during a long job, such
+    /// as a script, so requests get their whole timeout after that job.
+    pub(crate) fn note_job(&mut self, job: Option<u64>, now: Time, timeout_micros: u64) {
+        match self.job.filter(|(known, _)| Some(*known) == job) {
+            None => self.job = job.map(|number| (number, now)),
+            Some((_, since)) if now.since(since) < LONG_JOB_MICROS => {}
+            Some(_) => self.timeouts_from = now + timeout_micros,
+        }
+    }
+
     /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<FailedRequest> {
         self.close_gap();
+        if now < self.timeouts_from {
+            return Vec::new();
+        }
         let mut expired = Vec::new();
         let mut at = self.untimed_prefix_len();
         while self.writes.get(at).is_some_and(|write| write.deadline <= now) {
@@ -632,7 +653,7 @@ impl RequestQueue {
         } else {
             self.progress_at + self.resend_micros
         };
-        write.min(read).min(resend).min(silence)
+        write.min(read).max(self.timeouts_from).min(resend).min(silence)
     }
 
     /// Returns the lowest pending seq, if any.
