@@ -14,8 +14,8 @@ use flotilla_resp::encode;
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
 
-/// Maximum number of keys for a `KEYS` that may run on the event loop: in the log, or below
-/// feature level 2. More would take longer than an election timeout.
+/// Maximum number of keys for a `KEYS` that may run on the event loop: in the log outside a script,
+/// or below feature level 2. More would take longer than an election timeout.
 pub(super) const KEYS_MAX: u64 = 1_000_000;
 
 /// `DBSIZE`
@@ -71,7 +71,8 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 /// `KEYS pattern`
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
-    let is_limited = call.is_logged || call.keyspace.level < LARGE_WORK_LEVEL;
+    let is_limited =
+        (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LARGE_WORK_LEVEL;
     if is_limited && call.keyspace.len() > KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }

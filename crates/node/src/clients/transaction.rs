@@ -48,6 +48,10 @@ const MIXED_KEYSPACE_COMMANDS: &[u8] =
     b"-EXECABORT Transaction discarded because of: a cross-shard \
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";
+/// The error for a transaction that both runs scripts and manages them.
+const MIXED_WITH_FUNCTIONS: &[u8] = b"-EXECABORT Transaction discarded because of: FUNCTION and \
+    SCRIPT FLUSH can't share a transaction with a script, or with a command such as RENAME over \
+    two shards; send them before or after it\r\n";
 const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
@@ -310,8 +314,15 @@ impl Clients {
             if cx.level == 0 {
                 return Err(SEVERAL_SHARDS.to_vec());
             }
-            if (lists && flushes) || ((spans_shards || planned.has_scripts) && (lists || flushes)) {
+            // This node executes such a transaction on borrowed keys, and has nothing else there.
+            let is_borrowing = spans_shards || planned.has_scripts;
+            if (lists && flushes) || (is_borrowing && (lists || flushes)) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
+            }
+            let is_on_documents =
+                |it: &Queued| it.spec.is_of_meta() && it.spec.name != "script|load";
+            if is_borrowing && client.queued().unwrap_or_default().iter().any(is_on_documents) {
+                return Err(MIXED_WITH_FUNCTIONS.to_vec());
             }
             planned.requests =
                 self.localize_scripts((cx, shards), client.user(), planned.requests)?;

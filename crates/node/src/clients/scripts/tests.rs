@@ -33,7 +33,7 @@ fn last_indexes(host: &Host) -> u64 {
 }
 
 #[test]
-fn a_long_script_runs_as_a_job_and_keeps_its_place_in_the_pipeline() {
+fn a_long_script_runs_as_a_job_without_a_timeout_and_keeps_its_place_in_the_pipeline() {
     let mut host = Host::with_shards(1, None, BTreeMap::new());
     host.holds_jobs = true;
     let script = "redis.call('INCR', 'n') for i = 1, 25e6 do end return redis.call('INCR', 'n')";
@@ -41,6 +41,7 @@ fn a_long_script_runs_as_a_job_and_keeps_its_place_in_the_pipeline() {
         format!("EVAL \"{script}\" 0\nEVAL \"return redis.call('INCR', 'n')\" 0\nINCR n");
     assert_eq!(ask(&mut host, &pipeline), "");
     assert_eq!(host.jobs.len(), 1);
+    host.wait(10_000_000);
     host.holds_jobs = false;
     assert_eq!(replies(&mut host), ":2 :3 :4 ");
 }
@@ -239,4 +240,18 @@ fn a_script_gets_the_coordinates_that_a_client_gets() {
     ask(&mut host, "GEOADD g 10.5 20.5 place");
     let alone = ask(&mut host, "GEOPOS g place");
     assert_eq!(eval(&mut host, "return redis.call('GEOPOS', 'g', 'place')", &[]), alone);
+}
+
+#[test]
+fn a_library_is_not_lost_in_a_transaction_with_a_script() {
+    for mut host in hosts() {
+        host.ask("MULTI");
+        host.ask_args(&[
+            "FUNCTION",
+            "LOAD",
+            "#!lua name=l\nredis.register_function('f', function() end)",
+        ]);
+        let reply = ask(&mut host, "EVAL \"return redis.call('INCR', 'n')\" 0\nEXEC\nGET n");
+        assert!(reply.contains(" -EXECABORT ") && reply.ends_with(" $-1 "), "{reply}");
+    }
 }
