@@ -186,7 +186,7 @@ fn load_into(
     if !may_replace && documents.get(LIBRARIES, name.as_bytes()).is_some() {
         return Err(format!("ERR Library '{name}' already exists"));
     }
-    let library = with_engine(|engine| engine.library(code, level))?;
+    let library = with_engine(|engine| engine.library_at(code, level))?;
     for (other, (_, functions, _)) in libraries(documents).filter(|(other, _)| *other != name) {
         let is_taken = |new: &&Function| {
             functions.iter().any(|old| old.name.eq_ignore_ascii_case(&new.name)) && other != name
@@ -417,7 +417,7 @@ pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let text = call.args().get(2).unwrap_or_default();
     let level = call.keyspace_mut().level;
-    if let Err(error) = with_engine(|engine| engine.check(text, level)) {
+    if let Err(error) = with_engine(|engine| engine.check_at(text, level)) {
         return refuse(&error, out);
     }
     let name = flotilla_lua::sha1_hex(text);
