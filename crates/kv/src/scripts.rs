@@ -44,8 +44,9 @@ pub(crate) use setting::{is_long, level_of_call};
 /// limit takes 60 ms in an empty loop and up to 300 ms with the slowest instructions.
 pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 
-/// A script with more instructions is long. The limit takes 10 to 45 ms.
-pub const SHORT_INSTRUCTIONS_MAX: u64 = 3_000_000;
+/// A script with more instructions is long. The limit takes 4 ms in an empty loop, and up to
+/// 100 ms in a script that makes many strings.
+pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
 
 /// A script is also long if one of its commands processes more elements.
 pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
