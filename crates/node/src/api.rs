@@ -109,7 +109,8 @@ impl Node {
         self.shards.growth.max_memory_asked.take()
     }
 
-    /// The setting `loglevel`, by Redis's names: `debug`, `verbose`, `notice`, `warning`, `nothing`.
+    /// The setting `loglevel`, by Redis's names: `debug`, `verbose`, `notice`, `warning`,
+    /// `nothing`.
     pub fn log_level(&self) -> &str {
         self.clients.settings.text("loglevel")
     }

@@ -16,6 +16,15 @@ use crate::transport::links::{Link, NewConnection};
 const HELLO_BYTES_MAX: usize = 64 << 10;
 
 impl Node {
+    /// Closes the clients and links whose buffers are beyond their limits.
+    #[cold]
+    pub(crate) fn limit_output_buffers(&mut self, now: Now) {
+        for conn in self.clients.limit_output_buffers(&mut self.cx, &mut self.shards, now) {
+            self.cx.outputs.push(Output::Abort { conn });
+            self.drop_link(conn, "the peer does not read what this node sends", now);
+        }
+    }
+
     pub(crate) fn on_accepted(
         &mut self,
         conn: ConnId,

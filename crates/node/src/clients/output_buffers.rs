@@ -16,7 +16,6 @@ use flotilla_raft::Time;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output};
-use crate::node::Node;
 use crate::shards::Shards;
 use crate::transport::peers::SILENT_MICROS;
 
@@ -186,34 +185,36 @@ impl Clients {
     }
 }
 
-impl Node {
-    /// Closes the clients and links whose buffers are beyond their limits.
-    #[cold]
-    pub(crate) fn limit_output_buffers(&mut self, now: Now) {
-        let Self { cx, shards, clients, .. } = self;
-        let buffers = &mut clients.output_buffers;
+impl Clients {
+    /// Closes the clients whose buffers are beyond their limits, and returns such links.
+    pub(crate) fn limit_output_buffers(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        now: Now,
+    ) -> Vec<ConnId> {
+        let (buffers, mut stalled) = (&mut self.output_buffers, Vec::new());
         let is_due = now.time.since(buffers.checked_at) >= CHECK_MICROS;
         if !std::mem::take(&mut buffers.has_grown) && !is_due {
-            return;
+            return stalled;
         }
         if is_due {
             buffers.checked_at = now.time;
-            clients.enforce_soft_limits(cx, shards, now.time);
+            self.enforce_soft_limits(cx, shards, now.time);
         }
-        clients.enforce_total_limit(cx, shards, now.time);
-        for (conn, backlog) in clients.output_buffers.links.clone() {
-            let peer = self.cx.peers.map.values().find(|peer| peer.link == Some(conn));
-            if let Some(peer) = peer {
+        self.enforce_total_limit(cx, shards, now.time);
+        for (conn, backlog) in self.output_buffers.links.clone() {
+            if let Some(peer) = cx.peers.map.values().find(|peer| peer.link == Some(conn)) {
                 let idle = now.time.since(backlog.progress_at.max(peer.heard_at));
                 if idle < SILENT_MICROS && backlog.bytes <= LINK_MESSAGE_BYTES_MAX {
                     continue;
                 }
-                self.cx.outputs.push(Output::Abort { conn });
-                self.drop_link(conn, "the peer does not read what this node sends", now);
+                stalled.push(conn);
             }
-            self.clients.output_buffers.links.remove(&conn);
-            self.clients.release_throttled();
+            self.output_buffers.links.remove(&conn);
+            self.release_throttled();
         }
+        stalled
     }
 }
 

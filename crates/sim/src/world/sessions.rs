@@ -1,5 +1,6 @@
 //! Sessions: the clients of the mixed workload ([`crate::mixed`]). This file has their connections;
-//! `judge.rs` judges each reply, `outcomes.rs` records it, and `generations.rs` keeps the histories.
+//! `judge.rs` judges each reply, `outcomes.rs` records it, and `generations.rs` keeps the
+//! histories.
 
 mod generations;
 mod judge;

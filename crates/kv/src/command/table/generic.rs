@@ -111,8 +111,8 @@ const OBJECT_COMMANDS: &[Spec] = &[
         name: "object|idletime",
         summary: "Gives the seconds since a key was used.",
         difference: "A lower bound from the shard's leader: a new leader and any script count as a \
-                     use, and so do uses of some other keys. Refused where the command goes through \
-                     the log, as in scripts.",
+                     use, and so do uses of some other keys. Refused where the command goes \
+                     through the log, as in scripts.",
         run: Run::Read(object::idletime),
         ..OBJECT
     },

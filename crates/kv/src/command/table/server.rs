@@ -224,9 +224,9 @@ const CONFIG_COMMANDS: &[Spec] = &[
                      began with, `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
                      `loglevel`, `stream-node-max-entries`, and the settings of the slow log and \
                      the latency monitor. A script that takes longer than `busy-reply-threshold` \
-                     (`lua-time-limit`) is logged; other clients wait and get no `BUSY`. Below 5000, \
-                     that setting also lowers the limit of `EVAL` to 2 million instructions per \
-                     millisecond, but not below 20 million. `requirepass` changes the \
+                     (`lua-time-limit`) is logged; other clients wait and get no `BUSY`. Below \
+                     5000, that setting also lowers the limit of `EVAL` to 2 million instructions \
+                     per millisecond, but not below 20 million. `requirepass` changes the \
                      user `default` as `ACL SETUSER` does, and is not told. \
                      Settings by which only Redis lays out, tidies and dumps memory are kept and \
                      have no effect. Others can only be set to what they are.",

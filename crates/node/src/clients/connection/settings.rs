@@ -2,8 +2,8 @@
 //!
 //! Applications and test suites also set Redis's settings for memory layout, defragmentation and
 //! dumps at their start, and restore them at the end. A node accepts and stores those, within
-//! Redis's limits, but ignores them: it has one layout for all sizes, frees memory incrementally and
-//! syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
+//! Redis's limits, but ignores them: it has one layout for all sizes, frees memory incrementally
+//! and syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
 
 mod output_limits;
 

@@ -35,7 +35,7 @@ fn last_indexes(host: &Host) -> u64 {
 #[test]
 fn a_long_script_runs_as_a_job_without_a_timeout_and_keeps_its_place_in_the_pipeline() {
     let mut host = Host::with_shards(1, None, BTreeMap::new());
-    host.holds_jobs = true;
+    (host.holds_jobs, host.may_warn) = (true, true);
     let script = "redis.call('INCR', 'n') for i = 1, 25e6 do end return redis.call('INCR', 'n')";
     let pipeline =
         format!("EVAL \"{script}\" 0\nEVAL \"return redis.call('INCR', 'n')\" 0\nINCR n");

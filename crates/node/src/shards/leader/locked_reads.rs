@@ -2,8 +2,9 @@
 //!
 //! A read waits only for the requests that were in its keys' lock queue when the read became
 //! servable, so a busy key cannot starve it. Later reads of the same connection wait behind it,
-//! because a client must not see an older state after a newer one. A read of several keys also waits
-//! for a later transaction, if one of its keys has changed since that transaction was prepared.
+//! because a client must not see an older state after a newer one. A read of several keys also
+//! waits for a later transaction, if one of its keys has changed since that transaction was
+//! prepared.
 
 use std::collections::BTreeSet;
 
