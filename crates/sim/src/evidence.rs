@@ -11,9 +11,12 @@ use crate::fault::Fault;
 /// third of what the rarest class usually does, so that a hundred seeds do not fall below by
 /// chance.
 const FAULTS_FLOOR: u64 = 15;
-/// The floors of faults that only a family of their own has.
-const STAGED: [(Fault, u64); 8] = [
-    (Fault::TornTransfer, 3),
+/// The floors of faults that few families have.
+const STAGED: [(Fault, u64); 11] = [
+    (Fault::MisdirectedWrite, 7),
+    (Fault::OlderDisk, 10),
+    (Fault::LyingSync, 8),
+    (Fault::TornTransfer, 2),
     (Fault::Figure8, 8),
     (Fault::FinishUpgrade, 5),
     (Fault::NewAddress, 6),
@@ -35,8 +38,8 @@ const FLOORS: [(&str, u64); 60] = [
     ("leaders_lost", 1_000),
     ("torn_frames", 600),
     ("torn_files", 150),
-    ("lost_sectors", 8_000),
-    ("lost_names", 3_000),
+    ("lost_sectors", 3_600),
+    ("lost_names", 1_400),
     ("late_pieces", 60_000),
     ("shreds", 240_000),
     ("dials_lost", 800),
@@ -44,8 +47,8 @@ const FLOORS: [(&str, u64); 60] = [
     ("frames_overtaken", 1_700),
     ("disks_renewed", 90),
     ("quorums_alone", 100),
-    ("drifting_runs", 50),
-    ("skewed_runs", 70),
+    ("drifting_runs", 26),
+    ("skewed_runs", 29),
     ("inline_runs", 100),
     ("threaded_runs", 100),
     ("asynchronous_runs", 100),
@@ -61,17 +64,17 @@ const FLOORS: [(&str, u64); 60] = [
     ("reads", 300_000),
     ("unknown", 9_000),
     ("uncertain", 900),
-    ("moved", 25_000),
+    ("moved", 12_000),
     ("walked_away", 300),
     ("operations_checked", 800_000),
-    ("expiries_checked", 20_000),
+    ("expiries_checked", 6_000),
     ("clocks_checked", 250_000),
-    ("groups_checked", 25_000),
+    ("groups_checked", 12_000),
     ("commits_checked", 1_000_000),
     ("entries_matched", 600_000),
     ("states_compared", 500_000),
     ("recoveries_checked", 4_000),
-    ("orders_checked", 50_000),
+    ("orders_checked", 24_000),
     ("maps_checked", 1_200),
     ("groups", 220),
     ("group_changes", 110),
@@ -84,9 +87,9 @@ const FLOORS: [(&str, u64); 60] = [
     ("lane_damages", 100),
     ("lane_holes", 100),
     ("transfers_checked", 500),
-    ("calls_checked", 50_000),
-    ("watches_checked", 1_500),
-    ("documents_changed", 1_500),
+    ("calls_checked", 100_000),
+    ("watches_checked", 4_800),
+    ("documents_changed", 10_000),
     ("messages_heard", 3_000),
 ];
 

@@ -28,6 +28,8 @@ pub(crate) struct Machine {
     pub(crate) known_level: u8,
     /// Counts the processes that ran here.
     pub(crate) boots: u64,
+    /// When the last process began.
+    pub(crate) started: Micros,
     pub(crate) process: Option<Process>,
     /// Connections whose other sides don't know yet that the process is gone.
     pub(crate) ghosts: Vec<(u64, usize)>,
@@ -115,6 +117,7 @@ impl Machine {
             clocks,
             known_level: FEATURE_LEVEL,
             boots: 0,
+            started: 0,
             unmet_by: BTreeSet::new(),
             process: None,
             ghosts: Vec::new(),

@@ -359,6 +359,10 @@ impl World {
             // behind such a command goes with it.
             "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
             "CLUSTERDOWN" if error.contains("this node leaves") => self.config.joiners > 0,
+            // The clients of a starting node share one deadline, which counts from the start.
+            "CLUSTERDOWN" if error.contains("its newest users") && held < patience => {
+                self.machines[self.clients[at].home].started + 2 * hold > pending.sent
+            }
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
             "MISCONF" if self.config.family == LOCKS => true,
             "MISCONF" => self.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),

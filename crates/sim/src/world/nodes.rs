@@ -59,6 +59,7 @@ impl World {
             return self.after(MET_SOON, Happening::SwitchOn { at });
         }
         self.machines[at].boots += 1;
+        self.machines[at].started = self.now;
         self.machines[at].paused_until = 0;
         if self.machines[at].disk_trouble == Some(DiskTrouble::Hangs) {
             self.machines[at].disk_trouble = None;

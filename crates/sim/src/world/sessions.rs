@@ -87,6 +87,9 @@ struct Connection {
     watch: Option<u64>,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
+    /// Whether a watched `EXEC` may not have reached its shard. The shard then keeps that watch,
+    /// and a later `EXEC` may fail for it.
+    may_have_old_watch: bool,
 }
 
 /// A call without all its replies.

@@ -7,7 +7,7 @@ use crate::check::sequential::{self, Kind, Operation};
 use crate::counters::Counters;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
-use crate::mixed::{KeySet, Keys, Step};
+use crate::mixed::{KeySet, Keys, Step, members};
 use crate::queue::Micros;
 
 /// A generation ends after so many calls, or after so many writes with unknown outcomes.
@@ -127,8 +127,15 @@ impl World {
             let used = operation.steps.iter().fold(0, |all, (step, _)| all | step.keys);
             let concerned = shards.iter().filter(|keys| **keys & used & operation.view != 0);
             if is_split {
-                let part = |&keys| Operation { view: keys, shard_keys: keys, ..operation.clone() };
-                history.extend(concerned.map(part));
+                // One `SCAN` may read several pages of a shard.
+                let is_paged = operation.steps.iter().any(|(step, _)| step.spec.name == "scan");
+                for &shard_keys in concerned {
+                    let alone = members(shard_keys).map(|key| 1 << key);
+                    let views: Vec<KeySet> =
+                        if is_paged { alone.collect() } else { vec![shard_keys] };
+                    let part = |view| Operation { view, shard_keys, ..operation.clone() };
+                    history.extend(views.into_iter().map(part));
+                }
             } else {
                 history.push(Operation { shard_keys: concerned.sum(), ..operation });
             }

@@ -12,6 +12,7 @@ use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{is_publish, timeout_ms};
 use crate::mixed::families::CALM;
+use crate::mixed::replies::code;
 use crate::mixed::{ALL_KEYS, Step, members};
 use crate::queue::Micros;
 use crate::scenario::MILLI;
@@ -83,9 +84,17 @@ impl World {
                 // `EXEC` and `DISCARD` end every watch, unless `MULTI` has failed.
                 connection.is_watch_unknown =
                     pending.replies[0].as_error().is_some() && (was_unknown || watch.is_some());
+                let has_timed_out = last.as_error().is_some_and(|error| {
+                    matches!(
+                        code(error),
+                        "UNCERTAIN" | "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" | "MISCONF"
+                    )
+                });
+                connection.may_have_old_watch |= has_timed_out && (was_unknown || watch.is_some());
                 self.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {
                     _ if was_unknown || !has_run => Ok(Kind::Plain),
+                    (Some(_), Value::Null) if connection.may_have_old_watch => Ok(Kind::Plain),
                     (Some(watch), Value::Null) => Ok(Kind::Aborted(watch)),
                     (Some(watch), _) => Ok(Kind::Exec(watch)),
                     (None, Value::Null) => Err("EXEC has failed without a watch".to_owned()),
