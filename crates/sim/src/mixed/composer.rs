@@ -86,6 +86,8 @@ impl Composer {
             let is_typed = TYPES.iter().any(|(group, ..)| *group == spec.group);
             let (percent, weight) = match spec.name {
                 _ if is_among(spec, first.2) || is_among(spec, second.2) => (100, 14),
+                // Level 1 must go on losing a borrowed stream without entries and groups.
+                "xgroup|destroy" if level < 2 => (0, 0),
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" => (100, 4),
