@@ -34,10 +34,10 @@ impl Selector {
             b"allkeys" | b"~*" => (self.names.has_all_keys, self.names.keys) = (true, Vec::new()),
             b"resetkeys" => (self.names.has_all_keys, self.names.keys) = (false, Vec::new()),
             b"allchannels" | b"&*" => {
-                (self.names.has_all_channels, self.names.channels) = (true, Vec::new())
+                (self.names.has_all_channels, self.names.channels) = (true, Vec::new());
             }
             b"resetchannels" => {
-                (self.names.has_all_channels, self.names.channels) = (false, Vec::new())
+                (self.names.has_all_channels, self.names.channels) = (false, Vec::new());
             }
             b"allcommands" => self.commands = Commands::every(),
             b"nocommands" => self.commands = Commands::none(),

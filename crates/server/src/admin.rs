@@ -268,10 +268,10 @@ async fn authorize(
     wanted: Wanted,
 ) -> Result<(), Response> {
     let deadline = Instant::now() + USERS_WAIT;
-    let unavailable = |text| Err((StatusCode::SERVICE_UNAVAILABLE, text).into_response());
+    let unavailable = |text| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     let users = loop {
         let Some(PublishedUsers { users, freshness, current_until }) = shared.users() else {
-            return if wanted == Wanted::Status { Ok(()) } else { unavailable(STARTING) };
+            return if wanted == Wanted::Status { Ok(()) } else { Err(unavailable(STARTING)) };
         };
         let now = Instant::now();
         let gives_up = freshness == Freshness::CutOff || now >= deadline;
@@ -279,7 +279,8 @@ async fn authorize(
             break users;
         }
         if gives_up {
-            return unavailable("this node can't confirm the cluster's users: ask another node\n");
+            let text = "this node can't confirm the cluster's users: ask another node\n";
+            return Err(unavailable(text));
         }
         tokio::time::sleep(USERS_POLL).await;
     };

@@ -16,7 +16,7 @@ const PART_BYTES: usize = 256 << 10;
 /// The commands that make a collection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parts {
-    parts: Vec<Part>,
+    all: Vec<Part>,
     /// The number of list elements in all parts.
     list_length: usize,
     is_stream: bool,
@@ -33,10 +33,10 @@ struct Part {
 impl Parts {
     /// Adds the next command.
     pub(super) fn push(&mut self, words: &[&[u8]]) {
-        if self.parts.last().is_none_or(|part| part.commands.0.len() >= PART_BYTES) {
-            self.parts.push(Part { list_length_before: self.list_length, ..Part::default() });
+        if self.all.last().is_none_or(|part| part.commands.0.len() >= PART_BYTES) {
+            self.all.push(Part { list_length_before: self.list_length, ..Part::default() });
         }
-        let (bytes, count) = &mut self.parts.last_mut().expect("there is a part").commands;
+        let (bytes, count) = &mut self.all.last_mut().expect("there is a part").commands;
         encode_command(words, bytes);
         *count += 1;
         match words {
@@ -47,17 +47,17 @@ impl Parts {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.commands.0.len()).sum()
+        self.all.iter().map(|part| part.commands.0.len()).sum()
     }
 
     /// Adds the commands of the first part.
     pub(super) fn first(&self, requests: &mut Requests) {
-        self.parts.iter().take(1).for_each(|part| requests.extend(&part.commands));
+        self.all.iter().take(1).for_each(|part| requests.extend(&part.commands));
     }
 
     /// Writes the parts after the first, one after the other.
     pub(super) fn write_rest(&self, pipe: &mut Pipe, item: &Item) -> anyhow::Result<()> {
-        for part in self.parts.iter().skip(1) {
+        for part in self.all.iter().skip(1) {
             let mut attempts = 0;
             let replies = pipe.ask_all(&mut |requests| {
                 attempts += 1;

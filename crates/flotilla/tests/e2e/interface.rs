@@ -16,7 +16,9 @@ static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
         include_str!("../fixtures/interface-708b51f.json"),
     ] {
         let lists: BTreeMap<String, Vec<String>> = serde_json::from_str(text).expect("lists");
-        lists.into_iter().for_each(|(kind, names)| released.entry(kind).or_default().extend(names));
+        for (kind, names) in lists {
+            released.entry(kind).or_default().extend(names);
+        }
     }
     released
 });

@@ -142,7 +142,9 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
     encode::array_header(out, 2);
     encode::bulk(out, end.map_or(0, |end| end.cursor(SHORT_CURSOR_LEVEL)).to_string());
     encode::array_header(out, keys.len());
-    keys.iter().for_each(|(_, key)| encode::bulk(out, key));
+    for (_, key) in &keys {
+        encode::bulk(out, key);
+    }
     Some(())
 }
 

@@ -107,7 +107,9 @@ mod tests {
         let mut notes = ScriptNotes::default();
         assert_eq!(ScriptNotes::read(&written(&notes)), None, "the script's own reply");
         (0..2).for_each(|_| notes.ask(ArgsBuf::from_slices(&[b"INFO"])));
-        DENIALS.iter().for_each(|(denied, tag)| notes.deny(*denied, tag));
+        for (denied, tag) in &DENIALS {
+            notes.deny(*denied, tag);
+        }
         assert_eq!(notes.questions.len(), 1);
         assert_eq!(ScriptNotes::read(&written(&notes)), Some((notes, b"$4\r\nNOTE\r\n".to_vec())));
     }

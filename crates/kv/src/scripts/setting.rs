@@ -160,7 +160,9 @@ impl<'a> ScriptSetting<'a> {
         let mut records: Option<ArgsBuf> = None;
         let mut put = |words: [&[u8]; 3]| {
             let records = records.get_or_insert_default();
-            words.into_iter().for_each(|word| records.push(word));
+            for word in words {
+                records.push(word);
+            }
         };
         if let Some(Named { sha1, text }) = &self.permissions {
             put([b"U", sha1, text.unwrap_or_default()]);

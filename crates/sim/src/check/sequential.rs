@@ -328,12 +328,11 @@ impl Search<'_> {
         for (step, reply) in &operation.steps {
             let (cells, mut data) = (cells_of(step), visible(&state.data, operation.view));
             self.model.load(&data, cells);
-            let checked = match reply {
-                Some(reply) => self.model.check(step, reply, operation.view),
-                None => {
-                    self.model.execute(&step.args);
-                    Ok(())
-                }
+            let checked = if let Some(reply) = reply {
+                self.model.check(step, reply, operation.view)
+            } else {
+                self.model.execute(&step.args);
+                Ok(())
             };
             if step.spec.is_write() {
                 self.model.store(&mut data, cells);

@@ -95,7 +95,9 @@ impl Call {
             Self::Single(item) => item.encode(&mut out),
             Self::Transaction(items, closing) => {
                 encode_command(&[b"MULTI"], &mut out);
-                items.iter().for_each(|item| item.encode(&mut out));
+                for item in items {
+                    item.encode(&mut out);
+                }
                 if *closing == Closing::Spoiled {
                     encode_command(&[b"NOSUCH"], &mut out);
                 }

@@ -148,7 +148,7 @@ mod tests {
             let theme: Theme = composer.theme(Keys::new(number, true), FEATURE_LEVEL);
             let mut model = Model::new(theme.keys.clone());
             for _ in 0..60 {
-                let step = composer.step(&theme, |spec| spec.has_keys());
+                let step = composer.step(&theme, Spec::has_keys);
                 if model.execute(&step.args).as_error().is_none() {
                     succeeded.insert(step.spec.name);
                 }

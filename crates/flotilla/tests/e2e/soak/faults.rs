@@ -44,7 +44,9 @@ pub(super) fn strike_until(
 ) {
     thread::scope(|scope| {
         let mut operator = Operator { cluster, ledger, random, scope, added: 0 };
-        round(operator.random).into_iter().for_each(|fault| operator.strike(fault));
+        for fault in round(operator.random) {
+            operator.strike(fault);
+        }
         while Instant::now() < until {
             let faults = round(operator.random).into_iter();
             faults.take_while(|_| Instant::now() < until).for_each(|fault| operator.strike(fault));
@@ -102,8 +104,12 @@ impl Operator<'_, '_> {
                 self.start(place);
             }
             Fault::KillAll => {
-                running.iter().for_each(|place| self.cluster.nodes.kill(*place));
-                running.iter().for_each(|place| self.start(*place));
+                for place in &running {
+                    self.cluster.nodes.kill(*place);
+                }
+                for place in &running {
+                    self.start(*place);
+                }
             }
             Fault::Pause => {
                 self.cluster.nodes.process(place).signal(Signal::STOP);

@@ -10,8 +10,8 @@ const DIFFERENCE: &str = "A script that reaches a limit is undone: 10 billion in
                           GiB of Lua's memory, 2 GiB of new data, 64 MiB of messages, or a \
                           command's own limit. With several shards, `KEYS`, `SCAN`, `DBSIZE`, \
                           `RANDOMKEY` and flushes see the keys as of the script's start, `SWAPDB` \
-                          is refused, and a script over several shards copies its values, 64 MiB at
-                          most.";
+                          is refused, and a script over several shards copies its values, 64 MiB \
+                          at most.";
 
 const EVAL: Spec = Spec {
     arity: -3,

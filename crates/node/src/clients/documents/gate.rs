@@ -122,9 +122,9 @@ impl Clients {
 /// loaded its users yet does not know who may see much.
 fn runs_when_cut_off(spec: &Spec, is_loading: bool) -> bool {
     match spec.name {
-        "auth" | "hello" | "ping" | "quit" | "client|setinfo" | "flotilla|status" => true,
         // A rejected `MULTI` would let the commands behind it run one by one.
-        "multi" | "discard" | "unwatch" => true,
+        "auth" | "hello" | "ping" | "quit" | "client|setinfo" | "flotilla|status" | "multi"
+        | "discard" | "unwatch" => true,
         _ if is_loading => false,
         "config|get" | "client|list" | "unsubscribe" | "punsubscribe" | "sunsubscribe" => true,
         _ => !needs_cluster(spec) && !spec.has_flag("admin"),

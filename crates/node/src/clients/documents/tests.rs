@@ -24,7 +24,9 @@ fn with_ann() -> Host {
 /// Returns a function that ends this state.
 fn starting_after(commands: &[&str]) -> (Host, impl FnOnce(&mut Host) + use<>) {
     let mut host = Host::start(None, BTreeMap::new());
-    commands.iter().for_each(|command| host.ask(command));
+    for command in commands {
+        host.ask(command);
+    }
     let mut host = host.restart();
     let (cx, clients) = (&mut host.node.cx, &mut host.node.clients);
     cx.started = host.now;
@@ -90,7 +92,9 @@ fn a_paused_command_is_checked_again() {
     ] {
         let mut host = with_ann();
         host.ask("CLIENT PAUSE 1000 WRITE");
-        commands.iter().for_each(|command| host.ask_as(ANN, command));
+        for command in commands {
+            host.ask_as(ANN, command);
+        }
         host.ask("ACL SETUSER ann -set -eval");
         host.wait(1_100_000);
         let answer = host.take_answer_of(ANN);

@@ -99,13 +99,17 @@ mod tests {
         let globs: Vec<_> =
             all.iter().map(|it| Glob::new(it, usize::MAX).expect("short")).collect();
         let mut patterns = Patterns::default();
-        all.iter().for_each(|pattern| patterns.insert(pattern));
+        for pattern in &all {
+            patterns.insert(pattern);
+        }
         for channel in texts(b"ab*", 3) {
             let walked = all.iter().zip(&globs).filter(|(_, glob)| glob.matches(&channel));
             let walked: Vec<&[u8]> = walked.map(|(pattern, _)| pattern.as_slice()).collect();
             assert_eq!(patterns.matching(&channel), walked);
         }
-        all.iter().for_each(|pattern| patterns.remove(pattern));
+        for pattern in &all {
+            patterns.remove(pattern);
+        }
         assert!(patterns.buckets.is_empty());
     }
 

@@ -97,7 +97,9 @@ mod tests {
             (&["EVAL return(redis.call('get','a')) 0"], ":0 :0 "),
         ] {
             host.wait(3_000_000);
-            commands.iter().for_each(|command| host.ask(command));
+            for command in commands {
+                host.ask(command);
+            }
             host.take_answer();
             host.ask("OBJECT IDLETIME a");
             host.ask("OBJECT IDLETIME b");

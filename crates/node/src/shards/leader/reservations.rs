@@ -99,7 +99,9 @@ impl Reservations {
         if is_chained {
             self.last_chained = number;
         }
-        keys.iter().for_each(|key| *self.keys.entry(*key).or_default() += 1);
+        for key in &keys {
+            *self.keys.entry(*key).or_default() += 1;
+        }
         self.numbers.insert(number);
         let attempt = if is_cross_shard { Attempt::CrossShard } else { Attempt::Unannounced };
         self.all.insert(client, Reservation { number, keys, attempt });

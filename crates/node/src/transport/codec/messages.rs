@@ -57,10 +57,10 @@ pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, update): ChannelItem<
     put_bytes(out, name);
     match update {
         ChannelUpdate::Message(message) | ChannelUpdate::ForeignEvent(message) => {
-            put_bytes(out, message)
+            put_bytes(out, message);
         }
         ChannelUpdate::Subscribers(number) | ChannelUpdate::EventClasses(number) => {
-            put_number(out, number)
+            put_number(out, number);
         }
         ChannelUpdate::Reset | ChannelUpdate::RequestCounts => {}
     }
