@@ -20,6 +20,19 @@ const ROUND: usize = 60;
 /// So many differences are enough to look at.
 const DIFFERENCES_MAX: usize = 20;
 
+/// Before version 8, Redis lets a group have read more entries than were ever added. Such a Redis
+/// gets 0 in place of a positive `ENTRIESREAD`.
+fn for_version(mut words: Vec<Vec<u8>>, version: &str) -> Vec<Vec<u8>> {
+    if let [.., option, count] = &mut words[..]
+        && version < "8"
+        && option == b"ENTRIESREAD"
+        && String::from_utf8_lossy(count).parse::<i64>().is_ok_and(|count| count > 0)
+    {
+        *count = b"0".to_vec();
+    }
+    words
+}
+
 /// A command by its line.
 fn command(line: &str, random: &mut Random) -> Vec<Vec<u8>> {
     let (mut words, mut repeated) = (Vec::new(), None);
@@ -149,7 +162,7 @@ fn random_commands_are_answered_as_by_redis() {
             ["SELECT 0", "FLUSHALL"].map(|words| (true, fixed(words))).into();
         asked.extend((0..ROUND).map(|_| {
             let (line, has_order) = *random.pick(&lines);
-            (has_order, command(line, &mut random))
+            (has_order, for_version(command(line, &mut random), &version))
         }));
         let mut bytes = b"RESET\r\n".to_vec();
         encode_command(&protocol.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut bytes);
@@ -217,7 +230,7 @@ fn redis_takes_our_dumps_and_we_take_those_of_redis() {
             server.ask(&[b"FLUSHALL"]).expect("a reply");
         }
         for _ in 0..40 {
-            let words = command(random.pick(&lines).0, &mut random);
+            let words = for_version(command(random.pick(&lines).0, &mut random), &version);
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             for server in &mut servers {
                 server.ask(&words).expect("a reply");

@@ -102,10 +102,8 @@ impl Machines {
         let mut nodes = [1, 2, 3].map(|machine| self.start(machine, line));
         let status = is_well();
         assert!(status.contains(&format!("{}:7000", self.names[2])), "{status}");
-        assert!(
-            status.lines().any(|row| row.trim_start().starts_with("16 ")),
-            "16 shards: {status}"
-        );
+        let has_all_slots = |row: &str| row.split_whitespace().take(2).eq(["1", "16384"]);
+        assert!(status.lines().any(has_all_slots), "one shard: {status}");
         assert_eq!(self.ask(1, "shell", "INCR starts").as_deref(), Some("1"));
 
         assert!(nodes[2].interrupt().success());
