@@ -19,7 +19,7 @@ use crate::world::address;
 pub(crate) const MILLI: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// The families, each with the number of its seeds in every [`TURN`] consecutive ones.
+/// The families, each with the number of its seeds in every `TURN` consecutive ones.
 pub const FAMILIES: [(&str, u64); 47] = [
     ("founding", 1),
     ("leaders crash", 1),
