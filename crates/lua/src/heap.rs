@@ -43,7 +43,7 @@ const BYTES_PER_WORK: u64 = 16;
 /// How many instructions a block counts as.
 const BLOCK_WORK: u64 = 10;
 
-/// How much of the region stays in memory between two runs.
+/// The bytes of the region that stay in memory between two runs.
 const KEPT_BYTES: usize = 1 << 20;
 
 /// The pages of a free block of this size go back to the system at once.
@@ -58,12 +58,12 @@ const QUARANTINE_BYTES: usize = 16 << 20;
 pub(crate) struct Heap {
     base: NonNull<u8>,
     region_bytes: usize,
-    /// How much of the region can be written.
+    /// The size of the region's writable part.
     writable_bytes: usize,
     state: State,
     /// The highest end of used memory since the last time that memory was given back.
     high_bytes: usize,
-    /// How much of the region stays in memory after this run.
+    /// The bytes of the region that stay in memory after this run.
     kept_bytes: usize,
 }
 
@@ -88,7 +88,7 @@ struct State {
 /// The used part of a region, as it was at one moment.
 pub(crate) struct Image {
     bytes: Vec<u8>,
-    /// What the sanitizer knows to be no block.
+    /// The ranges outside any block, which are poisoned for the address sanitizer.
     forbidden: Vec<Range<usize>>,
     state: State,
 }

@@ -51,7 +51,7 @@ impl Input {
         }
     }
 
-    /// How many values were pushed since [`Self::take`].
+    /// The number of values pushed since [`Self::take`].
     pub(crate) fn pushed(&self, lua: &Lua) -> i32 {
         lua.count() - i32::from(matches!(self, Self::OnStack))
     }

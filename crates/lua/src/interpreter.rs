@@ -159,7 +159,7 @@ impl Interpreter {
 }
 
 impl Program {
-    /// What a run begins with, or the error where a library has no such function.
+    /// The initial session of a run, or an error if the library has no such function.
     fn session(&self, run: &Run<'_>) -> Result<Session, String> {
         let (name, flags) = match (&self.library, run.function) {
             (Some(library), Some(name)) => {

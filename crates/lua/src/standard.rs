@@ -1,4 +1,4 @@
-//! What stands before functions of Lua's own libraries.
+//! Wrappers of Lua's standard functions.
 //!
 //! Read-only tables are empty ones before their contents, so functions that read a table get the
 //! contents, and functions that write one refuse. The C code counts the steps of its own loops;

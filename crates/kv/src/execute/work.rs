@@ -14,7 +14,7 @@ use super::failure::Failure;
 /// event loop; the limit only keeps a single command from stopping a shard for minutes.
 pub(crate) const WORK_MAX: usize = 100_000_000;
 
-/// That maximum below feature level [`LARGE_WORK_LEVEL`].
+/// The maximum number of elements per command below feature level [`LARGE_WORK_LEVEL`].
 pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
 
 /// The first feature level with the limit [`WORK_MAX`].

@@ -1,4 +1,4 @@
-//! What stands before Lua's own functions at levels 0 and 1.
+//! Wrappers of Lua's standard functions at feature levels 0 and 1.
 //!
 //! These levels estimate the work of a call before it runs. The estimates of old log entries must
 //! stay as they are, also where they are far too high.

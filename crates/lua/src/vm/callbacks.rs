@@ -11,7 +11,7 @@ use crate::engine::Limit;
 /// So many bytes that are in use when all garbage is collected count as one instruction.
 const BYTES_PER_COLLECTION_WORK: u64 = 16;
 
-/// How much of the thread's stack a script of level 0 or 1 may use before it calls another library
+/// The bytes of thread stack that a script of level 0 or 1 may use before it calls another library
 /// function. Lua limits the depth of such calls to 200, but `string.gsub` takes 9 KiB for each.
 const STACK_BYTES: usize = 1 << 20;
 

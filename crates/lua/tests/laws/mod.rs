@@ -1,4 +1,4 @@
-//! What must hold for any bytes as a script, or as the input of `cjson`, `cmsgpack` or `struct`.
+//! Invariants for arbitrary bytes as a script, or as the input of `cjson`, `cmsgpack` or `struct`.
 //!
 //! `tests/fuzz.rs` draws the bytes from seeds, and the target `scripts` in `fuzz/` from libFuzzer.
 

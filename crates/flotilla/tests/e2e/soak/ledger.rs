@@ -30,7 +30,7 @@ pub(super) struct Ledger {
     deleted_users: Mutex<Vec<String>>,
     began: Instant,
     counts: Mutex<Counts>,
-    /// How often each workload has succeeded and each fault has struck.
+    /// The number of successes of each workload and of injections of each fault.
     seen: Mutex<BTreeMap<String, u64>>,
     findings: Mutex<BTreeMap<String, Vec<String>>>,
 }
