@@ -20,6 +20,11 @@ impl Node {
         Overview::of(self, now).report()
     }
 
+    /// Whether [`Status::unready`] is empty. Cheaper than the whole status.
+    pub fn is_ready(&self, now: Now) -> bool {
+        Overview::of(self, now).unready(now.time).is_empty()
+    }
+
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.clients.access.users)

@@ -74,6 +74,8 @@ pub(crate) struct Lane {
     /// Whether the HTTP port is open, so that the published status has readers.
     publishes: bool,
     published: Option<Instant>,
+    /// Whether the published status says that the node is not ready.
+    is_published_unready: bool,
     /// The users that the HTTP port has, with their lease.
     published_users: Option<(Arc<Users>, (Freshness, Time))>,
     chores_asked: Instant,
@@ -163,6 +165,7 @@ impl Lane {
             outputs: Vec::new(),
             publishes,
             published: None,
+            is_published_unready: false,
             published_users: None,
             chores_asked: Instant::now(),
             failed_chores: Vec::new(),
@@ -581,8 +584,11 @@ impl Lane {
         }
     }
 
+    /// Publishes the status at intervals, and as soon as the node becomes ready: a client that has
+    /// been served must not find `/readyz` failing.
     fn publish_if_due(&mut self, now: Instant) {
-        let due = self.published.is_none_or(|last| now.duration_since(last) >= PUBLISH_EVERY);
+        let due = self.published.is_none_or(|last| now.duration_since(last) >= PUBLISH_EVERY)
+            || (self.is_published_unready && self.node.is_ready(self.clock.now()));
         if !due {
             return;
         }
@@ -590,8 +596,10 @@ impl Lane {
         self.node.note_process(usage::process());
         set_log_level(self.node.log_level());
         if self.publishes {
+            let status = self.node.status(self.clock.now());
+            self.is_published_unready = !status.unready.is_empty();
             self.shared.publish(Report {
-                status: self.node.status(self.clock.now()),
+                status,
                 figures: self.node.figures(),
                 sync_times: self.frames.sync_times().clone(),
                 certificate_expires_at: None,

@@ -215,7 +215,7 @@ impl<'a> Overview<'a> {
     }
 
     /// Returns the reasons why this node is not ready, a line each; empty if the node is ready.
-    fn unready(&self, now: Time) -> Vec<String> {
+    pub(crate) fn unready(&self, now: Time) -> Vec<String> {
         if self.cx.map.is_none() {
             if let Some(obstacle) = self.cluster.founding.obstacle() {
                 return vec![obstacle];
