@@ -72,8 +72,8 @@ use flotilla_shard::{Slot, slot_of};
 use random::Random;
 pub(crate) use work::take_work;
 use work::{
-    BYTES_PER_ELEMENT, LARGE_WORK_LEVEL, SMALL_WORK_MAX, check_lowered_limit, check_work,
-    has_large_limit, record_work, reply_max, work_max,
+    BYTES_PER_ELEMENT, SMALL_WORK_MAX, check_lowered_limit, check_work, has_large_limit,
+    record_work, reply_max, work_max,
 };
 
 /// The longest string that a command may build up in place, in bytes (P15).

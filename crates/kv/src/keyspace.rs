@@ -37,7 +37,7 @@ use flotilla_shard::{SLOTS, Slot};
 pub use self::digest::ItemDigest;
 pub use self::prefetch::LOOKED_AT;
 pub(crate) use self::scan::KeyPage;
-pub use self::scan::{COUNT_MAX, SHORT_CURSOR_LEVEL, ScanPosition, cursor_at, cursor_slot};
+pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 
 pub(crate) use self::hasher::KeyHasher;
 pub(crate) use self::item::Flat;

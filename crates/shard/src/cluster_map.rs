@@ -20,7 +20,10 @@ use crate::{FoundingRecord, Membership};
 /// | 0 | what there was before levels |
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
-pub const FEATURE_LEVEL: u8 = 2;
+pub const FEATURE_LEVEL: u8 = LEVEL_2;
+
+/// Feature level 2. Every rule that begins at this level compares with this constant.
+pub const LEVEL_2: u8 = 2;
 
 /// What all nodes of a cluster agree on. Fields may only be added with a higher level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

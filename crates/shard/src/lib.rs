@@ -24,7 +24,7 @@ mod planner;
 mod ring;
 mod slot;
 
-pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL};
+pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL, LEVEL_2};
 pub use founding::{
     FOUNDING_FORMAT_VERSION, FoundingError, FoundingRecord, FoundingReplica, META_VOTERS,
 };

@@ -4,9 +4,9 @@
 //! order of the parts is the whole reply, so the result is deterministic.
 
 use crate::hashing::hash_words;
-use crate::keyspace::{SHORT_CURSOR_LEVEL, ScanPosition};
+use crate::keyspace::ScanPosition;
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::slot_of;
+use flotilla_shard::{LEVEL_2, slot_of};
 
 /// The rule for merging the replies of a command's parts into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
         };
         if cursor != b"0" {
             let cursor = crate::execute::cursor(&cursor)?;
-            ends.push(ScanPosition::of_cursor(cursor, SHORT_CURSOR_LEVEL)?);
+            ends.push(ScanPosition::of_cursor(cursor, LEVEL_2)?);
         }
         for key in found {
             let Value::Bulk(key) = key else { return None };
@@ -140,7 +140,7 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
         keys.truncate(cut);
     }
     encode::array_header(out, 2);
-    encode::bulk(out, end.map_or(0, |end| end.cursor(SHORT_CURSOR_LEVEL)).to_string());
+    encode::bulk(out, end.map_or(0, |end| end.cursor(LEVEL_2)).to_string());
     encode::array_header(out, keys.len());
     for (_, key) in &keys {
         encode::bulk(out, key);

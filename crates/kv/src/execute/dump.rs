@@ -24,6 +24,7 @@ use crate::values::{
     Element, Hash, ListEdit, Set, SetEdit, SortedSet, SortedSetEdit, StreamEdit, Value, list,
 };
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 use payload::{Content, Type};
 
 /// The format versions that `DUMP` writes: those of Redis 5.0 and of 7.4.
@@ -249,7 +250,7 @@ fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Fa
             call.edit(key, |stream: &mut StreamEdit| {
                 content.put(stream, ahead_ms);
                 // Below level 2, a stream that has never had an entry and has no group is lost.
-                if level >= 2 {
+                if level >= LEVEL_2 {
                     stream.mark_changed();
                 }
             })?;

@@ -19,9 +19,6 @@ use crate::command::{Cost, Reach, Run, Spec, entry_of};
 use crate::hashing::hash_words;
 use crate::scope::Scope;
 
-/// The first feature level with packs.
-pub const LEVEL: u8 = 2;
-
 /// The key of a command that may go into a pack: a command that uses no other key.
 pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain = matches!(spec.reach, Reach::Read | Reach::Write)

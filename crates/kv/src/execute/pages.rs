@@ -14,8 +14,9 @@ use super::whole::cursor;
 use super::{Glob, MAX_REPLY_BYTES, check_lowered_limit, reply_max};
 use crate::args::ArgsIter;
 use crate::command::until_nul;
-use crate::keyspace::{COUNT_MAX, SHORT_CURSOR_LEVEL};
+use crate::keyspace::COUNT_MAX;
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 /// The number of hash bits in the two forms of a cursor.
 const SHORT_BITS: u32 = 31;
@@ -39,7 +40,7 @@ pub(super) struct PageSize {
 impl PageSize {
     /// The limits for a `COUNT` at a feature level.
     pub(super) fn of(count: usize, level: u8) -> Self {
-        if level >= SHORT_CURSOR_LEVEL {
+        if level >= LEVEL_2 {
             Self { count: count.min(LARGE_COUNT_MAX), bytes: MAX_REPLY_BYTES / 4 }
         } else {
             Self { count: count.min(COUNT_MAX), bytes: usize::MAX }
@@ -120,7 +121,7 @@ impl MemberPage {
 
     /// The number of hash bits in the next cursor.
     fn cursor_bits(&self) -> u32 {
-        if self.level >= SHORT_CURSOR_LEVEL { SHORT_BITS } else { LONG_BITS }
+        if self.level >= LEVEL_2 { SHORT_BITS } else { LONG_BITS }
     }
 
     /// Appends the reply. `hashed` yields a tree's entries with their hashes, from

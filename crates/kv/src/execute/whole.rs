@@ -4,12 +4,11 @@ use super::failure::Failure;
 use super::number::integer;
 use super::options::Keyword;
 use super::pages::PageSize;
-use super::{
-    Glob, LARGE_WORK_LEVEL, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max,
-};
+use super::{Glob, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max};
 use crate::command::until_nul;
-use crate::keyspace::{DATABASES, KeyPage, SHORT_CURSOR_LEVEL};
+use crate::keyspace::{DATABASES, KeyPage};
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
@@ -72,12 +71,12 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
     let is_limited =
-        (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LARGE_WORK_LEVEL;
+        (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LEVEL_2;
     if is_limited && call.keyspace.len() > KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
     check_lowered_limit(call.keyspace.len() as usize)?;
-    if call.keyspace.level >= LARGE_WORK_LEVEL {
+    if call.keyspace.level >= LEVEL_2 {
         check_work(call.keyspace.len() as usize)?;
     }
     let mut listed = KeyList::default();
@@ -177,7 +176,7 @@ impl<'a> Page<'a> {
                     page.count = count as usize;
                 }
                 b"type" => page.kind = Some(value),
-                b"slots" if value == b"all" && call.keyspace.level >= SHORT_CURSOR_LEVEL => {
+                b"slots" if value == b"all" && call.keyspace.level >= LEVEL_2 => {
                     page.skips_other_shards = true;
                 }
                 _ => return Err(Failure::Syntax),

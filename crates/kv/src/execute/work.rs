@@ -7,6 +7,8 @@
 
 use std::cell::Cell;
 
+use flotilla_shard::LEVEL_2;
+
 use super::MAX_REPLY_BYTES;
 use super::failure::Failure;
 
@@ -14,11 +16,8 @@ use super::failure::Failure;
 /// event loop; the limit only keeps a single command from stopping a shard for minutes.
 pub(crate) const WORK_MAX: usize = 100_000_000;
 
-/// The maximum number of elements per command below feature level [`LARGE_WORK_LEVEL`].
+/// The maximum number of elements per command below feature level [`LEVEL_2`].
 pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
-
-/// The first feature level with the limit [`WORK_MAX`].
-pub(super) const LARGE_WORK_LEVEL: u8 = 2;
 
 /// The number of string bytes that count as the same work as one element of a collection.
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
@@ -37,7 +36,7 @@ thread_local! {
 /// Selects the limits and the way to count work for the next command.
 #[inline]
 pub(super) fn set_level(level: u8) {
-    FULL_LIMIT.set(if level >= LARGE_WORK_LEVEL { WORK_MAX } else { SMALL_WORK_MAX });
+    FULL_LIMIT.set(if level >= LEVEL_2 { WORK_MAX } else { SMALL_WORK_MAX });
 }
 
 /// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::slot_of;
+use flotilla_shard::{LEVEL_2, slot_of};
 use smallvec::SmallVec;
 
 use super::free_queue::FreeQueue;
@@ -203,7 +203,7 @@ impl Keyspace {
 
     /// Whether an attempt is in progress that also covers flushes and swaps of databases.
     pub(crate) fn undoes_flushes(&self) -> bool {
-        self.level >= 2 && self.observers.as_ref().is_some_and(|it| it.undo.is_some())
+        self.level >= LEVEL_2 && self.observers.as_ref().is_some_and(|it| it.undo.is_some())
     }
 
     /// Removes all keys of a database one by one, also the expired keys.

@@ -20,7 +20,7 @@ use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, Prepared, ReplayContext, State};
 use flotilla_resp::encode;
-use flotilla_shard::{Slot, slot_of};
+use flotilla_shard::{LEVEL_2, Slot, slot_of};
 
 /// Joined commands, which are executed together.
 pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
@@ -400,7 +400,7 @@ fn locks_of(
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
         spec.is_some_and(|spec| spec.name.starts_with("flotilla|"))
     };
-    let first = entry_of(group[0].args).filter(|_| keyspace.level >= 2).map(|spec| spec.name);
+    let first = entry_of(group[0].args).filter(|_| keyspace.level >= LEVEL_2).map(|spec| spec.name);
     if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some("flotilla|untouched") {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }

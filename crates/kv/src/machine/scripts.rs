@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use flotilla_resp::encode;
-use flotilla_shard::{SLOTS, Slot, slot_of};
+use flotilla_shard::{LEVEL_2, SLOTS, Slot, slot_of};
 use smallvec::SmallVec;
 
 use super::groups::{AnswerSink, Group, bytes_of};
@@ -117,7 +117,7 @@ impl ScriptAccess for Access<'_> {
             return false;
         }
         attempt.checks_keys = false;
-        if attempt.level < 2 {
+        if attempt.level < LEVEL_2 {
             // The attempt can no longer fail.
             keyspace.keep_attempt();
         }
@@ -145,7 +145,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         let (reply, to_publish) = (run.reply, run.to_publish);
         if !run.notes.questions.is_empty() {
             attempt.questions = Some(run.notes);
-        } else if let Some(stop) = run.stop.filter(|_| level >= 2) {
+        } else if let Some(stop) = run.stop.filter(|_| level >= LEVEL_2) {
             attempt.stop = Some((stop, reply));
         } else {
             let used_undeclared_keys = !attempt.others.is_empty();
@@ -164,7 +164,7 @@ impl Execution<'_> {
     /// has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
         let budget =
-            if self.keyspace.level < 2 { INSTRUCTIONS_MAX } else { SHORT_INSTRUCTIONS_MAX };
+            if self.keyspace.level < LEVEL_2 { INSTRUCTIONS_MAX } else { SHORT_INSTRUCTIONS_MAX };
         self.keyspace.script_work >= budget && has_scripts(group)
     }
 
@@ -198,7 +198,7 @@ impl Execution<'_> {
             questions: None,
             stop: None,
         }));
-        if checks_keys || level >= 2 {
+        if checks_keys || level >= LEVEL_2 {
             self.keyspace.begin_attempt();
         }
         let start = sink.answers.bytes.len();
@@ -267,7 +267,7 @@ impl Execution<'_> {
             self.keyspace.attempt.as_mut()?.needs.text = true;
             return None;
         }
-        let is_short = level >= 2 && !calls(group).any(is_long);
+        let is_short = level >= LEVEL_2 && !calls(group).any(is_long);
         let work_max = self.keyspace.script_work + SHORT_INSTRUCTIONS_MAX;
         let (mut ends, mut is_aborted) = (SmallVec::new(), false);
         for command in group {

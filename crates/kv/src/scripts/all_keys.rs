@@ -4,7 +4,7 @@
 //! which asks all shards for the names of their keys just before the script.
 
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::slot_of;
+use flotilla_shard::{LEVEL_2, slot_of};
 
 use super::run::Runner;
 use crate::args::{Args, ArgsBuf};
@@ -26,7 +26,7 @@ impl Runner<'_, '_> {
     /// Executes a command without keys.
     pub(super) fn execute_keyless(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
         let is_scan = spec.reach == Reach::Scan;
-        if is_scan && self.context.level < 2 {
+        if is_scan && self.context.level < LEVEL_2 {
             return self.scan_at_once(args, out);
         }
         if self.access.admits_all(self.context.keyspace) {

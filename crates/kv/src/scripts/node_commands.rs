@@ -4,6 +4,7 @@
 
 use flotilla_lua::Command;
 use flotilla_resp::{Value, parse_value};
+use flotilla_shard::LEVEL_2;
 
 use super::Message;
 use super::run::Runner;
@@ -36,7 +37,7 @@ impl Runner<'_, '_> {
             }
             "publish" => self.publish(words, false),
             "spublish" => self.publish(words, true),
-            _ if self.context.level < 2 || !is_question(spec) => return Err(NOT_POSSIBLE),
+            _ if self.context.level < LEVEL_2 || !is_question(spec) => return Err(NOT_POSSIBLE),
             _ => self.ask(ArgsBuf::from_slices(words)).ok_or("ERR this needs the node's reply")?,
         })
     }
@@ -85,7 +86,7 @@ pub fn is_question(spec: &Spec) -> bool {
 
 /// Whether scripts may call a command. Redis allows `WAIT` and `WAITAOF` since version 7.2.
 pub(super) fn is_allowed(spec: &Spec, level: u8) -> bool {
-    !spec.has_flag("noscript") || (level >= 2 && matches!(spec.name, "wait" | "waitaof"))
+    !spec.has_flag("noscript") || (level >= LEVEL_2 && matches!(spec.name, "wait" | "waitaof"))
 }
 
 /// The question for the receivers of a message: its command without the message.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_lua::{Command, Engine, Limit, Limits, Run};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Slot, slot_of};
+use flotilla_shard::{LEVEL_2, Slot, slot_of};
 
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
@@ -135,8 +135,8 @@ pub fn run_script_with(
     setting: &ScriptSetting<'_>,
     access: &mut dyn ScriptAccess,
 ) -> ScriptRun {
-    let (level, is_short) = (context.level, context.level >= 2 && !setting.is_long);
-    let is_seeded = level >= 2 || call.function.is_some();
+    let (level, is_short) = (context.level, context.level >= LEVEL_2 && !setting.is_long);
+    let is_seeded = level >= LEVEL_2 || call.function.is_some();
     let seed = if is_seeded { context.keyspace.next_seed() as u32 } else { 0 };
     let long_limit = setting.instructions_max.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
     let limit = if is_short { SHORT_INSTRUCTIONS_MAX } else { long_limit };
@@ -144,7 +144,7 @@ pub fn run_script_with(
     let (script, instructions) = (text.unwrap_or_default(), (level >= 2).then_some(limit));
     let run = Run { script, function: *function, keys, args, seed, level, instructions };
     let mut runner = Runner::new(context, setting, access);
-    if level >= 2 {
+    if level >= LEVEL_2 {
         (runner.context.keyspace.is_in_script, runner.context.keyspace.level) = (true, level);
     }
     let (mut reply, work, stopped) = with_engine(|engine| {
@@ -219,7 +219,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         buffer.set(command.args.iter().copied());
         buffer.set_database(self.context.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
-        if self.context.level >= 2 {
+        if self.context.level >= LEVEL_2 {
             let copied = buffer.as_args().bytes().len() as u64 / BYTES_PER_INSTRUCTION;
             // More work than any limit allows makes the engine stop the script.
             let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
@@ -249,7 +249,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         let is_known = |spec: &&Spec| spec.level_of(args) <= level;
         let spec = resolve(args).ok();
         if command.is_question {
-            let spec = spec.filter(|spec| level < 2 || is_known(spec));
+            let spec = spec.filter(|spec| level < LEVEL_2 || is_known(spec));
             let spec = spec.ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
             return Ok(Value::Boolean(self.denial(spec, args, true).is_none()));
         }
@@ -258,11 +258,11 @@ impl<'a, 'b> Runner<'a, 'b> {
             return Err(match resolve(args) {
                 // The subcommands of Redis that are missing here would change the cluster.
                 Err(Rejected::UnknownSubcommand { container, .. })
-                    if level >= 2 && container.name == "cluster" =>
+                    if level >= LEVEL_2 && container.name == "cluster" =>
                 {
                     NOT_ALLOWED
                 }
-                Err(Rejected::UnknownSubcommand { .. }) if level >= 2 => UNKNOWN,
+                Err(Rejected::UnknownSubcommand { .. }) if level >= LEVEL_2 => UNKNOWN,
                 _ if is_known => "ERR Wrong number of args calling Redis command from script",
                 _ => UNKNOWN,
             });
@@ -302,14 +302,14 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.admit_keys(spec, buffer.as_args());
             self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
-            if self.context.level >= 2 && spec.cost == Cost::Shard {
+            if self.context.level >= LEVEL_2 && spec.cost == Cost::Shard {
                 elements = self.context.keyspace.len();
             }
             self.execute_keyless(spec, buffer.as_args(), &mut out);
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
-        if self.context.level >= 2 && spec.group == "geo" && !command.is_resp3 {
+        if self.context.level >= LEVEL_2 && spec.group == "geo" && !command.is_resp3 {
             // Coordinates have more digits than a parsed double keeps.
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
@@ -405,7 +405,7 @@ impl<'a, 'b> Runner<'a, 'b> {
     pub(super) fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
         let ScriptContext { now_ms, slots, level, .. } = self.context;
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
-        if level < 2 {
+        if level < LEVEL_2 {
             return execute::write(self.context.keyspace, &scope, args, out);
         }
         let start = out.len();

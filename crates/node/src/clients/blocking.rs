@@ -21,7 +21,7 @@ use flotilla_kv::command::{Spec, blocking_timeout, found_nothing};
 use flotilla_kv::{ArgsBuf, awaited_keys};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
-use flotilla_shard::{NodeId, ShardId, slot_of};
+use flotilla_shard::{LEVEL_2, NodeId, ShardId, slot_of};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
@@ -36,7 +36,6 @@ use crate::clients::stream_ends::StreamEnds;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
-use crate::shards::leader::reservations::RESERVATIONS_LEVEL;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BlockedId, WakeupMessage};
 
@@ -317,7 +316,7 @@ impl Clients {
         let args = request.into_args();
         let submission = Submission { slot, joined: false, args, reply_to, deadline };
         queue.submit(kind, submission, &mut OpenRequests::default(), &mut self.last_seq);
-        if kind == RequestKind::Write && cx.level >= RESERVATIONS_LEVEL {
+        if kind == RequestKind::Write && cx.level >= LEVEL_2 {
             queue.note_attempt();
             self.blocked.unannounced.push((shard, blocked_client.since, self.last_seq));
         }

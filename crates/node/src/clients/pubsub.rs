@@ -33,9 +33,6 @@ use crate::transport::codec::{
 use key_events::{EventClasses, key_of_event};
 use subscribers::Subscribers;
 
-/// The first feature level whose links carry the items for keyspace events.
-pub(crate) const EVENTS_LEVEL: u8 = 2;
-
 /// The bytes of messages that a turn delivers and sends, after which further messages wait.
 const BYTES_PER_TURN: usize = 4 << 20;
 /// The fixed cost of a message for one receiver, in bytes.

@@ -11,10 +11,11 @@ use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1, sha1_hex};
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 use crate::clients::Clients;
 pub(crate) use crate::clients::documents::documents;
-use crate::clients::documents::{LEASE_LEVEL, version_in, version_of};
+use crate::clients::documents::{version_in, version_of};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -211,7 +212,7 @@ impl Clients {
                 self.catalog.missing.remove(&conn);
                 false
             }
-            None if cx.level >= LEASE_LEVEL => false,
+            None if cx.level >= LEVEL_2 => false,
             None => {
                 let number = self.read_version(cx);
                 self.catalog.missing.insert(conn, ScriptLookup::Requested(number));

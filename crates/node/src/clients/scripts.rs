@@ -32,7 +32,7 @@ use flotilla_kv::scripts::{Message, Named, ScriptCall, ScriptNeeds, ScriptNotes,
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_lua::Flags;
 use flotilla_raft::Time;
-use flotilla_shard::{META, NodeId, ShardId, slot_of};
+use flotilla_shard::{LEVEL_2, META, NodeId, ShardId, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
@@ -49,9 +49,6 @@ use history::{Habits, History, Sending};
 pub(super) use questions::Asker;
 use questions::Asking;
 use setting::{NodeKnowledge, growth_error};
-
-/// The feature level from which calls carry a setting.
-const SETTING_LEVEL: u8 = 2;
 
 /// After this many restarts, a message to a further channel counts no receivers.
 pub(super) const RESTARTS_FOR_RECEIVERS: u32 = 3;
@@ -180,7 +177,7 @@ impl Clients {
     /// The shard in which a call runs; `None` if this node runs it.
     fn shard_of_call(&self, cx: &Context, call: &ScriptCall<'_>, user: &User) -> Option<ShardId> {
         let shard = common_shard(cx, call.keys.iter().copied());
-        if cx.level < SETTING_LEVEL {
+        if cx.level < LEVEL_2 {
             // Such a call can't carry permissions.
             shard.filter(|_| user.may_everything())
         } else if call.keys.is_empty() {
@@ -371,8 +368,7 @@ impl Clients {
         if let Some(permissions) = setting.permissions.as_mut().filter(|named| !is_sent(**named)) {
             permissions.text = None;
         }
-        let encoded =
-            if cx.level < SETTING_LEVEL { call.to_args() } else { call.to_args_with(&setting) };
+        let encoded = if cx.level < LEVEL_2 { call.to_args() } else { call.to_args_with(&setting) };
         self.scripts.history.record_habits(call.sha1, habits);
         Some(encoded)
     }

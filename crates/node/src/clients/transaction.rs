@@ -15,11 +15,9 @@ use std::sync::Arc;
 
 use flotilla_kv::command::{Combine, Merge, Reach, Spec};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
-use flotilla_kv::execute::pack;
-use flotilla_kv::keyspace::SHORT_CURSOR_LEVEL;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_resp::encode;
-use flotilla_shard::{ShardId, slot_of};
+use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
@@ -246,7 +244,7 @@ impl Clients {
         };
         let (mut lists, mut flushes) = (false, false);
         let mut rest = client.queued().unwrap_or_default();
-        let is_large = cx.level >= pack::LEVEL && rest.len() >= packing::TRANSACTION_MIN;
+        let is_large = cx.level >= LEVEL_2 && rest.len() >= packing::TRANSACTION_MIN;
         let map = cx.map.as_ref().filter(|_| is_large);
         let mut scans_all = None;
         while let Some(Queued { spec, args, denied }) = rest.first() {
@@ -447,7 +445,7 @@ fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
         !is_script(spec)
             && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
     };
-    cx.level >= SHORT_CURSOR_LEVEL
+    cx.level >= LEVEL_2
         && cx.data_shards.len() > 1
         && client.port_kind() == PortKind::Plain
         && client.queued().unwrap_or_default().iter().all(fits)

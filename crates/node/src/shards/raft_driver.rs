@@ -1,7 +1,7 @@
 //! Drives the Raft cores: passes inputs, executes effects, and serves the turn's reads.
 
 use flotilla_raft::{Effect, Index, Input, Note, Refusal, Stall};
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::{LEVEL_2, META, ShardId};
 use smallvec::SmallVec;
 
 use crate::context::Context;
@@ -295,7 +295,7 @@ impl Shards {
             if let Some(lead) = &mut replica.lead {
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
-                if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.level >= 2) {
+                if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.level >= LEVEL_2) {
                     cx.queue_control(heavy.origin(), &Control::LongRead(shard));
                 }
             }

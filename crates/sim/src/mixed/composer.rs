@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use flotilla_kv::command::{Spec, blocking_timeout};
+use flotilla_shard::LEVEL_2;
 
 use super::arguments::Arguments;
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
@@ -87,7 +88,7 @@ impl Composer {
             let (percent, weight) = match spec.name {
                 _ if is_among(spec, first.2) || is_among(spec, second.2) => (100, 14),
                 // Level 1 must go on losing a borrowed stream without entries and groups.
-                "xgroup|destroy" if level < 2 => (0, 0),
+                "xgroup|destroy" if level < LEVEL_2 => (0, 0),
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" => (100, 4),
@@ -188,7 +189,7 @@ impl Composer {
     }
 
     fn script(&mut self, role: Role, theme: &Theme, source: Source) -> Item {
-        let sees_all_keys = self.has_one_shard && role == Role::Default && theme.level >= 2;
+        let sees_all_keys = self.has_one_shard && role == Role::Default && theme.level >= LEVEL_2;
         let is_read_only = self.random().chance(15);
         let may_write = !is_read_only || self.random().chance(20);
         let is_allowed = |spec: &Spec| {

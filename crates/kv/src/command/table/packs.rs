@@ -1,6 +1,8 @@
 //! The entries of packs ([`crate::execute::pack`]). They are in no group, so neither a client nor a
 //! script can name them.
 
+use flotilla_shard::LEVEL_2;
+
 use super::{Cost, NODE, Reach, Run, Spec};
 use crate::execute::pack;
 
@@ -9,7 +11,7 @@ const PACK: Spec = Spec {
     first_key: 2,
     last_key: -1,
     key_step: 2,
-    level: pack::LEVEL,
+    level: LEVEL_2,
     cost: Cost::Values,
     has_long_reply: Some(pack::has_long_reply),
     ..NODE

@@ -12,6 +12,7 @@ use crate::execute::{
 use crate::values::StreamEdit;
 use crate::values::stream::{Group, StreamId, StreamTree};
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 const NO_STREAM: Failure = Failure::Text(
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to \
@@ -89,7 +90,7 @@ fn within_added(
     read: Option<u64>,
 ) -> Option<u64> {
     let added = stream.map_or(0, |stream| stream.entries().head().entries_added);
-    read.map(|read| if call.keyspace.level >= 2 { read.min(added) } else { read })
+    read.map(|read| if call.keyspace.level >= LEVEL_2 { read.min(added) } else { read })
 }
 
 fn last_id(stream: Option<&StreamTree>) -> StreamId {

@@ -4,6 +4,8 @@
 //! module emulates that, with a block boundary after every 100 entries ever added. From level 2 on,
 //! a node whose `stream-node-max-entries` is another number appends that number to the `~`.
 
+use flotilla_shard::LEVEL_2;
+
 use super::count_of;
 use super::ids::{NewId, strict_id};
 use crate::args::{Args, ArgsBuf, ArgsIter};
@@ -169,7 +171,7 @@ impl Trimming {
 fn block_of(word: &[u8], level: u8) -> Option<usize> {
     match word.strip_prefix(b"~")? {
         b"" => Some(BLOCK),
-        _ if level < 2 => None,
+        _ if level < LEVEL_2 => None,
         digits => usize::try_from(parse_i64(digits)?).ok().filter(|block| *block > 0),
     }
 }

@@ -70,7 +70,7 @@ use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_resp::{Limits, RequestDecoder, encode};
-use flotilla_shard::{FEATURE_LEVEL, ShardId};
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2, ShardId};
 
 use crate::{Now, Options, PortKind};
 
@@ -846,7 +846,7 @@ impl Client {
     #[inline]
     fn add_context(&mut self, spec: &Spec, options: &Options, level: u8) {
         if let Some(entries) = options.stream_block_entries
-            && level >= 2
+            && level >= LEVEL_2
             && matches!(spec.name, "xadd" | "xtrim")
             && let Some(args) = with_trimming_block(self.args(), entries)
         {

@@ -16,7 +16,7 @@ use flotilla_kv::{
 };
 use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{META, SLOTS, ShardId, slot_of};
+use flotilla_shard::{LEVEL_2, META, SLOTS, ShardId, slot_of};
 
 use super::element::{Move, pops_first_nonempty, with_single_key};
 use super::query::SuspendedCommands;
@@ -27,8 +27,7 @@ use super::{Attempt, CONTROL_PART, Participant, WaitingClient, internal_command}
 use crate::clients::Clients;
 use crate::clients::cross_shard::unreachable_error;
 use crate::clients::gather::Gather;
-use crate::clients::plan::Requests;
-use crate::clients::pubsub::EVENTS_LEVEL;
+use crate::clients::plan::{Request, Requests};
 use crate::clients::refusals::is_refusal;
 use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, RESTARTS_MAX, TOO_MANY_QUESTIONS};
 use crate::context::Context;
@@ -271,7 +270,7 @@ impl Clients {
             refused: Vec::new(),
             bytes: 0,
             to_publish: Vec::new(),
-            events: (cx.level >= EVENTS_LEVEL && self.channels.want_key_events().0).then(Vec::new),
+            events: (cx.level >= LEVEL_2 && self.channels.want_key_events().0).then(Vec::new),
             retry_state,
         };
         let has_keys = !computation.shards.is_empty();

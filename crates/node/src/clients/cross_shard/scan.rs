@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use flotilla_kv::command::{Merge, PartReply, Spec};
 use flotilla_kv::execute::cursor as parse_cursor;
-use flotilla_kv::keyspace::{SHORT_CURSOR_LEVEL, ScanPosition};
+use flotilla_kv::keyspace::ScanPosition;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::ShardId;
+use flotilla_shard::{LEVEL_2, ShardId};
 
 use super::WaitingClient;
 use crate::clients::Clients;
@@ -74,7 +74,7 @@ impl Scan {
         self.args = ArgsBuf::from_slices(&words).with_context_of(self.args.as_args());
         let (planner, args) = (Planner::of(cx, shards), self.args.as_args());
         let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
-        if are_ranges_rich || cx.level < SHORT_CURSOR_LEVEL {
+        if are_ranges_rich || cx.level < LEVEL_2 {
             return Some(planner.plan_scan(args, self.port_kind, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));

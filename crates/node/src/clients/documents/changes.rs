@@ -5,9 +5,9 @@
 
 use flotilla_kv::command::{Reach, Spec};
 use flotilla_raft::Time;
-use flotilla_shard::META;
+use flotilla_shard::{LEVEL_2, META};
 
-use super::{DocumentState, LEASE_LEVEL, version_in};
+use super::{DocumentState, version_in};
 use crate::clients::Clients;
 use crate::clients::connection::Client;
 use crate::context::Context;
@@ -50,7 +50,7 @@ pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
 impl DocumentState {
     /// The newest version that counts on every node; without leases, on this node.
     pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
-        if cx.level < LEASE_LEVEL {
+        if cx.level < LEVEL_2 {
             self.lease.version()
         } else {
             self.lease.acknowledged(cx.me, cx.members.voters_of(META))

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{ArgsBuf, DocumentKind, Documents};
 use flotilla_raft::Time;
-use flotilla_shard::{META, NodeId};
+use flotilla_shard::{LEVEL_2, META, NodeId};
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
@@ -32,9 +32,6 @@ use crate::transport::codec::{Control, LeaseMessage};
 
 use changes::Change;
 use lease::Lease;
-
-/// The feature level from which nodes exchange leases.
-pub(crate) const LEASE_LEVEL: u8 = 2;
 
 /// Whether a node's documents are known to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +146,7 @@ impl DocumentState {
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
     fn exchange(&mut self, cx: &mut Context, asks: bool, now: Time) {
         let (me, members) = (cx.me, &cx.members);
-        if cx.level < LEASE_LEVEL {
+        if cx.level < LEVEL_2 {
             return self.lease.renew(me, &[me], std::iter::empty(), now);
         }
         let data_shards = cx.data_shards.iter().map(|shard| members.voters_of(*shard));

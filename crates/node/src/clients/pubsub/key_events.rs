@@ -5,10 +5,10 @@
 //! that names the events' channels asks for all events.
 
 use flotilla_kv::KeyEvent;
-use flotilla_shard::{NodeId, slot_of};
+use flotilla_shard::{LEVEL_2, NodeId, slot_of};
 
 use super::subscribers::Subscribers;
-use super::{Audience, EVENTS_LEVEL, send_to_peers};
+use super::{Audience, send_to_peers};
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::shards::Shards;
@@ -102,7 +102,7 @@ impl Clients {
     /// Makes this node's value of the setting the cluster's, after a `CONFIG SET`.
     pub(crate) fn share_event_classes(&mut self, cx: &mut Context) {
         let (letters, classes) = (self.settings.text(SETTING), &mut self.channels.classes);
-        if cx.level >= EVENTS_LEVEL && letters != classes.letters {
+        if cx.level >= LEVEL_2 && letters != classes.letters {
             let version = classes.version.saturating_add(1).max(cx.last_now.wall_ms);
             *classes = EventClasses { letters: letters.to_owned(), version };
             classes.item().inspect(|item| send_to_peers(cx, *item));
@@ -148,7 +148,7 @@ impl Clients {
     /// Publishes an event on all nodes. A cluster client subscribes on each leader, so on the
     /// cluster port only `home`, the leader of the key's shard, delivers the event.
     fn broadcast_event(&mut self, cx: &mut Context, home: NodeId, channel: &[u8], message: &[u8]) {
-        let is_shared = cx.level < EVENTS_LEVEL;
+        let is_shared = cx.level < LEVEL_2;
         let audience_of =
             |node| if is_shared || node == home { Audience::All } else { Audience::PlainPort };
         self.broadcast_to(cx, audience_of, (Topic::Channel, channel, message));

@@ -23,9 +23,6 @@ use super::wakeups::BlockedClient;
 use super::{LeaderRead, LeaderState, Staged};
 use crate::small_map::SmallMap;
 
-/// The first feature level whose nodes announce their attempts.
-pub(crate) const RESERVATIONS_LEVEL: u8 = 2;
-
 /// A read waits for at most this many clients that each push for the next.
 const CHAIN_MAX: u8 = 8;
 

@@ -4,7 +4,7 @@
 //! needs a cause in the run, and each command that ran needs the absence of such causes.
 
 use flotilla_resp::Value;
-use flotilla_shard::FEATURE_LEVEL;
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 
 use super::{Pending, Role, World};
 use crate::check::documents::{Document, Rights};
@@ -151,7 +151,7 @@ impl<'a> Judge<'a> {
             {
                 sees(self, &|version| version == 0)
             }
-            (Value::Error(_), Ending::Limit) if self.pending.level >= 2 => {
+            (Value::Error(_), Ending::Limit) if self.pending.level >= LEVEL_2 => {
                 self.marks.push(Mark::ScriptStopped);
                 Ok(())
             }
@@ -203,7 +203,7 @@ impl<'a> Judge<'a> {
         let level = step.spec.level_of(step.args.as_args());
         if reply.as_error().is_some() {
             // A script does not learn why a command is unknown. Level 2 has widened some commands.
-            let is_widened = step.is_of_keyspace() && self.pending.level < 2;
+            let is_widened = step.is_of_keyspace() && self.pending.level < LEVEL_2;
             if is_in_script && (level > self.pending.level || is_widened) {
                 return Ok(());
             }
@@ -267,7 +267,7 @@ impl<'a> Judge<'a> {
             _ if has("feature level") => *level < FEATURE_LEVEL,
             _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
             _ if has("a cross-shard transaction can do only") => {
-                (!world.sessions.composer.has_one_shard || *level < 2)
+                (!world.sessions.composer.has_one_shard || *level < LEVEL_2)
                     && steps.iter().any(Step::is_of_keyspace)
             }
             _ => return Ok(false),
