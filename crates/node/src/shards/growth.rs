@@ -14,12 +14,15 @@
 //! - **Memory.** A single node at its memory limit blocks the growth of its shards: otherwise that
 //!   node would be killed, and then the next one.
 //!
+//! A node repeats its report while it is full. Peers ignore the report of a full node that has
+//! fallen silent, as they ignore a node without a link.
+//!
 //! The log can be freed without deleting data. So the less capacity is left, the shorter the log at
 //! which snapshots are due ([`Growth::log_budget`]).
 
 use flotilla_kv::command::Spec;
 use flotilla_raft::{ReplicaId, Time};
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{LEVEL_2, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Notice, Now};
@@ -27,6 +30,7 @@ use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{Capacities, Capacity};
+use crate::transport::peers::{Peer, SILENT_MICROS};
 
 /// The number of segments reserved for in-flight writes and for deletes, in addition to the reserve
 /// for snapshots.
@@ -40,6 +44,8 @@ const DELETES_PART: u64 = 32;
 const WARN_PART: u64 = 10;
 /// The interval between leadership transfers from a node with a full disk, microseconds.
 const TRANSFER_EVERY_MICROS: u64 = 10_000_000;
+/// The interval at which a full node repeats its report, and its peers review it, microseconds.
+const REVIEW_EVERY_MICROS: u64 = SILENT_MICROS / 4;
 /// The minimum overhead of a snapshot beyond its table, bytes.
 const SNAPSHOT_BYTES_MIN: u64 = 256 << 10;
 
@@ -103,6 +109,8 @@ pub(crate) struct Growth {
     pub(crate) log_budget: Option<u64>,
     /// The earliest time of the next leadership transfer.
     next_transfer_at: Time,
+    /// The time of the next review, while any node is full.
+    pub(crate) review_at: Option<Time>,
 }
 
 impl Growth {
@@ -161,6 +169,23 @@ impl Growth {
     /// The last measurement of the disk.
     pub(crate) fn disk(&self) -> Option<&DiskSpace> {
         self.disk.as_ref()
+    }
+}
+
+impl Capacities {
+    fn has_full(self) -> bool {
+        self.disk == Capacity::Full || self.memory == Capacity::Full
+    }
+}
+
+impl Peer {
+    /// The peer's capacity levels; `None` if the peer is unreachable.
+    fn report(&self, now: Time) -> Option<Capacities> {
+        // A program of an earlier level does not repeat its report.
+        let repeats = self.hello.as_ref().is_some_and(|hello| hello.levels.known >= LEVEL_2);
+        let is_silent = now.since(self.heard_at) >= SILENT_MICROS;
+        let is_stale = repeats && is_silent && self.capacities.has_full();
+        (self.link.is_some() && !is_stale).then_some(self.capacities)
     }
 }
 
@@ -303,7 +328,7 @@ impl Shards {
         let (mut short, mut leave) = (SmallMap::default(), Vec::new());
         for &shard in &cx.data_shards {
             let voters = cx.members.voters_of(shard).iter();
-            let capacities = voters.map(|node| (*node, self.capacity_of(cx, *node)));
+            let capacities = voters.map(|node| (*node, self.capacity_of(cx, *node, now.time)));
             match verdict(capacities) {
                 Verdict::Grows => {}
                 Verdict::GrowsWithout => leave.push(shard),
@@ -313,12 +338,24 @@ impl Shards {
             }
         }
         self.growth.short = short;
+        let is_full = |peer: &Peer| peer.report(now.time).is_some_and(Capacities::has_full);
+        if self.growth.own.has_full() || cx.peers.map.values().any(is_full) {
+            self.growth.review_at.get_or_insert(now.time + REVIEW_EVERY_MICROS);
+        }
         let is_due = now.time >= self.growth.next_transfer_at;
         if self.growth.own.disk == Capacity::Full && is_due && !leave.is_empty() {
             self.growth.next_transfer_at = now.time + TRANSFER_EVERY_MICROS;
             for shard in leave {
                 self.transfer_from_full_disk(cx, shard, now);
             }
+        }
+    }
+
+    /// Repeats this node's report if the node is full, and drops the reports of silent peers.
+    pub(crate) fn review_capacities(&mut self, cx: &mut Context, now: Now) {
+        if self.growth.review_at.take_if(|at| *at <= now.time).is_some() {
+            cx.announcement.generation += u64::from(self.growth.own.has_full());
+            self.update_growth_limits(cx, now);
         }
     }
 
@@ -337,11 +374,11 @@ impl Shards {
     }
 
     /// The capacity levels that a node has reported; `None` if the node is unreachable.
-    fn capacity_of(&self, cx: &Context, node: NodeId) -> Option<Capacities> {
+    fn capacity_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<Capacities> {
         if node == cx.me {
             return Some(self.growth.own);
         }
-        cx.peers.map.get(&node).filter(|peer| peer.link.is_some()).map(|peer| peer.capacities)
+        cx.peers.map.get(&node)?.report(now)
     }
 
     /// Transfers the leadership of a shard that keeps growing without this node.
@@ -359,7 +396,7 @@ impl Shards {
 
 /// The number of nodes with data on the file system `place`, including this node.
 fn nodes_on_file_system(cx: &Context, place: u64) -> u64 {
-    let there = |peer: &&crate::transport::peers::Peer| place != 0 && peer.place == place;
+    let there = |peer: &&Peer| place != 0 && peer.place == place;
     1 + cx.peers.map.values().filter(there).count() as u64
 }
 

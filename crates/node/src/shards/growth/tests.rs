@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::event::Event;
+use crate::event::{ConnId, Event};
 use crate::single_node::Host;
+use crate::transport::codec::Purpose;
 
 const MIB: u64 = 1 << 20;
 
@@ -144,4 +145,27 @@ fn capacity_levels_have_hysteresis() {
         room = Capacity::of(room, left, 100);
         assert_eq!(room, expected, "{left}");
     }
+}
+
+#[test]
+fn a_full_node_repeats_its_report_until_it_has_room() {
+    let mut host = host();
+    for (used_bytes, repeats) in [(1 << 30, true), (0, false)] {
+        host.tell(memory(used_bytes));
+        let before = host.node.cx.announcement.generation;
+        host.wait(SILENT_MICROS / 2);
+        assert_eq!(host.node.cx.announcement.generation > before, repeats);
+    }
+}
+
+#[test]
+fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
+    let Host { node, now, .. } = host();
+    let mut peer = Peer::new(String::new(), true);
+    peer.on_up(ConnId(9), node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now));
+    (peer.heard_at, peer.capacities.memory) = (now.time, Capacity::Full);
+    let counts = |peer: &Peer, micros| peer.report(now.time + micros).is_some();
+    assert!(counts(&peer, SILENT_MICROS - 1) && !counts(&peer, SILENT_MICROS));
+    peer.hello.iter_mut().for_each(|hello| hello.levels.known = 1);
+    assert!(counts(&peer, SILENT_MICROS), "a program of level 1 does not repeat its report");
 }
