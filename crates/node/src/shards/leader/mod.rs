@@ -234,6 +234,9 @@ impl LeaderState {
         machine: &Machine,
         level: u8,
     ) -> (RequestId, Vec<u8>) {
+        if !self.wakeups.reservations.is_empty() {
+            self.stage_attempts_first();
+        }
         let (mut count, mut bytes) = (0, 0);
         let ready = if self.wakeups.reservations.holds_writes() { 0 } else { self.staged.len() };
         while count < ready && bytes < self.entry_bytes {
@@ -250,7 +253,7 @@ impl LeaderState {
         if self.wakeups.reservations.is_empty() {
             self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));
         } else {
-            self.attempts_first(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+            self.entry_order(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
         }
         for staged in &self.staged[..count] {
             let batch = Chunk::validated(&staged.bytes);

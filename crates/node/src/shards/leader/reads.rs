@@ -152,7 +152,7 @@ impl LeaderState {
 
     /// Whether a write that may have to precede `read` is not proposed yet.
     fn has_staged_before(&self, read: &LeaderRead) -> bool {
-        self.staged.first().is_some_and(|first| first.number < read.before)
+        self.staged.iter().any(|staged| staged.number < read.before)
     }
 
     /// The number of pending reads before the first one that depends on an unproposed write.

@@ -12,6 +12,7 @@
 //! The push itself is answered at once, and an attempt is usually there before the pusher's next
 //! command. Reservations only order and delay commands; no result depends on them.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::command::entry_of;
@@ -171,6 +172,29 @@ impl Reservations {
         self.attempts.get(&(node, seq)).copied()
     }
 
+    /// Sorts batches: first the attempts, in the order in which their clients blocked. No batch
+    /// overtakes an earlier batch of its node for which `is_barrier` holds.
+    fn attempts_first<S: Borrow<Staged>>(
+        &self,
+        batches: impl IntoIterator<Item = S>,
+        is_barrier: fn(&Staged) -> bool,
+    ) -> Vec<S> {
+        let (mut barriers, mut ranked) = (SmallMap::default(), Vec::new());
+        for batch in batches {
+            let staged: &Staged = batch.borrow();
+            let node = NodeId(staged.origin.node);
+            let client = self.client_of(node, staged.first_seq).filter(|_| staged.commands == 1);
+            let own = (client.is_none(), client);
+            let rank = barriers.get(&node).map_or(own, |barrier| own.max(*barrier));
+            if is_barrier(staged) {
+                barriers.insert(node, rank);
+            }
+            ranked.push((rank, batch));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, batch)| batch).collect()
+    }
+
     /// Whether a command may use a reserved key. A script or a keyless command may use any key.
     fn may_use(&self, machine: &Machine, args: Args<'_>) -> bool {
         let spec = entry_of(args).filter(|spec| !spec.reads_pattern_keys(args));
@@ -233,20 +257,66 @@ impl LeaderState {
         reservations.holds_writes = holds;
     }
 
+    /// Moves attempts ahead of other nodes' batches, for the case that the staged batches need
+    /// several entries. A node's own batches keep their order: the leader may propose only some.
+    #[cold]
+    pub(super) fn stage_attempts_first(&mut self) {
+        let staged = std::mem::take(&mut self.staged);
+        self.staged = self.wakeups.reservations.attempts_first(staged, |_| true);
+    }
+
     /// The first `count` staged batches in the order for their entry: attempts first. A session
     /// takes an origin's commands in any order, once the batch that begins their epoch is applied.
     #[cold]
-    pub(super) fn attempts_first(&self, count: usize) -> Vec<&Staged> {
-        let mut beginners = Vec::new();
-        let mut ranked = Vec::with_capacity(count);
-        for staged in &self.staged[..count] {
-            let node = NodeId(staged.origin.node);
-            let may_overtake = staged.commands == 1 && !beginners.contains(&node);
-            beginners.extend(staged.begins.then_some(node));
-            let client = self.wakeups.reservations.client_of(node, staged.first_seq);
-            ranked.push((client.filter(|_| may_overtake), staged));
+    pub(super) fn entry_order(&self, count: usize) -> Vec<&Staged> {
+        self.wakeups.reservations.attempts_first(&self.staged[..count], |staged| staged.begins)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::entry::Origin;
+    use flotilla_raft::Term;
+
+    use super::*;
+    use crate::transport::codec::BlockedId;
+
+    /// A leader with these batches: node, sequence number, and for an attempt its client's place in
+    /// the line. The first batch of each node begins its epoch.
+    fn leader(batches: &[(u32, u64, Option<u64>)]) -> LeaderState {
+        let mut lead = LeaderState::new(Term(1), 1 << 20);
+        for (&(node, first_seq, place), number) in batches.iter().zip(0..) {
+            let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
+            let begins = lead.staged.iter().all(|staged| staged.origin != origin);
+            let (epoch, commands, bytes) = (1, 1, Vec::new());
+            lead.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
+            if let Some(at_ms) = place {
+                let client = (BlockedId { at_ms, number }, NodeId(node));
+                let claim = Claim { keys: Vec::new(), is_cross_shard: false };
+                lead.wakeups.reservations.add(client, claim, false);
+                lead.wakeups.reservations.announce(client, first_seq);
+            }
         }
-        ranked.sort_by_key(|(client, _)| (client.is_none(), *client));
-        ranked.into_iter().map(|(_, staged)| staged).collect()
+        lead
+    }
+
+    fn numbers<'a>(batches: impl IntoIterator<Item = &'a Staged>) -> Vec<u64> {
+        batches.into_iter().map(|staged| staged.first_seq).collect()
+    }
+
+    #[test]
+    fn attempts_keep_their_line_behind_a_batch_that_begins_an_epoch() {
+        let lead =
+            leader(&[(1, 10, Some(1)), (1, 11, Some(3)), (2, 20, Some(2)), (3, 30, Some(4))]);
+        assert_eq!(numbers(lead.entry_order(4)), [10, 20, 11, 30]);
+    }
+
+    #[test]
+    fn an_attempt_overtakes_its_own_node_only_within_an_entry() {
+        let mut lead =
+            leader(&[(1, 10, Some(2)), (1, 11, None), (1, 12, Some(3)), (2, 20, Some(1))]);
+        lead.stage_attempts_first();
+        assert_eq!(numbers(&lead.staged), [20, 10, 11, 12]);
+        assert_eq!(numbers(lead.entry_order(4)), [20, 10, 12, 11]);
     }
 }
