@@ -409,6 +409,7 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     if end > bytes {
         write_part(call, key, end - 1, &[0])?;
     }
+    let grown_changes = call.keyspace_mut().changes;
     encode::array_header(out, count);
     let mut actions = Actions::of(call.args);
     while let Some((field, action)) = actions.next()? {
@@ -435,6 +436,9 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
             None => encode::null(out),
         }
     }
+    // Growth counts as a change only if no field has changed.
+    let changes = &mut call.keyspace_mut().changes;
+    *changes -= u64::from(end > bytes && *changes > grown_changes);
     Ok(())
 }
 
