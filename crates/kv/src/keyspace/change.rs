@@ -72,7 +72,7 @@ impl Change<'_> {
         }
         let at = (self.at, hash);
         if self.undo().is_some_and(|undo| undo.needs_item(at, key))
-            && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
+            && let Some(item) = self.table.tree_item_mut(hash, bucket).and_then(Item::placeholder)
             && let Some(undo) = self.undo()
         {
             undo.preserve_item(at, item);

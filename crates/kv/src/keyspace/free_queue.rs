@@ -16,6 +16,9 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Freeing this many bytes counts like freeing one more item.
 const BYTES_PER_STEP: usize = 4 << 10;
 
+/// The steps that are spent on the former state of a tree before the rest is queued.
+const FORMER_TREE_STEPS: usize = 32;
+
 /// Memory that waits to be freed.
 #[derive(Default)]
 pub(super) struct FreeQueue {
@@ -31,12 +34,24 @@ pub(super) struct FreeQueue {
 impl FreeQueue {
     /// Queues a big item, unless the queue is full; frees a small item at once. A big tree is
     /// always queued: commands had to carry each of its entries, and freeing it takes long.
-    pub(super) fn push_item(&mut self, item: Item) {
+    pub(super) fn push_item(&mut self, mut item: Item) {
+        if let Some(Some(large)) = item.large_mut() {
+            // The undo log may have to rewind this tree while it waits here.
+            large.seal();
+        }
         let bytes = item.allocated();
         let may_wait = self.waiting < WAITING_BYTES_MAX || item.large().is_some();
         if bytes > BIG_BYTES && may_wait {
             self.waiting += bytes;
             self.items.push(item);
+        }
+    }
+
+    /// Frees the former state of a changed item. That of an edited tree has few nodes of its own
+    /// or none, whatever its size, and is not worth queueing.
+    pub(super) fn push_former(&mut self, mut item: Item) {
+        if item.large().is_none() || !(0..FORMER_TREE_STEPS).any(|_| item.free_step()) {
+            self.push_item(item);
         }
     }
 

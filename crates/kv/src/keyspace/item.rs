@@ -231,6 +231,13 @@ impl Item {
         }
     }
 
+    /// A [placeholder](Large::placeholder) for the item's present state, if the item is a tree.
+    pub(super) fn placeholder(&mut self) -> Option<Self> {
+        let Self::Tree(tree) = self else { return None };
+        let large = Some(tree.large.as_mut()?.placeholder());
+        Some(Self::Tree(Box::new(TreeItem { head: tree.head.clone(), large })))
+    }
+
     /// Approximate bytes allocated.
     pub(crate) fn allocated(&self) -> usize {
         let tree = self.large().map_or(0, |large| large.sums().bytes as usize);

@@ -182,6 +182,11 @@ impl SlotTable {
         self.table(hash).tree_item(bucket)
     }
 
+    /// Like [`SlotTable::tree_item`], for a use that leaves the entries as they are.
+    pub(super) fn tree_item_mut(&mut self, hash: u64, bucket: Bucket) -> Option<&mut Item> {
+        self.table_mut(hash).large_item_mut(bucket)
+    }
+
     /// Edits the tree in a bucket and updates the totals. Panics if the value is not a tree.
     pub(super) fn change_tree<R>(
         &mut self,
@@ -198,7 +203,8 @@ impl SlotTable {
             hash.map(|item| Times::of(&item.view()))
         };
         let before = times(table);
-        let place = table.tree_mut(bucket).expect("the value is a tree");
+        let place = table.large_item_mut(bucket).and_then(Item::large_mut);
+        let place = place.expect("the value is a tree");
         let old = place.take().expect("the tree is absent only during an edit");
         let (old_bytes, old_digest) = (old.sums().bytes, old.digest(hash));
         let (new, result) = change(old);

@@ -14,7 +14,6 @@ use smallvec::SmallVec;
 use super::arena::{Arena, OFFSET_MASK};
 use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
-use crate::values::Large;
 
 /// A table with fewer buckets is not shrunk.
 const CAPACITY_MIN: usize = 16;
@@ -194,9 +193,9 @@ impl SubTable {
         item.filter(|item| item.large().is_some())
     }
 
-    /// The tree's field, from which an edit takes the tree.
-    pub(super) fn tree_mut(&mut self, bucket: Bucket) -> Option<&mut Option<Large>> {
-        bucket.item_ref.large().and_then(|number| self.large[number].large_mut())
+    /// An item with a separate allocation, such as a tree.
+    pub(super) fn large_item_mut(&mut self, bucket: Bucket) -> Option<&mut Item> {
+        bucket.item_ref.large().map(|number| &mut self.large[number])
     }
 
     /// A value with a separate allocation, for editing in place.

@@ -1,7 +1,7 @@
 //! The undo log: rolls back the changes of an attempt, as if its commands had never run.
 //!
 //! The first change of a key saves the key's old state: the old item, which leaves the table
-//! anyway, or a constant-time clone of a tree. For a string that is edited in place, only the
+//! anyway, or a placeholder for a tree. For a string that is edited in place, only the
 //! overwritten parts are saved. So an attempt costs little beyond its commands, however long the
 //! values are.
 //!
@@ -19,7 +19,7 @@ use super::item::{Flat, Item, ItemView};
 use super::slots::TableId;
 use super::watches::Watched;
 use super::{Change, Keyspace};
-use crate::values::{Owned, Value};
+use crate::values::{Large, Owned, Value};
 
 /// The old states of changed keys, by table and hash.
 #[derive(Debug, Default)]
@@ -156,7 +156,7 @@ impl Undo {
     fn free_later(self, free_queue: &mut FreeQueue) {
         for kept in self.kept.into_values().flatten() {
             if let Kept::Item(item) = kept {
-                free_queue.push_item(item);
+                free_queue.push_former(item);
             }
         }
     }
@@ -229,7 +229,14 @@ impl Keyspace {
                 self.remove(at, &key, 0);
                 return;
             }
-            Kept::Item(item) => item,
+            Kept::Item(mut item) => {
+                if item.large().is_some() {
+                    // The removal seals the journals of the live tree.
+                    self.remove(at, item.key(), 0);
+                    item.large_mut().into_iter().flatten().for_each(Large::rewind);
+                }
+                item
+            }
             Kept::Edited(edited) => {
                 let present = self.slots.get(at).and_then(|table| table.find(hash, &edited.key));
                 let present = present.expect("an edited item is still in the table");
@@ -273,7 +280,8 @@ impl Change<'_> {
 mod tests {
     use super::super::Keyspace;
     use crate::values::{ListEdit, SetEdit};
-    use flotilla_shard::slot_of;
+    use crate::{ArgsBuf, Scope, SlotSet, execute};
+    use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 
     /// Keys of all forms: short, long and appended strings, packed collections and trees.
     fn keyspace() -> Keyspace {
@@ -349,6 +357,71 @@ mod tests {
                 })
             {}
             assert!(round % 3 != 0 || keys == 5, "round {round}: a snapshot has {keys} keys");
+        }
+    }
+
+    /// Runs a command, and returns its reply.
+    fn run(keyspace: &mut Keyspace, line: &str) -> Vec<u8> {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
+        let scope = Scope { slot: Some(slot_of(b"k")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
+        let mut reply = Vec::new();
+        execute::write(keyspace, &scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
+        assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
+        reply
+    }
+
+    /// The digest comes from totals, so this test reads the entries of each kind of tree.
+    #[test]
+    fn an_undone_attempt_leaves_the_entries_of_every_tree() {
+        // The command that fills the tree, the one that reads an entry, and further changes.
+        let kinds: [&[&str]; 5] = [
+            &["RPUSH k #", "LINDEX k #", "LPOP k", "LSET k 9 x#", "LTRIM k 5 -5", "LREM k 0 #"],
+            &["SADD k #", "SISMEMBER k #", "SREM k #", "SADD k x#", "SPOP k", "SPOP k 200"],
+            &[
+                "ZADD k # #",
+                "ZRANK k # WITHSCORE",
+                "ZINCRBY k 70 #",
+                "ZPOPMIN k",
+                "ZREMRANGEBYRANK k 9 #",
+            ],
+            &[
+                "HSETEX k EX 9# FIELDS 1 # #",
+                "HTTL k FIELDS 1 #",
+                "HDEL k #",
+                "HSET k # x",
+                "HEXPIRE k 5 FIELDS 1 #",
+            ],
+            &[
+                "XADD k #-1 f #",
+                "XRANGE k # #",
+                "XADD k 999-* f v",
+                "XDEL k #-1",
+                "XTRIM k MINID #",
+            ],
+        ];
+        let ends = ["TYPE k", "DEL k", "SET k x", "RENAME k {k}2", "EXPIRE k 9", "COPY k {k}2"];
+        for commands in kinds {
+            let mut keyspace = Keyspace::new(3);
+            keyspace.set_level(FEATURE_LEVEL);
+            let for_each = |keyspace: &mut Keyspace, command: &str| -> Vec<Vec<u8>> {
+                (1..900).map(|at| run(keyspace, &command.replace('#', &at.to_string()))).collect()
+            };
+            for_each(&mut keyspace, commands[0]);
+            let state =
+                |it: &mut Keyspace| (for_each(it, commands[1]), run(it, "DUMP k"), it.len());
+            let before = state(&mut keyspace);
+            for round in 0..18 {
+                keyspace.begin_attempt();
+                for step in 0..=round % 5 {
+                    let command = commands[2 + (round + step) % (commands.len() - 2)];
+                    let number = 1 + (round * 131 + step * 17) % 890;
+                    run(&mut keyspace, &command.replace('#', &number.to_string()));
+                }
+                run(&mut keyspace, ends[round % ends.len()]);
+                keyspace.undo_attempt();
+                assert!(state(&mut keyspace) == before, "{commands:?}, round {round}");
+            }
         }
     }
 

@@ -189,7 +189,7 @@ impl<const WIDTH: usize> KeyedTree<WIDTH> {
         &self.tree
     }
 
-    /// The underlying tree, for freeing.
+    /// The underlying tree, for freeing and for its journal.
     pub(super) fn entries_tree_mut(&mut self) -> &mut Tree<WIDTH> {
         &mut self.tree
     }

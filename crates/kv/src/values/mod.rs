@@ -34,6 +34,7 @@ use hash::HashTree;
 use keyed::KeyedTree;
 use list::ListTree;
 use sorted_set::ScoredTree;
+use tree::Tree;
 
 /// The type of a collection. The numbers are part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -317,6 +318,50 @@ impl Large {
             (Self::Stream(stream), row) => stream.push_loaded(word, row),
             _ => None,
         }
+    }
+
+    /// Returns a placeholder for the present state, and begins to record the edits that follow.
+    /// The placeholder is of no use before [`Large::rewind`].
+    pub(crate) fn placeholder(&mut self) -> Self {
+        let mut placeholder = self.clone();
+        let ((narrow, wide), (live_narrow, live_wide)) = (placeholder.trees(), self.trees());
+        narrow.zip(live_narrow).for_each(|(tree, live)| tree.become_placeholder(live));
+        wide.zip(live_wide).for_each(|(tree, live)| tree.become_placeholder(live));
+        placeholder
+    }
+
+    /// Ends the recording of edits for a placeholder, if there is one.
+    pub(crate) fn seal(&mut self) {
+        let (narrow, wide) = self.trees();
+        narrow.for_each(Tree::seal);
+        wide.for_each(Tree::seal);
+    }
+
+    /// Turns a placeholder into its state. The live collection must be sealed or dropped.
+    pub(crate) fn rewind(&mut self) {
+        let (narrow, wide) = self.trees();
+        narrow.for_each(Tree::rewind);
+        wide.for_each(Tree::rewind);
+    }
+
+    /// The trees with one and with two elements per entry. Consumer groups have no journals.
+    fn trees(
+        &mut self,
+    ) -> (impl Iterator<Item = &mut Tree<1>>, impl Iterator<Item = &mut Tree<2>>) {
+        let (narrow, wide) = match self {
+            Self::Hash(HashTree { fields, expiries }) => {
+                let (by_time, by_field) = expiries.as_mut().map(|it| it.trees_mut()).unzip();
+                (by_time, [Some(fields.entries_tree_mut()), by_field])
+            }
+            Self::List(list) => (Some(list.entries_tree_mut()), [None, None]),
+            Self::Set(set) => (Some(set.entries_tree_mut()), [None, None]),
+            Self::SortedSet(set) => {
+                let (by_score, by_member) = set.trees_mut();
+                (Some(by_score), [Some(by_member), None])
+            }
+            Self::Stream(stream) => (None, [Some(stream.entries_tree_mut()), None]),
+        };
+        (narrow.into_iter(), wide.into_iter().flatten())
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.

@@ -479,6 +479,11 @@ impl ScoredTree {
         &self.by_score
     }
 
+    /// The trees by score and by member.
+    pub(super) fn trees_mut(&mut self) -> (&mut Tree<1>, &mut Tree<2>) {
+        (&mut self.by_score, &mut self.by_member)
+    }
+
     /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn free_step(&mut self) -> bool {
         self.by_score.free_step() && self.by_member.free_step()

@@ -32,6 +32,7 @@ pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
 
 use super::element::Element;
+use super::tree::Tree;
 use super::{Collection, Form, Kind, Large, Sums, Value};
 use crate::keyspace::KeyHasher;
 
@@ -198,6 +199,11 @@ impl StreamTree {
         self.groups_sums = self.groups_sums.changed(before, group.sums(&name));
         self.groups_rows += 1;
         Some(())
+    }
+
+    /// The tree of the entries.
+    pub(super) fn entries_tree_mut(&mut self) -> &mut Tree<2> {
+        self.entries.tree_mut()
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.

@@ -1,7 +1,8 @@
 //! A counted copy-on-write B+tree: the form of all large collections.
 //!
 //! A clone takes constant time. Clones share their nodes, and a change copies the shared nodes on
-//! its path, so a snapshot can keep reading the state at its start.
+//! its path, so a snapshot can keep reading the state at its start. The undo log
+//! uses a [journal](journal) instead.
 //!
 //! An *entry* is `WIDTH` elements, the first of which is its key. Entries are ordered by a 64-bit
 //! *sort word*, then by their key. The sort word is the key's hash in hashes and sets, and the
@@ -11,6 +12,8 @@
 //! node holds the number of entries under each child; the entries under a child are at or above its
 //! separator, and below the next child's separator. The separator of a first child is never used.
 
+mod journal;
+
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use std::sync::Arc;
 use triomphe::Arc as Shared;
 
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
+use journal::Role;
 
 /// A leaf is split when its payloads exceed this many bytes. An insertion moves half of them.
 /// Tests use small nodes to get deep trees.
@@ -152,6 +156,7 @@ fn count_below(words: &[u64], word: u64) -> usize {
 pub(crate) struct Tree<const WIDTH: usize> {
     root: Shared<Node<WIDTH>>,
     len: usize,
+    role: Role<WIDTH>,
 }
 
 #[derive(Clone, Debug)]
@@ -280,7 +285,11 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         place: Place<'_>,
         change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
     ) -> R {
-        let changed = edit(&mut self.root, place, change);
+        let journal = self.journal();
+        let changed = edit(&mut self.root, place, |leaf, at, exists| match &journal {
+            None => change(leaf, at, exists),
+            Some(journal) => journal::record(journal, place, (leaf, at, exists), change),
+        });
         self.len = self.len.wrapping_add_signed(changed.grown);
         if self.len == 0 {
             self.root = Shared::default();
@@ -301,6 +310,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         &mut self,
         entries: impl Iterator<Item = (Option<u64>, [Element<'a>; WIDTH])>,
     ) {
+        self.seal();
         let mut entries = entries.peekable();
         while entries.peek().is_some() {
             self.edit(Place::At(self.len), |leaf, _, _| {
@@ -318,14 +328,15 @@ impl<const WIDTH: usize> Tree<WIDTH> {
 
     /// Splits off the entries from a position on. Reads the entries of one leaf only.
     pub(crate) fn split_off(&mut self, position: usize) -> Self {
+        self.seal();
         if position == 0 {
             return std::mem::take(self);
         }
         if position >= self.len {
             return Self::default();
         }
-        let mut upper =
-            Self { root: split_before(&mut self.root, position), len: self.len - position };
+        let root = split_before(&mut self.root, position);
+        let mut upper = Self { root, len: self.len - position, role: Role::None };
         self.len = position;
         self.lower_root();
         upper.lower_root();
@@ -341,9 +352,10 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         }
     }
 
-    /// Frees one leaf, or releases a subtree that other trees share; returns whether the tree may
-    /// be dropped now. Dropping a large tree at once would take long.
+    /// Frees one leaf, and releases its neighbours that other trees share; returns whether the tree
+    /// may be dropped now. Dropping a large tree at once would take long.
     pub(crate) fn free_step(&mut self) -> bool {
+        self.leave_journal();
         free_leaf(&mut self.root)
     }
 
@@ -646,6 +658,7 @@ fn free_leaf<const WIDTH: usize>(node: &mut Shared<Node<WIDTH>>) -> bool {
     let Some(Node::Inner(inner)) = Shared::get_mut(node) else { return true };
     if inner.children.last_mut().is_none_or(|child| free_leaf(&mut child.node)) {
         inner.children.pop();
+        while inner.children.pop_if(|child| !child.node.is_unique()).is_some() {}
     }
     inner.children.is_empty()
 }

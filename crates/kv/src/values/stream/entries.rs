@@ -7,7 +7,7 @@ use super::summed::{Summed, text};
 use crate::values::Sums;
 use crate::values::element::Element;
 use crate::values::rows::Rows;
-use crate::values::tree::Place;
+use crate::values::tree::{Place, Tree};
 
 /// The entries of a stream.
 #[derive(Clone, Debug, Default)]
@@ -162,6 +162,10 @@ impl Entries {
         let head = Sums::of(0, &[Element::Text(&self.head.write())]);
         let shapes = self.shapes.sums();
         self.records.sums().changed(Sums::default(), shapes).changed(Sums::default(), head)
+    }
+
+    pub(super) fn tree_mut(&mut self) -> &mut Tree<2> {
+        self.records.tree_mut()
     }
 
     /// Frees one leaf; returns whether the rest may be dropped at once.

@@ -109,6 +109,10 @@ impl Summed {
         old
     }
 
+    pub(super) fn tree_mut(&mut self) -> &mut Tree<2> {
+        &mut self.tree
+    }
+
     /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn free_step(&mut self) -> bool {
         self.tree.free_step()

@@ -97,6 +97,59 @@ fn a_tree_is_as_its_model() {
     }
 }
 
+/// Adds, replaces or removes an entry, by key or by position; seldom, cuts the tree.
+fn edit_at_random(tree: &mut Tree<2>, random: &mut Random, words: Option<u64>) {
+    let (key, value) = (random.text(3_000), random.text(3_000));
+    let entry = [Element::new(&key), Element::new(&value)];
+    let word = words.map(|kinds| word(&key, kinds));
+    let position = random.below(tree.len() as u64 + 1) as usize;
+    let place = word.map_or(Place::At(position), |word| Place::Key(word, entry[0]));
+    match random.below(200) {
+        0 => drop(tree.split_off(position)),
+        1 => *tree = tree.split_off(position),
+        2..80 if position < tree.len() => {
+            tree.edit(Place::At(position), |leaf, at, _| (-1, leaf.remove(at)));
+        }
+        choice => tree.edit(place, |leaf, at, exists| {
+            let replaces = exists && (word.is_some() || choice % 3 == 0);
+            (isize::from(!replaces), leaf.put(at, replaces, word, entry))
+        }),
+    }
+}
+
+#[test]
+fn a_rewound_placeholder_has_the_entries_of_its_moment() {
+    for (seed, words) in [None, Some(1), Some(200), Some(u64::MAX)].into_iter().enumerate() {
+        let (mut tree, mut random) = (Tree::<2>::default(), Random((seed as u64) << 32));
+        for round in 0..300 {
+            let (before, mut placeholder) = (tree.clone(), tree.clone());
+            placeholder.become_placeholder(&mut tree);
+            (0..round % 90).for_each(|_| edit_at_random(&mut tree, &mut random, words));
+            if round % 2 == 0 {
+                continue;
+            }
+            drop(tree);
+            placeholder.rewind();
+            tree = placeholder;
+            assert_eq!(check(&tree.root, true), before.len());
+            assert!(Rows::Tree(&tree).entries(0).eq(Rows::Tree(&before).entries(0)));
+            for (word, entry) in Rows::Tree(&before).entries(0).filter(|_| words.is_some()) {
+                assert_eq!(tree.get(word, entry[0]), Some(entry), "round {round}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_recorded_edit_copies_no_node() {
+    let mut tree = Tree::<1>::default();
+    tree.extend((0..5_000).map(|number| (Some(number), [Element::Integer(0)])));
+    let (root, mut placeholder) = (Shared::as_ptr(&tree.root), tree.clone());
+    placeholder.become_placeholder(&mut tree);
+    tree.edit(Place::At(77), |leaf, at, _| (-1, leaf.remove(at)));
+    assert_eq!(Shared::as_ptr(&tree.root), root);
+}
+
 #[test]
 fn a_tree_without_words_is_as_its_model() {
     let mut random = Random(1);
