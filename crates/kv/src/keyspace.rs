@@ -389,7 +389,7 @@ impl Keyspace {
         let (packed, expires_at_ms) = match found.map(|(at, item)| (at, item, item.content())) {
             None => (packed::empty(T::KIND), None),
             Some((_, item, Value::Packed(kind, packed))) if T::takes(kind) => {
-                (packed.to_vec(), item.expires_at_ms())
+                (packed::for_edit(packed), item.expires_at_ms())
             }
             Some((bucket, _, Value::Large(large))) if T::takes(large.kind()) => {
                 return Ok(self.change(at, |change| change.edit_tree(hash, key, bucket, edit)));

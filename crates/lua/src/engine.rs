@@ -1,5 +1,7 @@
 //! The engine: an interpreter for each dialect, and the limits of a run.
 
+use std::sync::Arc;
+
 use flotilla_resp::Value;
 use thiserror::Error;
 
@@ -53,6 +55,9 @@ const LEAST_MEMORY_BYTES: usize = 1 << 20;
 pub struct Run<'a> {
     /// The text of the script, or the code of the function's library.
     pub script: &'a [u8],
+    /// The allocation that holds `script`, if the caller keeps one. The engine then recognizes the
+    /// script by its address, and compares no texts.
+    pub owner: Option<&'a Arc<[u8]>>,
     /// The name of the function, as it was registered; `None` for a script.
     pub function: Option<&'a str>,
     /// The elements of `KEYS`, or of the function's first argument.
@@ -140,6 +145,13 @@ impl Engine {
     /// The work of the last run, in instructions.
     pub fn spent(&self) -> u64 {
         self.interpreters[self.last as usize].machine.spent()
+    }
+
+    /// The part of [`Engine::spent`] that stands for compiling the script or loading its library.
+    /// Every run counts this work, although the engine does it only for a script that it has not
+    /// kept: replicas keep different scripts.
+    pub fn spent_loading(&self) -> u64 {
+        self.interpreters[self.last as usize].loading_work
     }
 
     /// The limit that has ended the last run, if one did. The reply of that run is an error, and

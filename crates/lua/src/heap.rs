@@ -46,6 +46,9 @@ const BLOCK_WORK: u64 = 10;
 /// The bytes of the region that stay in memory between two runs.
 const KEPT_BYTES: usize = 1 << 20;
 
+/// An image leaves out free blocks of at least this size.
+const SKIPPED_BYTES_MIN: usize = 256;
+
 /// The pages of a free block of this size go back to the system at once.
 const HUGE_BYTES: usize = 32 << 20;
 
@@ -87,6 +90,8 @@ struct State {
 
 /// The used part of a region, as it was at one moment.
 pub(crate) struct Image {
+    /// The parts of the region that were copied, and their bytes one after the other.
+    parts: Vec<Range<usize>>,
     bytes: Vec<u8>,
     /// The ranges outside any block, which are poisoned for the address sanitizer.
     forbidden: Vec<Range<usize>>,
@@ -255,22 +260,50 @@ impl Heap {
         let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
         let forbidden = poison::forbidden(base, end);
         poison::allow(base, end);
+        let (parts, mut bytes) = (self.parts_in_use(), Vec::new());
         // SAFETY: this part of the region is used, so it is mapped and was written.
-        let bytes = unsafe { std::slice::from_raw_parts(base, end) }.to_vec();
+        let used = unsafe { std::slice::from_raw_parts(base, end) };
+        bytes.reserve_exact(parts.iter().map(Range::len).sum());
+        for part in &parts {
+            bytes.extend_from_slice(&used[part.clone()]);
+        }
         poison::forbid_all(base, &forbidden);
-        Image { bytes, forbidden, state: self.state.clone() }
+        Image { parts, bytes, forbidden, state: self.state.clone() }
+    }
+
+    /// The used part of the region, without the insides of large free blocks. The compiler leaves
+    /// many of these, and every run would copy them.
+    fn parts_in_use(&self) -> Vec<Range<usize>> {
+        let mut gaps = Vec::new();
+        for class in class(SKIPPED_BYTES_MIN)..CLASSES {
+            let mut block = self.state.free[class];
+            while !block.is_null() {
+                let start = block.addr() - self.base.addr().get();
+                gaps.push(start + UNIT..start + class_bytes(class));
+                // SAFETY: a free block begins with the pointer to the next one.
+                block = unsafe { block.cast::<Next>().read() }.0;
+            }
+        }
+        gaps.sort_unstable_by_key(|gap| gap.start);
+        let starts = [0].into_iter().chain(gaps.iter().map(|gap| gap.end));
+        let ends = gaps.iter().map(|gap| gap.start).chain([self.state.end_bytes]);
+        starts.zip(ends).map(|(start, end)| start..end).collect()
     }
 
     /// Puts all memory back as it was when the image was taken, of this heap.
     pub(crate) fn restore(&mut self, image: &Image) {
-        let Image { bytes, forbidden, state } = image;
+        let Image { parts, bytes, forbidden, state } = image;
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
         self.state.clone_from(state);
-        // SAFETY: the copy was taken from this place.
-        unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.base.as_ptr(), bytes.len()) };
+        let mut rest = &bytes[..];
+        for part in parts {
+            let copy = rest.split_off(..part.len()).expect("the image has the bytes of its parts");
+            // SAFETY: the copy was taken from this place.
+            unsafe { self.base.add(part.start).as_ptr().copy_from(copy.as_ptr(), copy.len()) };
+        }
         poison::forbid_all(self.base.as_ptr(), forbidden);
-        self.high_bytes = self.high_bytes.max(bytes.len());
-        self.kept_bytes = KEPT_BYTES.max(bytes.len().next_multiple_of(PAGE_BYTES));
+        self.high_bytes = self.high_bytes.max(state.end_bytes);
+        self.kept_bytes = KEPT_BYTES.max(state.end_bytes.next_multiple_of(PAGE_BYTES));
     }
 
     /// Gives back what lies above the image that was restored last. Blocks there are lost.

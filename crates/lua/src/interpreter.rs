@@ -21,6 +21,8 @@ pub(crate) struct Interpreter {
     /// Before any script.
     empty: Moment,
     kept: Kept,
+    /// The work before the last run's first instruction; 0 if the run did not get so far.
+    pub(crate) loading_work: u64,
 }
 
 /// A compiled script, or a library that was loaded.
@@ -63,14 +65,16 @@ impl Interpreter {
         let is_wanted = |line: &&str| dialect >= Dialect::Level2 || !line.ends_with("-- level 2\n");
         machine.arrange(&lines.filter(is_wanted).collect::<String>());
         let empty = machine.save();
-        Ok(Self { machine, empty, kept: Kept::default() })
+        Ok(Self { machine, empty, kept: Kept::default(), loading_work: 0 })
     }
 
     /// Runs a script and gives its reply.
     pub(crate) fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
+        self.loading_work = 0;
         if let Err(text) = self.begin(run) {
             return Value::Error(text);
         }
+        self.loading_work = self.machine.spent();
         let arguments = match run.function {
             None => push_globals(self.machine.lua(), run).map(|()| 0),
             Some(name) => push_arguments(&mut self.machine, name, run).map(|()| 2),
@@ -88,7 +92,7 @@ impl Interpreter {
     /// Has the state as it is right after a script was compiled, or a library was loaded.
     fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
         let is_library = run.function.is_some();
-        if let Some(program) = self.kept.find(run.script, is_library) {
+        if let Some(program) = self.kept.find(run) {
             self.machine.restore(&program.moment);
             *self.machine.lua().session() = program.session(run)?;
             return Ok(());

@@ -1,5 +1,8 @@
 //! Compiled scripts that are likely to be run again.
 
+use std::sync::Arc;
+
+use crate::engine::Run;
 use crate::interpreter::Program;
 
 /// Scripts that are kept, at most, and the memory that they take together, bytes.
@@ -19,7 +22,7 @@ pub(crate) struct Kept {
 }
 
 struct Known {
-    text: Box<[u8]>,
+    text: Arc<[u8]>,
     is_library: bool,
     program: Program,
 }
@@ -31,12 +34,18 @@ impl Known {
 }
 
 impl Kept {
-    /// The program of a text, if it is kept.
-    pub(crate) fn find(&mut self, text: &[u8], is_library: bool) -> Option<&Program> {
-        let is_it = |known: &Known| known.is_library == is_library && *known.text == *text;
+    /// The program of a run, if it is kept.
+    pub(crate) fn find(&mut self, run: &Run<'_>) -> Option<&Program> {
+        let is_text = |text: &[u8]| std::ptr::eq(text, run.script) || text == run.script;
+        let is_it = |it: &Known| it.is_library == run.function.is_some() && is_text(&it.text);
         let at = self.programs.iter().position(is_it)?;
         self.programs[..=at].rotate_right(1);
-        self.programs.first().map(|known| &known.program)
+        let known = &mut self.programs[0];
+        if let Some(owner) = run.owner.filter(|owner| std::ptr::eq(Arc::as_ptr(owner), run.script))
+        {
+            known.text = Arc::clone(owner);
+        }
+        Some(&known.program)
     }
 
     /// Whether a script is worth being kept: it ran a short while ago.

@@ -1,19 +1,24 @@
 //! Numbers as text.
 
+use std::io::{Cursor, Write as _};
+
 use flotilla_resp::encode;
+use smallvec::SmallVec;
 
 /// A number as an argument of a command, as Redis 7.4 writes it: an integer up to 2^62 with all its
 /// digits, and any other number with the fewest digits that read back the same.
-pub(crate) fn argument(number: f64) -> Vec<u8> {
+pub(crate) fn argument(number: f64) -> SmallVec<[u8; 32]> {
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
-        return (number as i64).to_string().into_bytes();
+        let mut digits = Cursor::new([0; 20]);
+        write!(digits, "{}", number as i64).expect("an integer has 20 characters at most");
+        return digits.get_ref()[..digits.position() as usize].into();
     }
     if !number.is_finite() {
-        return format(number, 1).into_bytes();
+        return format(number, 1).as_bytes().into();
     }
     let mut line = Vec::new();
     encode::double(&mut line, number);
-    line[1..].trim_ascii_end().to_vec()
+    line[1..].trim_ascii_end().into()
 }
 
 /// A number as C's `printf` writes it with `%.{precision}g`.

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::ffi::CStr;
 
 use flotilla_resp::Value;
+use smallvec::SmallVec;
 
 use crate::convert::{line, push_reply, push_tagged};
 use crate::dialect::Dialect;
@@ -96,7 +97,7 @@ fn execute(lua: &mut Lua, is_question: bool) -> Result<Value, Fault> {
         }
     }
     let (is_resp3, is_read_only) = (lua.session().is_resp3, lua.session().is_read_only);
-    let args: Vec<&[u8]> = (1..=count).filter_map(|index| lua.bytes(index)).collect();
+    let args: SmallVec<[&[u8]; 16]> = (1..=count).filter_map(|index| lua.bytes(index)).collect();
     let bytes: usize = args.iter().map(|argument| argument.len()).sum();
     if bytes > COMMAND_BYTES_MAX {
         return fail("The arguments of a command from script are longer than 1 GiB");
@@ -104,6 +105,7 @@ fn execute(lua: &mut Lua, is_question: bool) -> Result<Value, Fault> {
     let work = Cell::new(0);
     let reply =
         lua.execute(&Command { args: &args, is_resp3, is_read_only, is_question, work: &work });
+    drop(args);
     lua.charge(work.get())?;
     lua.count_steps(4 * count as u64 + bytes as u64 / 32)?;
     if lua.dialect() >= Dialect::Level2 {

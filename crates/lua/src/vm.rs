@@ -220,6 +220,7 @@ impl Moment {
 /// on `&self` leave the stack as it is, so bytes that were borrowed from it stay valid.
 pub(crate) struct Lua {
     state: *mut ffi::State,
+    host: *mut Host,
 }
 
 /// How the execution of a script ended.
@@ -261,7 +262,7 @@ impl Machine {
         forget_work();
         // SAFETY: the host outlives the state, and `allocate` is what Lua wants.
         let state = unsafe { ffi::lua_newstate(allocate, host.cast()) };
-        let machine = Self { lua: Lua { state }, host };
+        let machine = Self { lua: Lua::of(state), host };
         assert!(!state.is_null(), "a new region has room for an empty state");
         // SAFETY: the function stays for ever.
         unsafe {

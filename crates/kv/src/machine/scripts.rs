@@ -105,6 +105,10 @@ impl ScriptAccess for Access<'_> {
         !is_taken
     }
 
+    fn checks_keys(&self) -> bool {
+        self.attempt.checks_keys
+    }
+
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool {
         let attempt = &mut *self.attempt;
         if !self.owned.is_full() {

@@ -77,6 +77,11 @@ impl ScriptCache {
         self.clock_micros = self.clock_micros.max(micros);
     }
 
+    /// The source of a cached script. The script does not count as used.
+    pub(crate) fn text(&self, name: &Name) -> Option<Arc<[u8]>> {
+        self.scripts.get(name).map(|script| script.text.clone())
+    }
+
     /// Whether a script is cached.
     pub(crate) fn has(&self, name: &Name) -> bool {
         self.scripts.contains_key(name)

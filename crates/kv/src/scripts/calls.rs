@@ -109,9 +109,12 @@ impl ScriptCalls {
 
     /// Passes the tag and the text of each note to `put`.
     pub(super) fn write(&self, put: &mut impl FnMut([&[u8]; 2])) {
+        let mut text = Vec::with_capacity(64);
         for CallCount { name, calls, rejected, failed } in &self.counts {
-            let numbers = [calls, rejected, failed].map(|number| number.to_le_bytes());
-            put([b"N", &[numbers.as_flattened(), name.as_bytes()].concat()]);
+            text.clear();
+            text.extend([calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened());
+            text.extend(name.as_bytes());
+            put([b"N", &text]);
         }
         for (code, errors) in &self.errors {
             put([b"E", &[&errors.to_le_bytes(), &code[..]].concat()]);

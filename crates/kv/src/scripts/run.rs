@@ -27,6 +27,15 @@ const ELEMENT_WORK: u64 = 20;
 /// This many bytes of a reply, and from level 2 on of a command, count as one instruction.
 const BYTES_PER_INSTRUCTION: u64 = 4;
 
+/// From level 2 on, an entry is charged this fraction of a script's compilation: the engine nearly
+/// always has the compiled script, and only copies it.
+const LOADING_DISCOUNT: u64 = 32;
+
+/// A short script may take this many more instructions for each byte of its text, up to a maximum,
+/// so that its compilation alone does not make it long.
+const LOADING_WORK_PER_BYTE: u64 = 16;
+const LOADING_WORK_MAX: u64 = 16 * SHORT_INSTRUCTIONS_MAX;
+
 /// One script adds at most this many bytes to its shard.
 const GROWTH_BYTES_MAX: u64 = 2 << 30;
 const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of data";
@@ -34,6 +43,9 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 /// One script publishes at most this many bytes, which its reply carries to the client's node.
 const PUBLISHED_BYTES_MAX: usize = execute::MAX_REPLY_BYTES;
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
+
+/// The initial size of the buffer for replies to a script's commands.
+const REPLY_BYTES: usize = 512;
 
 const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
 
@@ -62,6 +74,11 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> R) -> R {
 pub trait ScriptAccess {
     /// Whether the script may use this key.
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool;
+
+    /// Whether [`ScriptAccess::admits`] has to be asked about each key.
+    fn checks_keys(&self) -> bool {
+        true
+    }
 
     /// Whether this keyspace holds all keys and the script may use them all. After `true`, the
     /// script can't be rolled back.
@@ -139,17 +156,22 @@ pub fn run_script_with(
     let is_seeded = level >= LEVEL_2 || call.function.is_some();
     let seed = if is_seeded { context.keyspace.next_seed() as u32 } else { 0 };
     let long_limit = setting.instructions_max.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
-    let limit = if is_short { SHORT_INSTRUCTIONS_MAX } else { long_limit };
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
-    let (script, instructions) = (text.unwrap_or_default(), (level >= 2).then_some(limit));
-    let run = Run { script, function: *function, keys, args, seed, level, instructions };
+    let script = text.unwrap_or_default();
+    let for_loading = (script.len() as u64 * LOADING_WORK_PER_BYTE).min(LOADING_WORK_MAX);
+    let limit = if is_short { SHORT_INSTRUCTIONS_MAX + for_loading } else { long_limit };
+    let instructions = (level >= LEVEL_2).then_some(limit);
+    let cached = context.keyspace.scripts.text(&call.sha1);
+    let (owner, function) = (cached.as_ref(), *function);
+    let run = Run { script, owner, function, keys, args, seed, level, instructions };
     let mut runner = Runner::new(context, setting, access);
     if level >= LEVEL_2 {
         (runner.context.keyspace.is_in_script, runner.context.keyspace.level) = (true, level);
     }
     let (mut reply, work, stopped) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
-        (reply, engine.spent(), engine.stopped())
+        let loading = if level >= LEVEL_2 { engine.spent_loading() } else { 0 };
+        (reply, engine.spent() - loading + loading / LOADING_DISCOUNT, engine.stopped())
     });
     let Runner { context: ScriptContext { keyspace, .. }, mut run, limit_error, .. } = runner;
     keyspace.is_in_script = false;
@@ -174,8 +196,9 @@ pub(super) struct Runner<'a, 'b> {
     pub(super) setting: &'b ScriptSetting<'b>,
     pub(super) access: &'b mut dyn ScriptAccess,
     permissions: Option<Arc<Permissions>>,
-    /// A reused buffer for arguments.
+    /// Reused buffers for a command's arguments and its reply.
     args: ArgsBuf,
+    reply: Vec<u8>,
     /// The messages and notes so far.
     pub(super) run: ScriptRun,
     pub(super) published_bytes: usize,
@@ -204,6 +227,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             setting,
             access,
             args: ArgsBuf::new(),
+            reply: Vec::with_capacity(REPLY_BYTES),
             run: ScriptRun::default(),
             published_bytes: 0,
             time_micros: None,
@@ -297,9 +321,13 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         self.has_written |= spec.is_write();
         take_work();
-        let (mut out, mut elements) = (Vec::new(), 0);
+        let (mut out, mut elements) = (mem::take(&mut self.reply), 0);
+        out.clear();
         if spec.has_keys() {
-            self.admit_keys(spec, buffer.as_args());
+            // The search for the keys of patterns counts as work, wherever the keys are.
+            if self.access.checks_keys() || spec.reads_pattern_keys(buffer.as_args()) {
+                self.admit_keys(spec, buffer.as_args());
+            }
             self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
             if self.context.level >= LEVEL_2 && spec.cost == Cost::Shard {
@@ -314,7 +342,8 @@ impl<'a, 'b> Runner<'a, 'b> {
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
         }
-        match parse_value(&out) {
+        self.reply = out;
+        match parse_value(&self.reply) {
             Ok(Some((value, _))) => Ok(value),
             _ => Err(UNEXPECTED_REPLY),
         }

@@ -17,12 +17,22 @@ const HEADER: usize = 3;
 /// Maximum bytes of a packed string: every change copies and hashes the whole string.
 const BYTES_MAX: usize = 4 << 10;
 
+/// Spare capacity of a packed string that is edited.
+const SPARE_BYTES: usize = 256;
+
 /// Maximum number of elements in a packed string.
 pub(super) const ELEMENTS_MAX: usize = 256;
 
 /// The packed string of an empty collection, which is never stored.
 pub(crate) fn empty(kind: Kind) -> Vec<u8> {
-    vec![kind as u8, 0, 0]
+    for_edit(&[kind as u8, 0, 0])
+}
+
+/// A copy of a packed string, with room for the additions of a usual command.
+pub(crate) fn for_edit(packed: &[u8]) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(packed.len() + SPARE_BYTES);
+    copy.extend_from_slice(packed);
+    copy
 }
 
 /// The elements of a packed string.

@@ -61,8 +61,8 @@ unsafe extern "C-unwind" fn entry(state: *mut ffi::State) -> c_int {
 }
 
 unsafe fn enter(state: *mut ffi::State) -> Exit {
-    let mut lua = Lua { state };
-    let host = lua.host();
+    let mut lua = Lua::of(state);
+    let host = lua.host;
     // SAFETY: the host is never borrowed over the call of the function.
     unsafe {
         let index = ffi::lua_tointeger(state, ffi::upvalue(2));
@@ -112,14 +112,14 @@ pub(super) unsafe extern "C-unwind" fn protected_call(state: *mut ffi::State) ->
     unsafe {
         ffi::luaL_checkany(state, 1);
         // If there is no work left, the next instruction ends the script.
-        _ = (Lua { state }).charge(PROTECTED_CALL_WORK);
+        _ = Lua::of(state).charge(PROTECTED_CALL_WORK);
         let status = ffi::lua_pcall(state, ffi::lua_gettop(state) - 1, ffi::MULTIPLE, 0);
-        if (*Lua { state }.host()).stop.is_some() {
+        if (*Lua::of(state).host).stop.is_some() {
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
         }
         ffi::lua_checkstack(state, 2);
-        if status != ffi::OK && (Lua { state }).kind(-1) == Kind::Table {
+        if status != ffi::OK && Lua::of(state).kind(-1) == Kind::Table {
             ffi::lua_getfield(state, -1, c"err".as_ptr());
             if ffi::lua_isstring(state, -1) != 0 {
                 ffi::lua_replace(state, -2);
@@ -138,7 +138,7 @@ pub(super) unsafe extern "C-unwind" fn read_text(state: *mut ffi::State) -> c_in
     // SAFETY: Lua calls this with a valid state, and nothing here has a destructor.
     unsafe {
         // A reader that is native runs no instructions that the hook could count.
-        if (Lua { state }).charge(NATIVE_CALL_WORK).is_err() {
+        if Lua::of(state).charge(NATIVE_CALL_WORK).is_err() {
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
         }
@@ -151,7 +151,7 @@ pub(super) unsafe extern "C-unwind" fn read_text(state: *mut ffi::State) -> c_in
 /// Adds up the work after every [`STEP`] instructions and in long loops of C, and stops a script
 /// that did too much.
 pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mut ffi::Debug) {
-    let host = Lua { state }.host();
+    let host = Lua::of(state).host;
     // SAFETY: no library function runs, so nobody else has the host; nothing here needs dropping.
     unsafe {
         if (*record).event == ffi::HOOK_STEPS {
@@ -177,7 +177,7 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mu
 
 /// Frees what nobody uses, if enough was allocated since the last time to be worth the work.
 pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
-    let host = Lua { state }.host();
+    let host = Lua::of(state).host;
     // SAFETY: the caller has a valid state.
     unsafe {
         let allocated = (*host).heap.allocated_bytes() - (*host).collected_bytes;
@@ -191,7 +191,7 @@ pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
 
 /// Frees what nobody uses, and counts the work.
 pub(super) unsafe fn collect_now(state: *mut ffi::State) {
-    let host = Lua { state }.host();
+    let host = Lua::of(state).host;
     // SAFETY: the host is not borrowed while Lua collects, and no object has a finalizer.
     unsafe {
         (*host).collected_bytes = (*host).heap.allocated_bytes();

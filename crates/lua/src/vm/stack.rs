@@ -7,7 +7,7 @@ use std::{mem, ptr};
 use flotilla_resp::Value;
 
 use super::callbacks::{collect, collect_now, mark, push_entry, read_text};
-use super::{CALLBACKS, CONTENTS, Call, Command, Fault, Host, Kind, Lua, Position, ffi};
+use super::{CALLBACKS, CONTENTS, Call, Command, Fault, Kind, Lua, Position, ffi};
 use crate::dialect::Dialect;
 use crate::number;
 use crate::session::Session;
@@ -15,23 +15,24 @@ use crate::session::Session;
 const NO_MEMORY: &str = "not enough memory";
 
 impl Lua {
-    pub(super) fn host(&self) -> *mut Host {
+    /// Access to a valid state or coroutine.
+    pub(super) fn of(state: *mut ffi::State) -> Self {
         let mut host = ptr::null_mut();
         // SAFETY: every state was made with its host as the allocator's data.
-        unsafe { ffi::lua_getallocf(self.state, &raw mut host) };
-        host.cast()
+        unsafe { ffi::lua_getallocf(state, &raw mut host) };
+        Self { state, host: host.cast() }
     }
 
     /// What the running script has changed beside its memory.
     pub(crate) fn session(&mut self) -> &mut Session {
         // SAFETY: the borrow of `self` keeps all other ways to the host closed.
-        unsafe { &mut (*self.host()).session }
+        unsafe { &mut (*self.host).session }
     }
 
     /// Counts work that Lua does not count itself, in instructions.
     pub(crate) fn charge(&mut self, instructions: u64) -> Result<(), Fault> {
         // SAFETY: as in `session`.
-        let host = unsafe { &mut *self.host() };
+        let host = unsafe { &mut *self.host };
         host.spent = host.spent.saturating_add(instructions);
         if host.must_stop() { Err(Fault::Stopped) } else { Ok(()) }
     }
@@ -39,14 +40,14 @@ impl Lua {
     /// Counts the steps of a loop, as the C code does. Levels 0 and 1 only bound them.
     pub(crate) fn count_steps(&mut self, steps: u64) -> Result<(), Fault> {
         // SAFETY: as in `session`.
-        unsafe { (*self.host()).add_steps(steps) };
+        unsafe { (*self.host).add_steps(steps) };
         self.charge(0)
     }
 
     /// The work of the script so far, in instructions.
     pub(crate) fn spent(&mut self) -> u64 {
         // SAFETY: as in `session`.
-        let host = unsafe { &mut *self.host() };
+        let host = unsafe { &mut *self.host };
         host.add_up(0);
         host.spent
     }
@@ -61,7 +62,7 @@ impl Lua {
     /// The dialect of the state.
     pub(crate) fn dialect(&self) -> Dialect {
         // SAFETY: only a number is read.
-        unsafe { (*self.host()).dialect }
+        unsafe { (*self.host).dialect }
     }
 
     /// The number of nested C calls.
@@ -73,7 +74,7 @@ impl Lua {
     /// How many instructions the script may still do.
     pub(crate) fn remaining(&self) -> u64 {
         // SAFETY: only numbers are read.
-        let host = unsafe { &*self.host() };
+        let host = unsafe { &*self.host };
         host.budget.saturating_sub(host.spent)
     }
 
@@ -84,14 +85,14 @@ impl Lua {
             return Ok(());
         }
         // SAFETY: no Lua code runs, and nothing that is borrowed lies in the host.
-        unsafe { (*self.host()).refuse_memory() };
+        unsafe { (*self.host).refuse_memory() };
         Err(Fault::Plain(NO_MEMORY.to_owned()))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
         // SAFETY: only numbers are read, and no Lua code runs meanwhile.
         let (limit, used, untouched) = unsafe {
-            let host = self.host();
+            let host = self.host;
             let heap = &(*host).heap;
             ((*host).memory_bytes, heap.used_bytes(), heap.untouched_bytes())
         };
@@ -105,7 +106,7 @@ impl Lua {
         // SAFETY: the pointer is there while `Machine::execute` borrows the function, and the
         // function has no way back into this state.
         unsafe {
-            let call = (*self.host()).call;
+            let call = (*self.host).call;
             assert!(!call.is_null(), "scripts run in `Machine::execute`");
             (*call.cast::<&mut Call<'_>>())(command)
         }
@@ -233,7 +234,7 @@ impl Lua {
     /// Pushes a copy of a library function that has no original. The caller asks for room.
     pub(crate) fn push_tagged_function(&mut self, library: &CStr, name: &CStr, tag: usize) {
         // SAFETY: the list does not change while a library function runs.
-        let functions = unsafe { &(*self.host()).functions };
+        let functions = unsafe { &(*self.host).functions };
         let index = functions.iter().position(|known| (known.0, known.1) == (library, name));
         self.push_number(tag as f64);
         // SAFETY: a function begins with more free places on its stack than this needs.
@@ -446,7 +447,7 @@ impl Lua {
             Fault::Stopped => 0,
         };
         // SAFETY: only a number is read.
-        let is_full = unsafe { (*self.host()).heap.untouched_bytes() } < 4 * bytes + (1 << 16);
+        let is_full = unsafe { (*self.host).heap.untouched_bytes() } < 4 * bytes + (1 << 16);
         // A text that Lua always has needs no memory.
         let fault = if is_full { Fault::Plain(NO_MEMORY.to_owned()) } else { fault };
         // SAFETY: while a library function runs, memory is refused only if the region is full.
