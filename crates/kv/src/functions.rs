@@ -29,9 +29,11 @@ use std::collections::BTreeMap;
 use flotilla_lua::{Flags, Function, Library, sha1};
 use flotilla_resp::encode;
 
-use crate::args::{Malformed, Reader};
+use crate::args::{Args, Malformed, Reader};
 use crate::documents::{DocumentChange, DocumentKind, Documents};
-use crate::execute::{Failure, Glob, ReadCall, WriteCall, dump};
+use crate::execute::{self, Failure, Glob, ReadCall, WriteCall, dump};
+use crate::keyspace::Keyspace;
+use crate::scope::{Scope, SlotSet};
 use crate::scripts::with_engine;
 
 const LIBRARIES: DocumentKind = DocumentKind::Functions;
@@ -107,6 +109,16 @@ pub fn loaded_script<'a>(documents: &'a Documents, name: &str) -> Option<&'a [u8
 pub fn script_flushes(documents: &Documents) -> u64 {
     let number = documents.get(SCRIPTS, FLUSHED).and_then(|bytes| bytes.first_chunk());
     number.map_or(0, |number| u64::from_le_bytes(*number))
+}
+
+/// The documents that a command of the meta shard would leave at this feature level.
+pub fn documents_after(documents: Documents, args: Args<'_>, level: u8) -> Documents {
+    let mut keyspace = Keyspace::new(0);
+    keyspace.set_level(level);
+    keyspace.documents = Some(Box::new(documents));
+    let scope = Scope { slot: None, now_ms: 0, ttl_clock_ms: 0, owned: &SlotSet::new() };
+    execute::write(&mut keyspace, &scope, args, &mut Vec::new());
+    *keyspace.documents.take().unwrap_or_default()
 }
 
 /// A decoded library: SHA-1, functions and code.

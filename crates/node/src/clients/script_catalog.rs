@@ -5,8 +5,12 @@
 //! the node. [`super::scripts`] runs the calls.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
+use flotilla_kv::command::Spec;
+use flotilla_kv::functions::{
+    Functions, documents_after, library_code, loaded_script, script_flushes,
+};
 use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1, sha1_hex};
@@ -27,10 +31,10 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NO_FUNCTION: &str = "ERR Function not found";
 
 /// A node's scripts and functions.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptCatalog {
     /// The scripts that clients have sent, by hexadecimal SHA-1.
-    texts: BTreeMap<String, Vec<u8>>,
+    texts: BTreeMap<String, Arc<[u8]>>,
     /// Their SHA-1s, oldest first.
     order: VecDeque<String>,
     bytes: usize,
@@ -65,10 +69,15 @@ pub(crate) enum ScriptPlanError {
 }
 
 impl ScriptCatalog {
-    /// Caches a script that a client has sent.
-    pub(crate) fn add(&mut self, text: &[u8]) {
+    /// Caches the text of a script, if the command has one.
+    pub(crate) fn add_sent(&mut self, spec: &Spec, args: Args<'_>) {
+        let text = match spec.name {
+            "eval" | "eval_ro" => args.get(1).unwrap_or_default(),
+            "script|load" => args.get(2).unwrap_or_default(),
+            _ => return,
+        };
         let name = sha1_hex(text);
-        if self.texts.insert(name.clone(), text.to_vec()).is_none() {
+        if self.texts.insert(name.clone(), text.into()).is_none() {
             self.order.push_back(name);
             self.bytes += text.len();
         }
@@ -92,7 +101,7 @@ impl ScriptCatalog {
     }
 
     fn text<'a>(&'a self, documents: Option<&'a Documents>, name: &str) -> Option<&'a [u8]> {
-        let own = self.texts.get(name).map(Vec::as_slice);
+        let own = self.texts.get(name).map(|text| &text[..]);
         own.or_else(|| loaded_script(documents?, name))
     }
 
@@ -174,6 +183,36 @@ impl ScriptCatalog {
             let name = String::from_utf8_lossy(name).to_ascii_lowercase();
             encode::integer(out, i64::from(self.text(documents, &name).is_some()));
         }
+    }
+}
+
+/// The scripts and functions as the commands of a transaction so far will leave them.
+#[derive(Debug)]
+pub(crate) struct Preview {
+    catalog: ScriptCatalog,
+    documents: Documents,
+}
+
+impl Preview {
+    /// Begins with the node's present scripts and functions.
+    pub(crate) fn new(catalog: &ScriptCatalog, shards: &Shards) -> Self {
+        Self { catalog: catalog.clone(), documents: documents(shards).cloned().unwrap_or_default() }
+    }
+
+    /// Applies a queued command of the meta shard.
+    pub(crate) fn apply(&mut self, args: Args<'_>, level: u8) {
+        self.documents = documents_after(std::mem::take(&mut self.documents), args, level);
+        self.catalog.refresh(Some(&self.documents));
+    }
+
+    /// Like [`ScriptCatalog::call`]. Later calls can name a script that is sent with its text.
+    pub(crate) fn call<'a>(
+        &'a mut self,
+        spec: &Spec,
+        args: Args<'a>,
+    ) -> Result<(ScriptCall<'a>, Option<Flags>), ScriptPlanError> {
+        self.catalog.add_sent(spec, args);
+        self.catalog.call(Some(&self.documents), args)
     }
 }
 

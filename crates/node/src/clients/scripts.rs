@@ -41,7 +41,7 @@ use crate::clients::cross_shard::WaitingClient;
 use crate::clients::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Request, Requests};
 use crate::clients::refusals::is_refusal;
-use crate::clients::script_catalog::{ScriptPlanError, documents};
+use crate::clients::script_catalog::{Preview, ScriptPlanError, documents};
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
@@ -131,17 +131,41 @@ fn common_shard<'a>(cx: &Context, keys: impl Iterator<Item = &'a [u8]>) -> Optio
     first.filter(|_| owners.all(|owner| owner == first))
 }
 
+/// Refuses a script whose flags rule out this port, or the lack of room in these shards. A script
+/// without flags is refused later, at its first growing command.
+fn check_flags(
+    shards: &Shards,
+    client: &Client,
+    flags: Option<Flags>,
+    concerned: &[ShardId],
+) -> Result<(), ScriptPlanError> {
+    let Some(flags) = flags else { return Ok(()) };
+    if flags.no_cluster && client.port_kind() == PortKind::Cluster {
+        let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
+        return Err(ScriptPlanError::refused(text));
+    }
+    match growth_error(shards, concerned, flags).filter(|_| !flags.no_writes) {
+        Some(error) => Err(ScriptPlanError::refused(&error)),
+        None => Ok(()),
+    }
+}
+
 impl Clients {
-    /// Plans a script: a request to the shard with all its keys, or else a command for this node to
-    /// execute.
+    /// Plans a script of a transaction: a request to the shard with all its keys, or else a command
+    /// for this node to execute. There is a `preview` if earlier commands change the scripts.
     pub(crate) fn plan_script(
         &self,
-        cx: &Context,
-        shards: &Shards,
+        (cx, shards): (&Context, &Shards),
         client: &Client,
-        args: Args<'_>,
+        (spec, args): (&Spec, Args<'_>),
+        preview: Option<&mut Preview>,
     ) -> Result<Request, ScriptPlanError> {
-        self.plan_call(cx, shards, client, args).map(|(request, _)| request)
+        let Some(preview) = preview else {
+            return self.plan_call(cx, shards, client, args).map(|(request, _)| request);
+        };
+        let (call, flags) = preview.call(spec, args)?;
+        check_flags(shards, client, flags, &cx.data_shards)?;
+        Ok(self.localize((cx, shards), client.user(), (&call, flags), args))
     }
 
     /// Plans a script, and says whether the script may be pipelined.
@@ -156,18 +180,9 @@ impl Clients {
             return Err(ScriptPlanError::Refused(NOT_FOUNDED.to_vec()));
         }
         let (call, flags) = self.catalog.call(documents(shards), args)?;
-        if flags.is_some_and(|flags| flags.no_cluster) && client.port_kind() == PortKind::Cluster {
-            let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-            return Err(ScriptPlanError::refused(text));
-        }
         let shard = self.shard_of_call(cx, &call, client.user());
-        // A script with flags is refused as a whole, and any other at its first growing command.
-        if let Some(flags) = flags.filter(|flags| !flags.no_writes) {
-            let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
-            if let Some(error) = growth_error(shards, concerned, flags) {
-                return Err(ScriptPlanError::refused(&error));
-            }
-        }
+        let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
+        check_flags(shards, client, flags, concerned)?;
         let mut request = Request::whole(shard.unwrap_or(META), WHOLE_SHARD, args.into());
         request.spans_shards = shard.is_none();
         let may_pipeline = shard.is_some_and(|it| self.may_pipeline(cx, &call, client.user(), it));
@@ -212,14 +227,24 @@ impl Clients {
             }
             let found = self.catalog.call(documents(shards), request.args());
             let (call, flags) = found.map_err(ScriptPlanError::into_reply)?;
-            let known = self.knowledge_for(shards, &cx.data_shards, &call, flags);
-            let args = call.to_args_with(&known.setting(user, &[], self.script_options()));
-            let mut request =
-                Request::whole(META, WHOLE_SHARD, args.with_context_of(request.args()));
-            request.spans_shards = true;
-            Ok(request)
+            Ok(self.localize((cx, shards), user, (&call, flags), request.args()))
         };
         requests.into_iter().map(spread).collect()
+    }
+
+    /// The request with which this node executes the call that `args` stands for.
+    fn localize(
+        &self,
+        (cx, shards): (&Context, &Shards),
+        user: &User,
+        (call, flags): (&ScriptCall<'_>, Option<Flags>),
+        args: Args<'_>,
+    ) -> Request {
+        let known = self.knowledge_for(shards, &cx.data_shards, call, flags);
+        let call = call.to_args_with(&known.setting(user, &[], self.script_options()));
+        let mut request = Request::whole(META, WHOLE_SHARD, call.with_context_of(args));
+        request.spans_shards = true;
+        request
     }
 
     /// Whether a monitor listens, and the setting `busy-reply-threshold` in microseconds.
@@ -249,9 +274,7 @@ impl Clients {
     ) -> Option<&'static Spec> {
         self.catalog.refresh(documents(shards));
         let client = &self.callers.get(conn)?.client;
-        if spec.name == "eval" || spec.name == "eval_ro" {
-            self.catalog.add(client.args().get(1).unwrap_or_default());
-        }
+        self.catalog.add_sent(spec, client.args());
         let (request, may_pipeline) = match self.plan_call(cx, shards, client, client.args()) {
             Ok(planned) => planned,
             Err(ScriptPlanError::Unknown(_)) if self.waits_for_meta(cx, shards, conn) => {
@@ -456,26 +479,37 @@ impl Clients {
         self.run_scripts_here(cx, shards, (job, gather), needs.keys);
     }
 
-    /// Sends a job again. This node itself ends a job whose script was deleted meanwhile, and runs
-    /// the job of a client that has gone, which has no request queue.
+    /// Sends a job again. This node itself runs the job of a client that has gone, which has no
+    /// request queue.
     fn resend_scripts(
         &mut self,
         cx: &mut Context,
         shards: &Shards,
         conn: ConnId,
-        job: ScriptJob,
+        mut job: ScriptJob,
         mut gather: Gather,
     ) {
-        self.catalog.refresh(documents(shards));
-        let is_deleted = |request: &Request| {
-            resolve(request.args()).is_ok_and(is_script)
-                && self.catalog.call(documents(shards), request.args()).is_err()
-        };
-        if self.callers.get(conn).is_none() || job.requests.iter().any(is_deleted) {
+        if self.callers.get(conn).is_none() {
             return self.run_scripts_here(cx, shards, (job, gather), Vec::new());
         }
+        self.fail_deleted_scripts(shards, &mut job.requests);
         gather.reset();
         self.send_scripts(cx, shards, conn, job, gather, cx.last_now);
+    }
+
+    /// Replaces each call whose script was deleted since the job began with a script that returns
+    /// the call's error. The other commands of a transaction so still run.
+    fn fail_deleted_scripts(&mut self, shards: &Shards, requests: &mut Requests) {
+        self.catalog.refresh(documents(shards));
+        for request in requests.iter_mut().filter(|it| resolve(it.args()).is_ok_and(is_script)) {
+            if let Err(why) = self.catalog.call(documents(shards), request.args()) {
+                let reply = why.into_reply();
+                let words =
+                    [b"EVAL", &b"return {err = ARGV[1]}"[..], b"0", reply[1..].trim_ascii()];
+                let args = ArgsBuf::from_slices(&words).with_context_of(request.args());
+                *request = Request::whole(request.shard, WHOLE_SHARD, args);
+            }
+        }
     }
 
     /// Runs a job on this node, with its declared keys and `more_keys` borrowed.
@@ -486,8 +520,8 @@ impl Clients {
         (job, mut gather): (ScriptJob, Gather),
         more_keys: Vec<(u8, Vec<u8>)>,
     ) {
-        let ScriptJob { client: Some(client), requests, watched, .. } = job else { return };
-        self.catalog.refresh(documents(shards));
+        let ScriptJob { client: Some(client), mut requests, watched, .. } = job else { return };
+        self.fail_deleted_scripts(shards, &mut requests);
         match self.localize_scripts((cx, shards), &client.user, requests) {
             Ok(requests) => {
                 gather.remove_leading_check();

@@ -30,7 +30,7 @@ use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positi
 use crate::clients::pubsub::publication_of;
 use crate::clients::refusals::is_refusal;
 use crate::clients::requests::forward::NOT_SERVED;
-use crate::clients::script_catalog::documents;
+use crate::clients::script_catalog::{Preview, documents};
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -46,10 +46,6 @@ const MIXED_KEYSPACE_COMMANDS: &[u8] =
     b"-EXECABORT Transaction discarded because of: a cross-shard \
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";
-/// The error for a transaction that both runs scripts and manages them.
-const MIXED_WITH_FUNCTIONS: &[u8] = b"-EXECABORT Transaction discarded because of: FUNCTION and \
-    SCRIPT FLUSH can't share a transaction with a script, or with a command such as RENAME over \
-    two shards; send them before or after it\r\n";
 const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
@@ -212,12 +208,7 @@ impl Clients {
     fn cache_queued_scripts(&mut self, conn: ConnId) {
         let queued = self.callers.get(conn).and_then(|caller| caller.client.queued());
         for Queued { spec, args, .. } in queued.unwrap_or_default() {
-            let at = match spec.name {
-                "eval" | "eval_ro" => 1,
-                "script|load" => 2,
-                _ => continue,
-            };
-            self.catalog.add(args.as_args().get(at).unwrap_or_default());
+            self.catalog.add_sent(spec, args.as_args());
         }
     }
 
@@ -246,7 +237,7 @@ impl Clients {
         let mut rest = client.queued().unwrap_or_default();
         let is_large = cx.level >= LEVEL_2 && rest.len() >= packing::TRANSACTION_MIN;
         let map = cx.map.as_ref().filter(|_| is_large);
-        let mut scans_all = None;
+        let (mut scans_all, mut preview) = (None, None);
         while let Some(Queued { spec, args, denied }) = rest.first() {
             if let Some(map) = map.filter(|_| client.port_kind() == PortKind::Plain)
                 && let Some(run) = packing::leading_run(rest)
@@ -264,7 +255,12 @@ impl Clients {
                 encode::error(&mut reply, error);
                 Member::Answered(reply)
             } else if is_script(spec) {
-                match self.plan_script(cx, shards, client, args.as_args()) {
+                match self.plan_script(
+                    (cx, shards),
+                    client,
+                    (spec, args.as_args()),
+                    preview.as_mut(),
+                ) {
                     Err(why) => Member::Answered(why.into_reply()),
                     Ok(request) => {
                         planned.has_scripts = true;
@@ -290,6 +286,10 @@ impl Clients {
                     Plan::Requests(requests, combine) => {
                         may_grow(shards, spec, requests.iter().map(|request| request.shard))?;
                         let is_of_meta = spec.is_of_meta();
+                        if is_of_meta && rest.iter().any(|later| is_script(later.spec)) {
+                            let new = || Preview::new(&self.catalog, shards);
+                            preview.get_or_insert_with(new).apply(args, cx.level);
+                        }
                         lists |= !spec.has_keys() && !spec.is_write() && !is_of_meta;
                         flushes |= !spec.has_keys() && spec.is_write() && !is_of_meta;
                         let member = Member::Parts(requests.len(), combine);
@@ -316,11 +316,6 @@ impl Clients {
             let is_borrowing = spans_shards || planned.has_scripts;
             if (lists && flushes) || (is_borrowing && (lists || flushes)) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
-            }
-            let is_on_documents =
-                |it: &Queued| it.spec.is_of_meta() && it.spec.name != "script|load";
-            if is_borrowing && client.queued().unwrap_or_default().iter().any(is_on_documents) {
-                return Err(MIXED_WITH_FUNCTIONS.to_vec());
             }
             planned.requests =
                 self.localize_scripts((cx, shards), client.user(), planned.requests)?;
@@ -618,6 +613,20 @@ mod tests {
                 failed.ends_with(" $1 2 ") && host.node.clients.transactions.is_idle(),
                 "{failed}"
             );
+        }
+    }
+
+    #[test]
+    fn wrong_arguments_are_an_error_also_if_the_keys_are_empty() {
+        let commands = [
+            "ZMPOP 4 a b c d MIN COUNT -2",
+            "LMPOP 4 a b c d UP",
+            "MULTI\nBLPOP a b c d -1\nEXEC",
+            "MULTI\nBLMOVE a b LEFT LEFT x\nEXEC",
+        ];
+        for command in commands {
+            let [one, several] = hosts().map(|mut host| answers(&mut host, command));
+            assert!(one.contains("-ERR ") && one == several, "{command}: {one} or {several}");
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
 //! on a small temporary keyspace, then writes the changed keys back in a transaction that already
-//! holds the locks. The cost is proportional to the total size of the values.
+//! holds the locks. The cost is proportional to the total size of the values. The meta shard itself
+//! executes its commands in that transaction, such as `FUNCTION LOAD`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ use super::query::SuspendedCommands;
 use super::script::{BorrowedKeys, MissingInput};
 use super::second_phase::SecondPhase;
 use super::stream_reads::{GroupRead, is_without_group};
-use super::{Attempt, CONTROL_PART, Participant, WaitingClient, internal_command};
+use super::{Attempt, CONTROL_PART, LOCK_PART, Participant, WaitingClient, internal_command};
 use crate::clients::Clients;
 use crate::clients::cross_shard::unreachable_error;
 use crate::clients::gather::Gather;
@@ -191,6 +192,11 @@ impl BorrowedKey {
     }
 }
 
+/// Whether a request is a command of the meta shard, which the node can't execute.
+fn is_of_meta(request: &Request) -> bool {
+    request.shard == META && !request.spans_shards
+}
+
 /// Parses a non-negative integer reply.
 fn number(reply: &[u8]) -> Option<u64> {
     str::from_utf8(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).ok()?.parse().ok()
@@ -247,6 +253,7 @@ impl Clients {
         let first = usize::from(matches!(moves, Some(Move::List { .. })));
         let primary = shards.get(first).or(shards.first()).copied().unwrap_or(META);
         shards.extend(watched);
+        shards.extend(requests.iter().any(is_of_meta).then_some(META));
         shards.sort_unstable();
         shards.dedup();
         self.last_seq += 1;
@@ -302,6 +309,10 @@ impl Clients {
             let words = [primary.0.to_string(), waits.to_owned(), client.to_string()];
             let mut commands =
                 vec![(CONTROL_PART, WHOLE_SHARD, internal_command(b"HOLD", id, &words))];
+            if shard == META {
+                let read = ArgsBuf::from_slices(&[b"FUNCTION", b"STATS"]);
+                commands.push((LOCK_PART, WHOLE_SHARD, read));
+            }
             for (at, borrowed) in
                 computation.keys.iter().enumerate().filter(|(_, borrowed)| borrowed.shard == shard)
             {
@@ -416,7 +427,7 @@ impl Clients {
             return self.restart_computation(cx, computation, missing);
         }
         self.record_notes(computation.client.conn, missing.notes, cx.last_now);
-        // For a pop or an `XREADGROUP`, the replies come from the shards that execute it.
+        // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
         let replies = if computation.gather.is_complete() {
             computation.gather.answers()
         } else {
@@ -426,12 +437,16 @@ impl Clients {
             self.publish_all(cx, computation.to_publish);
             return self.answer_waiting(cx, &computation.client, &[], &replies);
         }
+        let computed_part = computation.requests.iter().take_while(|it| is_of_meta(it)).count();
         // Commit even without writes: the primary confirms that all locks were held throughout.
         let part = |shard: ShardId| {
             let own = writes.iter().enumerate().filter(|(_, (of, ..))| *of == shard);
-            let part_of = |at| if is_split { at } else { 0 };
+            let part_of = |at| if is_split { at } else { computed_part };
             let commands = own.map(|(at, (_, slot, args))| (part_of(at), *slot, args.clone()));
-            let commands = commands.collect();
+            let requests = computation.requests.iter().enumerate();
+            let of_meta = requests.filter(|(_, request)| shard == META && is_of_meta(request));
+            let of_meta = of_meta.map(|(at, request)| (at, request.slot, request.args().into()));
+            let commands = commands.chain(of_meta).collect();
             Participant { shard, commands, is_watched: computation.watched.contains(&shard) }
         };
         let others =
@@ -522,14 +537,11 @@ impl Clients {
 
 impl Computation {
     /// Reduces a pop over several keys to the same command on the first non-empty key.
-    fn plan_pop(&mut self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
+    fn plan_pop(&self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
         let request = self.requests.first().filter(|_| self.is_pop)?;
         let has_value = |borrowed: &&BorrowedKey| borrowed.value.as_deref() != Some(b"+none\r\n");
-        let Some(borrowed) = self.keys.iter().find(has_value) else {
-            let nothing: &[u8] = if request.args().is_resp2() { b"*-1\r\n" } else { b"_\r\n" };
-            self.gather.answer(0, nothing);
-            return Some(Vec::new());
-        };
+        // A shard checks the arguments also if all keys are empty.
+        let borrowed = self.keys.iter().find(has_value).or(self.keys.first())?;
         Some(vec![(
             borrowed.shard,
             slot_of(&borrowed.key).0,
@@ -627,7 +639,7 @@ impl Computation {
             let (slot, args) = borrowed.write(value, expires_at, has_events);
             run(slot, args.as_args());
         }
-        for (part, request) in self.requests.iter().enumerate() {
+        for (part, request) in self.requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it)) {
             self.gather.answer(part, &run(request.slot, request.args()));
         }
         let mut writes = Vec::new();

@@ -1,6 +1,6 @@
 //! Cross-shard commands that move or pop elements without borrowing the whole collection.
 
-use flotilla_kv::command::{FurtherKeys, resolve};
+use flotilla_kv::command::{FurtherKeys, blocking_timeout, resolve};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 
@@ -24,10 +24,13 @@ pub(super) enum Move {
 }
 
 impl Move {
-    /// Recognizes requests that consist of a single move command.
+    /// Recognizes requests that consist of a single, valid move command.
     pub(super) fn of(requests: &Requests) -> Option<Self> {
         let [request] = requests.as_slice() else { return None };
         let args = request.args();
+        if blocking_timeout(args).is_some_and(|timeout| timeout.is_err()) {
+            return None;
+        }
         let is_named = |name: &[u8]| args.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
         if is_named(b"smove") {
             return Some(Self::Member(args.get(3)?.to_vec()));

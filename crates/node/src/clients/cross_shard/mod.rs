@@ -56,6 +56,8 @@ use stream_reads::split_xread;
 const CONTROL_PART: u32 = u32::MAX;
 /// The part number of a reply in the second phase.
 const DECISION_PART: u32 = u32::MAX - 1;
+/// The part number of a command that only makes its transaction lock a whole shard.
+const LOCK_PART: u32 = u32::MAX - 3;
 /// The transaction number of a request whose reply is ignored.
 const NO_NUMBER: u64 = 0;
 
@@ -342,7 +344,8 @@ impl Clients {
         (number, shard, part): (u64, ShardId, u32),
         reply: &[u8],
     ) {
-        if self.blocked.take_shard_reply(number, part, reply)
+        if part == LOCK_PART
+            || self.blocked.take_shard_reply(number, part, reply)
             || (shard == META && self.on_documents_reply(cx, number, reply))
         {
             return;

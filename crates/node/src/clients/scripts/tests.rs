@@ -47,6 +47,35 @@ fn a_long_script_runs_as_a_job_without_a_timeout_and_keeps_its_place_in_the_pipe
 }
 
 #[test]
+fn calls_of_a_script_with_a_long_text_share_one_entry() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    host.holds_jobs = true;
+    let unused = "do local function f(a) return a + 1 end end\n".repeat(4_000);
+    let script = format!("{unused} return redis.call('INCR', 'n')");
+    assert_eq!(eval(&mut host, &script, &[]), ":1 ");
+    (0..40).for_each(|_| host.ask("SET k 0"));
+    let call = format!("EVALSHA {} 0\n", flotilla_lua::sha1_hex(script.as_bytes()));
+    let before = last_indexes(&host);
+    assert!(ask(&mut host, &call.repeat(5)).ends_with(":2 :3 :4 :5 :6 "));
+    assert_eq!(last_indexes(&host), before + 1);
+}
+
+#[test]
+fn a_transaction_runs_although_its_script_is_deleted_before_a_restart() {
+    let script = "return redis.call('INFO', 'server')";
+    let name = flotilla_lua::sha1_hex(script.as_bytes());
+    let transaction = format!("MULTI\nINCR n\nEVALSHA {name} 1 n\nEXEC\n");
+    for mut host in hosts() {
+        host.ask_args(&["SCRIPT", "LOAD", script]);
+        host.ask_as(OTHER, "PING");
+        replies(&mut host);
+        host.node.handle(host.now, Event::Received { conn: OTHER, bytes: b"SCRIPT FLUSH\n" });
+        let reply = ask(&mut host, &transaction);
+        assert!(reply.contains(" *2 :1 -NOSCRIPT No matching script."), "{reply}");
+    }
+}
+
+#[test]
 fn a_long_script_over_several_shards_runs_as_a_job() {
     let mut host = Host::with_shards(3, None, BTreeMap::new());
     host.holds_jobs = true;
@@ -243,15 +272,30 @@ fn a_script_gets_the_coordinates_that_a_client_gets() {
 }
 
 #[test]
-fn a_library_is_not_lost_in_a_transaction_with_a_script() {
+fn a_transaction_changes_functions_and_scripts_between_their_calls() {
+    let load = |step: u8| {
+        let function = format!("function(keys) return redis.call('INCRBY', keys[1], {step}) end");
+        let library = format!("#!lua name=l\\nredis.register_function('f', {function})");
+        format!("FUNCTION LOAD REPLACE \"{library}\"")
+    };
+    let name = flotilla_lua::sha1_hex(b"return 7");
+    let (call, by_name) = ("FCALL f 1 n", format!("EVALSHA {name} 0"));
+    let transactions = [
+        (format!("{}\n{call}\n{}\n{call}", load(1), load(10)), "*4 $1 l :1 $1 l :11 "),
+        (format!("{call}\nFUNCTION DELETE l\n{call}"), "*3 :21 +OK -ERR Function not found "),
+        (format!("{}\nSET a x\nRENAME a b", load(100)), "*3 $1 l +OK +OK "),
+        (format!("SCRIPT LOAD \"return 7\"\n{by_name}"), " :7 "),
+    ];
     for mut host in hosts() {
-        host.ask("MULTI");
-        host.ask_args(&[
-            "FUNCTION",
-            "LOAD",
-            "#!lua name=l\nredis.register_function('f', function() end)",
-        ]);
-        let reply = ask(&mut host, "EVAL \"return redis.call('INCR', 'n')\" 0\nEXEC\nGET n");
-        assert!(reply.contains(" -EXECABORT ") && reply.ends_with(" $-1 "), "{reply}");
+        for (commands, expected) in &transactions {
+            let reply = ask(&mut host, &format!("MULTI\n{commands}\nEXEC"));
+            assert!(reply.ends_with(expected), "{commands}: {reply}");
+        }
+        let mut host = host.restart();
+        host.take_answer();
+        assert_eq!(ask(&mut host, &format!("{call}\n{by_name}\nGET b")), ":121 :7 $1 x ");
+        let reply = ask(&mut host, &format!("MULTI\n{by_name}\nSCRIPT FLUSH\n{by_name}\nEXEC"));
+        assert!(reply.contains("*3 :7 +OK -NOSCRIPT "), "{reply}");
+        assert!(host.node.clients.transactions.is_idle());
     }
 }
