@@ -30,6 +30,8 @@ pub(crate) struct Machine {
     pub(crate) boots: u64,
     /// When the last process began.
     pub(crate) started: Micros,
+    /// The last turn in which the node knew that it may lack a change of users (P19).
+    pub(crate) cut_off_at: Option<Micros>,
     pub(crate) process: Option<Process>,
     /// Connections whose other sides don't know yet that the process is gone.
     pub(crate) ghosts: Vec<(u64, usize)>,
@@ -117,6 +119,7 @@ impl Machine {
             clocks,
             known_level: FEATURE_LEVEL,
             boots: 0,
+            cut_off_at: None,
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,

@@ -1,8 +1,8 @@
 //! Processes: switched on, one turn after the other as the server's lane takes them, and gone.
 
 use flotilla_node::{
-    Boot, BootError, ConnId, DiskSpace, Durability, Event, Inspection, Node, Notice, Options,
-    Output, Secrets, Unchanged,
+    Boot, BootError, ConnId, DiskSpace, Durability, Event, Freshness, Inspection, Node, Notice,
+    Options, Output, Secrets, Unchanged,
 };
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::{NodeId, ShardId};
@@ -300,6 +300,9 @@ impl World {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
+        if process.node.users_freshness().0 == Freshness::CutOff {
+            self.machines[at].cut_off_at = Some(now);
+        }
         if self.trace.is_told() {
             self.tell_writes(at, boot, write.as_ref());
         }

@@ -17,6 +17,9 @@ use crate::queue::Micros;
 use crate::scenario::MILLI;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+/// Parts of the errors for a user who lacks a right, or no longer exists.
+const DENIALS: [&str; 4] =
+    ["NOPERM", "user executing the script", "ACL failure", "UNBLOCKED the user"];
 
 /// The judgement of one call.
 pub(super) struct Judge<'a> {
@@ -66,6 +69,8 @@ impl<'a> Judge<'a> {
             _ if self.is_refusal(&[], reply)? => {}
             Call::Greeting(_, Some(version)) => match reply.as_error() {
                 Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
+                // A node that is cut off logs in by the users it knows, and runs no command (P19).
+                None if self.world.machines[self.machine].cut_off_at >= Some(pending.sent) => {}
                 None => self.sees(Document::User, |it| it == *version && it > 0)?,
             },
             Call::Probe(_, document) => {
@@ -228,7 +233,7 @@ impl<'a> Judge<'a> {
             return Ok(());
         };
         let grows = step.spec.has_flag("denyoom") && reply.as_error().is_none();
-        let is_full = self.world.is_calm_at(self.pending.sent)
+        let is_full = !self.world.config.changes_places()
             && self.world.lacks_memory_since(self.machine, self.pending.sent);
         if grows && is_full { Err("data grows above the memory limit".to_owned()) } else { Ok(()) }
     }
@@ -258,7 +263,7 @@ impl<'a> Judge<'a> {
                 world.has_lacked_memory()
             }
             "NOAUTH" => false,
-            _ if has("NOPERM") || has("user executing the script") || has("ACL failure") => {
+            _ if DENIALS.into_iter().any(has) => {
                 self.marks.push(Mark::Denied);
                 let denies = |it| it == 0 || !steps.iter().all(|step| Rights::of(it).allows(step));
                 self.sees(Document::User, denies)?;
