@@ -67,14 +67,14 @@ pub(crate) enum Verb {
 /// `flotilla up`
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// How many nodes [default: three processes of them]
+    /// The number of nodes [default: three processes of them]
     #[arg(long)]
     pub(crate) nodes: Option<usize>,
     /// How many nodes share a process, each with a thread, a log and shards of its own; a shard's
     /// replicas are in different processes [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: Option<u16>,
-    /// How many shards [default: 1]
+    /// The number of shards [default: 1]
     #[arg(long)]
     pub(crate) shards: Option<usize>,
     /// On how many nodes each shard is [default: 3, or as many as there are processes, if fewer]
@@ -413,7 +413,7 @@ pub(crate) struct Restore {
     /// Repeat a restore of this backup that was interrupted and does not run any more
     #[arg(long)]
     pub(crate) again: bool,
-    /// How many connections write at once
+    /// The number of connections that write at once
     #[arg(long, default_value_t = 8, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) connections: u16,
