@@ -3,7 +3,9 @@
 mod lines;
 
 use flotilla_kv::command::{resolve, table_version};
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptNeeds, ScriptOutput, ScriptReply};
+use flotilla_kv::scripts::{
+    Message, ScriptCall, ScriptNeeds, ScriptOutput, ScriptReply, ScriptSetting,
+};
 use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer,
     TABLE_VERSION, WHOLE_SHARD,
@@ -298,6 +300,19 @@ fn entries_of_level_1_keep_their_meaning() {
         assert_eq!(text(&shard.run(script, &[], &[])[0]), reply);
     }
     assert_eq!(shard.ask("GET kept"), "$1 1 ");
+}
+
+/// A leader may not know yet that the cluster has reached the level of a call.
+#[test]
+fn a_call_of_level_2_in_an_older_entry_undoes_a_flush_before_it() {
+    let mut shard = Shard::at_level_1();
+    shard.ask(&format!("RPUSH list {}", vec!["x"; 1_000].join(" ")));
+    let mut setting = ScriptSetting::default();
+    (setting.is_long, setting.instructions_max) = (true, Some(9_999));
+    let endless = ScriptCall::new(b"while true do end").to_args_with(&setting);
+    let replies = shard.apply(1, &[request("RPUSH list y"), request("FLUSHALL"), endless]);
+    assert!(text(&replies[0]).ends_with("the script has changed nothing "), "{replies:?}");
+    assert_eq!(shard.ask("LLEN list"), ":1000 ");
 }
 
 #[test]

@@ -71,9 +71,10 @@ impl Change<'_> {
             snapshot_view.preserve_item(self.at, hash, item);
         }
         let at = (self.at, hash);
-        if self.undo().is_some_and(|undo| undo.needs_item(at, key))
-            && let Some(item) = self.table.tree_item_mut(hash, bucket).and_then(Item::placeholder)
-            && let Some(undo) = self.undo()
+        if let Some(undo) = self.observers.as_mut().and_then(|it| it.undo.as_mut())
+            && undo.needs_item(at, key)
+            && let Some(item) = self.table.tree_item_mut(hash, bucket)
+            && let Some(item) = if undo.covers_flushes { item.placeholder() } else { item.share() }
         {
             undo.preserve_item(at, item);
         }

@@ -30,6 +30,9 @@ pub(super) struct Undo {
     events: usize,
     /// The databases that the attempt has swapped, in order.
     swaps: Vec<(u8, u8)>,
+    /// Whether a flush removes each key through the undo log, as it does from level 2 on. Only then
+    /// can a tree have a placeholder: its removal must seal the journal.
+    pub(super) covers_flushes: bool,
 }
 
 /// The old state of a key.
@@ -165,9 +168,10 @@ impl Undo {
 impl Keyspace {
     /// Starts an attempt: the following changes can be rolled back.
     pub(crate) fn begin_attempt(&mut self) {
+        let covers_flushes = self.level >= LEVEL_2;
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
-        observers.undo = Some(Undo { events, ..Undo::default() });
+        observers.undo = Some(Undo { events, covers_flushes, ..Undo::default() });
     }
 
     /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
@@ -203,7 +207,8 @@ impl Keyspace {
 
     /// Whether an attempt is in progress that also covers flushes and swaps of databases.
     pub(crate) fn undoes_flushes(&self) -> bool {
-        self.level >= LEVEL_2 && self.observers.as_ref().is_some_and(|it| it.undo.is_some())
+        let undo = self.observers.as_ref().and_then(|it| it.undo.as_ref());
+        undo.is_some_and(|undo| undo.covers_flushes)
     }
 
     /// Removes all keys of a database one by one, also the expired keys.
@@ -286,6 +291,7 @@ mod tests {
     /// Keys of all forms: short, long and appended strings, packed collections and trees.
     fn keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(3);
+        keyspace.set_level(FEATURE_LEVEL);
         for (key, len) in [("short", 5), ("long", 3_000), ("longer", 300_000)] {
             let expiry = (len == 3_000).then_some(77);
             keyspace.set(slot_of(key.as_bytes()), key.as_bytes(), &vec![b'a'; len], expiry);
@@ -374,8 +380,8 @@ mod tests {
     /// The digest comes from totals, so this test reads the entries of each kind of tree.
     #[test]
     fn an_undone_attempt_leaves_the_entries_of_every_tree() {
-        // The command that fills the tree, the one that reads an entry, and further changes.
-        let kinds: [&[&str]; 5] = [
+        // The commands that fill the tree, the one that reads an entry, and further changes.
+        let kinds: [&[&str]; 6] = [
             &["RPUSH k #", "LINDEX k #", "LPOP k", "LSET k 9 x#", "LTRIM k 5 -5", "LREM k 0 #"],
             &["SADD k #", "SISMEMBER k #", "SREM k #", "SADD k x#", "SPOP k", "SPOP k 200"],
             &[
@@ -385,8 +391,9 @@ mod tests {
                 "ZPOPMIN k",
                 "ZREMRANGEBYRANK k 9 #",
             ],
+            &["HSET k # #", "HGET k #", "HDEL k #", "HSET k # x", "HEXPIRE k 5 FIELDS 1 #"],
             &[
-                "HSETEX k EX 9# FIELDS 1 # #",
+                "HSET k # #;HEXPIRE k 9# FIELDS 1 #",
                 "HTTL k FIELDS 1 #",
                 "HDEL k #",
                 "HSET k # x",
@@ -407,7 +414,9 @@ mod tests {
             let for_each = |keyspace: &mut Keyspace, command: &str| -> Vec<Vec<u8>> {
                 (1..900).map(|at| run(keyspace, &command.replace('#', &at.to_string()))).collect()
             };
-            for_each(&mut keyspace, commands[0]);
+            for command in commands[0].split(';') {
+                for_each(&mut keyspace, command);
+            }
             let state =
                 |it: &mut Keyspace| (for_each(it, commands[1]), run(it, "DUMP k"), it.len());
             let before = state(&mut keyspace);

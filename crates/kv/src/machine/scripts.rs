@@ -190,6 +190,9 @@ impl Execution<'_> {
         let checks_keys = self.keyspace.lock_queue().is_some() || !self.ownership.owned.is_full();
         // A leader may not know yet that the cluster has reached the level of a call.
         let level = calls(group).map(level_of_call).fold(self.keyspace.level, u8::max);
+        if level >= LEVEL_2 {
+            self.keyspace.level = level;
+        }
         self.keyspace.attempt = Some(Box::new(Attempt {
             level,
             checks_keys,

@@ -21,6 +21,7 @@
 //! | `A` | a node-local command | the node's reply |
 
 use flotilla_lua::sha1;
+use flotilla_shard::LEVEL_2;
 
 use super::CallReport;
 use super::call::HOW_AT;
@@ -202,7 +203,7 @@ impl<'a> ScriptSetting<'a> {
 
 /// The feature level that an encoded call needs.
 pub(crate) fn level_of_call(call: Args<'_>) -> u8 {
-    if call.get(HOW_AT).is_some_and(|how| how.len() > 1) { 2 } else { 1 }
+    if call.get(HOW_AT).is_some_and(|how| how.len() > 1) { LEVEL_2 } else { 1 }
 }
 
 /// Whether an encoded call is marked as long.
