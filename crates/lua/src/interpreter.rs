@@ -7,7 +7,7 @@ use flotilla_resp::Value;
 
 use crate::convert::Replies;
 use crate::dialect::Dialect;
-use crate::engine::{Error, Run};
+use crate::engine::{Error, Limit, Run};
 use crate::flags::Flags;
 use crate::functions::{Library, name_of_library};
 use crate::kept::Kept;
@@ -72,7 +72,10 @@ impl Interpreter {
     pub(crate) fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
         self.loading_work = 0;
         if let Err(text) = self.begin(run) {
-            return Value::Error(text);
+            // A kept program of this script would stop at its first instruction, with this reply.
+            let is_stopped = self.machine.stopped() == Some(Limit::Instructions)
+                && self.machine.lua().dialect() >= Dialect::Level2;
+            return if is_stopped { self.refusal() } else { Value::Error(text) };
         }
         self.loading_work = self.machine.spent();
         let arguments = match run.function {

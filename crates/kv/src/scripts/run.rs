@@ -170,7 +170,9 @@ pub fn run_script_with(
     }
     let (mut reply, work, stopped) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
-        let loading = if level >= LEVEL_2 { engine.spent_loading() } else { 0 };
+        // The loading of a stopped script may have ended on some replicas only.
+        let is_discounted = level >= LEVEL_2 && engine.stopped().is_none();
+        let loading = if is_discounted { engine.spent_loading() } else { 0 };
         (reply, engine.spent() - loading + loading / LOADING_DISCOUNT, engine.stopped())
     });
     let Runner { context: ScriptContext { keyspace, .. }, mut run, limit_error, .. } = runner;
