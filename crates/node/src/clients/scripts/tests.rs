@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_kv::functions::loaded_script;
+
+use crate::clients::documents::documents;
 use crate::event::{ConnId, Event, MemoryUse};
 use crate::single_node::{CLIENT, Host};
 
@@ -51,12 +54,13 @@ fn calls_of_a_script_with_a_long_text_share_one_entry() {
     let mut host = Host::with_shards(1, None, BTreeMap::new());
     host.holds_jobs = true;
     let unused = "do local function f(a) return a + 1 end end\n".repeat(4_000);
-    let script = format!("{unused} return redis.call('INCR', 'n')");
+    let script = format!("if #ARGV > 0 then {unused} end return redis.call('INCR', 'n')");
     assert_eq!(eval(&mut host, &script, &[]), ":1 ");
     (0..40).for_each(|_| host.ask("SET k 0"));
     let call = format!("EVALSHA {} 0\n", flotilla_lua::sha1_hex(script.as_bytes()));
+    ask(&mut host, &call);
     let before = last_indexes(&host);
-    assert!(ask(&mut host, &call.repeat(5)).ends_with(":2 :3 :4 :5 :6 "));
+    assert_eq!(ask(&mut host, &call.repeat(5)), ":3 :4 :5 :6 :7 ");
     assert_eq!(last_indexes(&host), before + 1);
 }
 
@@ -291,8 +295,8 @@ fn a_transaction_changes_functions_and_scripts_between_their_calls() {
             let reply = ask(&mut host, &format!("MULTI\n{commands}\nEXEC"));
             assert!(reply.ends_with(expected), "{commands}: {reply}");
         }
-        let mut host = host.restart();
-        host.take_answer();
+        let stored = documents(&host.node.shards).expect("the node has a replica of meta");
+        assert!(loaded_script(stored, &name).is_some(), "other nodes get the script too");
         assert_eq!(ask(&mut host, &format!("{call}\n{by_name}\nGET b")), ":121 :7 $1 x ");
         let reply = ask(&mut host, &format!("MULTI\n{by_name}\nSCRIPT FLUSH\n{by_name}\nEXEC"));
         assert!(reply.contains("*3 :7 +OK -NOSCRIPT "), "{reply}");

@@ -147,17 +147,18 @@ impl LeaderState {
 
     /// Whether a quorum round can begin for pending reads.
     pub(crate) fn has_reads_to_confirm(&self) -> bool {
-        self.pending_reads.first().is_some_and(|read| !self.has_staged_before(read))
+        self.pending_reads.first().is_some_and(|read| read.before <= self.first_unproposed())
     }
 
-    /// Whether a write that may have to precede `read` is not proposed yet.
-    fn has_staged_before(&self, read: &LeaderRead) -> bool {
-        self.staged.iter().any(|staged| staged.number < read.before)
+    /// The lowest number of a staged batch. Reads that arrived after that batch may depend on it.
+    fn first_unproposed(&self) -> u64 {
+        self.staged.iter().map(|staged| staged.number).min().unwrap_or(u64::MAX)
     }
 
     /// The number of pending reads before the first one that depends on an unproposed write.
     fn independent_prefix_len(&self) -> usize {
-        let waits = self.pending_reads.iter().position(|read| self.has_staged_before(read));
+        let first = self.first_unproposed();
+        let waits = self.pending_reads.iter().position(|read| first < read.before);
         waits.unwrap_or(self.pending_reads.len())
     }
 
