@@ -310,7 +310,8 @@ fn a_call_of_level_2_in_an_older_entry_undoes_a_flush_before_it() {
     let mut setting = ScriptSetting::default();
     (setting.is_long, setting.instructions_max) = (true, Some(9_999));
     let endless = ScriptCall::new(b"while true do end").to_args_with(&setting);
-    let replies = shard.apply(1, &[request("RPUSH list y"), request("FLUSHALL"), endless]);
+    let [begin, push, flush] = ["FLOTILLA ATTEMPT 1 1 0", "RPUSH list y", "FLUSHALL"].map(request);
+    let replies = shard.apply(1, &[begin, push, flush, endless]);
     assert!(text(&replies[0]).ends_with("the script has changed nothing "), "{replies:?}");
     assert_eq!(shard.ask("LLEN list"), ":1000 ");
 }
