@@ -20,9 +20,9 @@ impl Node {
         Overview::of(self, now).report()
     }
 
-    /// Whether [`Status::unready`] is empty. Cheaper than the whole status.
+    /// Like [`Status::ready`], and cheaper than the whole status.
     pub fn is_ready(&self, now: Now) -> bool {
-        Overview::of(self, now).unready(now.time).is_empty()
+        Overview::of(self, now).is_ready()
     }
 
     /// The users and their permissions.

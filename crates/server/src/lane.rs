@@ -597,7 +597,7 @@ impl Lane {
         set_log_level(self.node.log_level());
         if self.publishes {
             let status = self.node.status(self.clock.now());
-            self.is_published_unready = !status.unready.is_empty();
+            self.is_published_unready = !status.ready;
             self.shared.publish(Report {
                 status,
                 figures: self.node.figures(),

@@ -97,7 +97,8 @@ fn the_http_port_says_alive_ready_and_what() {
     let port = status(nodes.port(1)).expect("it answers").nodes[0].http_port;
     assert_ne!(port, 0, "the port was free");
     assert!(http(port, "/healthz").starts_with("HTTP/1.1 200"));
-    assert!(http(port, "/readyz").starts_with("HTTP/1.1 200"), "the status says ready");
+    let answer = http(port, "/readyz");
+    assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\nready\n"), "{answer}");
     let answer = http(port, "/status.json");
     let body = answer.split("\r\n\r\n").nth(1).expect("a body");
     let said: flotilla_server::Status = serde_json::from_str(body).expect("a status");

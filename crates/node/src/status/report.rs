@@ -214,8 +214,13 @@ impl<'a> Overview<'a> {
         self.cx.map.is_some() && self.cx.data_shards.iter().all(is_served)
     }
 
+    /// Whether the node waits for nothing.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.unready(self.now.time).is_empty() && self.alerts().is_empty()
+    }
+
     /// Returns the reasons why this node is not ready, a line each; empty if the node is ready.
-    pub(crate) fn unready(&self, now: Time) -> Vec<String> {
+    fn unready(&self, now: Time) -> Vec<String> {
         if self.cx.map.is_none() {
             if let Some(obstacle) = self.cluster.founding.obstacle() {
                 return vec![obstacle];
