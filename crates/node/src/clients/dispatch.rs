@@ -323,6 +323,7 @@ impl Clients {
         let level = cx.level_for_clients();
         let caller = self.callers.get_mut(conn)?;
         let is_current = self.documents.is_current();
+        caller.client.has_stale_rights = !is_current;
         loop {
             if !is_current && self.documents.holds_input(cx, conn, caller) {
                 caller.stalled = true;

@@ -208,6 +208,8 @@ pub struct Client {
     is_monitor: bool,
     /// The bytes that wait in the driver's send buffer.
     unsent: usize,
+    /// Whether the node may lack a change of users, so that a denial may be wrong (P19).
+    pub(crate) has_stale_rights: bool,
     closing: bool,
 }
 
@@ -295,6 +297,7 @@ impl Client {
             subscription_counts: [0; 3],
             is_monitor: false,
             unsent: 0,
+            has_stale_rights: false,
             closing: false,
         };
         client.limit_requests();

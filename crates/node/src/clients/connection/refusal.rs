@@ -12,6 +12,10 @@ use crate::PortKind;
 /// The prefix of the error for a rejected `EXEC`.
 const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
+/// Replaces `NOPERM` on a node that is cut off: the user may have been granted the right since.
+const UNKNOWN_RIGHTS: &str = "UNAVAILABLE this node can't confirm the user's rights: shard 0 has \
+    no majority within reach; the command was not applied";
+
 /// A subscription has several replies, but a transaction allows only one per command.
 const SUBSCRIBE_IN_TRANSACTION: &[u8] =
     b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
@@ -55,7 +59,10 @@ impl Client {
                     self.transaction.on_refused(known);
                 }
                 Ok(spec) if !self.session.identity.may(spec, args) => {
-                    if let Some(refusal) = self.session.identity.refusal(spec, args) {
+                    if let Some(mut refusal) = self.session.identity.refusal(spec, args) {
+                        if self.has_stale_rights && refusal.text.starts_with("NOPERM") {
+                            refusal = Refusal { text: UNKNOWN_RIGHTS.to_owned(), denied: None };
+                        }
                         self.deny(spec, refusal, &mut out);
                     }
                 }

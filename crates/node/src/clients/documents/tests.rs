@@ -84,6 +84,21 @@ fn a_login_by_stale_users_lasts_only_if_the_password_is_right() {
 }
 
 #[test]
+fn a_node_with_stale_users_does_not_claim_that_a_right_is_missing() {
+    let (mut host, load) = starting_after(&["ACL SETUSER ann on >pw +ping"]);
+    let mut stale = with_ann();
+    stale.ask("ACL SETUSER ann -get");
+    host.node.clients.access.users = stale.node.users();
+    host.wait(5_000_000);
+    host.ask_as(ANN, "AUTH ann pw");
+    host.ask_as(ANN, "GET a");
+    assert!(host.take_answer_of(ANN).starts_with("+OK\r\n-UNAVAILABLE "));
+    load(&mut host);
+    host.ask_as(ANN, "GET a");
+    assert!(host.take_answer_of(ANN).starts_with("-NOPERM "));
+}
+
+#[test]
 fn a_paused_command_is_checked_again() {
     for (commands, error) in [
         (&["SET a 1"][..], "-NOPERM "),
