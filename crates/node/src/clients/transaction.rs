@@ -105,8 +105,9 @@ impl Clients {
             return false;
         }
         let Some(caller) = self.callers.get_mut(conn) else { return true };
-        // A `WATCH` may still wait for the locks of a transaction over several shards.
-        let may_overtake = is_watched && cx.data_shards.len() > 1;
+        // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
+        // script. Below level 2, a shard does not keep the check of the watch behind it.
+        let may_overtake = is_watched && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
         if (is_cross_shard || has_scripts || may_overtake) && caller.client.pending() > 0 {
             return false;
         }

@@ -85,6 +85,8 @@ struct Connection {
     pinned: Option<usize>,
     /// The watch that is in force, by the replies so far.
     watch: Option<u64>,
+    /// The lowest clock of a shard when that watch began, milliseconds.
+    watch_clock_ms: u64,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
     /// Whether a watched `EXEC` may not have reached its shard. The shard then keeps that watch,

@@ -22,6 +22,8 @@ use crate::transactions::LOCKS;
 const SETTLED_AFTER: Micros = 1_500 * MILLI;
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;
+/// A shard ends a watch after this time on its clock, which may jump ahead.
+const WATCH_LIFETIME_MS: u64 = 3_600_000;
 
 impl World {
     /// Judges a call that has all its replies.
@@ -71,6 +73,9 @@ impl World {
         let last = pending.replies.last().expect("a call has a reply");
         match &pending.call {
             Call::Watch(_) if is_done => {
+                if connection.watch.is_none() {
+                    connection.watch_clock_ms = pending.clock_ms;
+                }
                 return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
             }
             Call::Watch(_) => connection.is_watch_unknown = true,
@@ -91,10 +96,15 @@ impl World {
                     )
                 });
                 connection.may_have_old_watch |= has_timed_out && (was_unknown || watch.is_some());
+                let age_ms =
+                    self.shard_clocks.bounds_ms().1.saturating_sub(connection.watch_clock_ms);
+                let has_jumped = self.counters.fault(Fault::ClocksAhead) > 0;
+                let is_excused =
+                    connection.may_have_old_watch || (has_jumped && age_ms >= WATCH_LIFETIME_MS);
                 self.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {
                     _ if was_unknown || !has_run => Ok(Kind::Plain),
-                    (Some(_), Value::Null) if connection.may_have_old_watch => Ok(Kind::Plain),
+                    (Some(_), Value::Null) if is_excused => Ok(Kind::Plain),
                     (Some(watch), Value::Null) => Ok(Kind::Aborted(watch)),
                     (Some(watch), _) => Ok(Kind::Exec(watch)),
                     (None, Value::Null) => Err("EXEC has failed without a watch".to_owned()),
