@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::slots::TableId;
-use super::watches::Watched;
+use super::watches::{Watched, Watches};
 use super::{Change, Keyspace};
 use crate::values::{Large, Owned, Value};
 
@@ -30,6 +30,8 @@ pub(super) struct Undo {
     events: usize,
     /// The databases that the attempt has swapped, in order.
     swaps: Vec<(u8, u8)>,
+    /// The watches before the first of these swaps.
+    watches: Option<Watches>,
     /// Whether a flush removes each key through the undo log, as it does from level 2 on. Only then
     /// can a tree have a placeholder: its removal must seal the journal.
     pub(super) covers_flushes: bool,
@@ -193,6 +195,9 @@ impl Keyspace {
         swaps.into_iter().rev().for_each(|(one, other)| self.swap_undoably(one, other));
         let Some(mut observers) = self.observers.take() else { return };
         let undo = observers.undo.take().unwrap_or_default();
+        if let Some(watches) = undo.watches {
+            observers.watches = watches;
+        }
         if let Some(events) = &mut observers.events {
             events.truncate(undo.events);
         }
@@ -220,10 +225,12 @@ impl Keyspace {
         }
     }
 
-    /// Swaps two databases during an attempt. Watches break at once, since they move with the swap.
+    /// Swaps two databases during an attempt. Watches break and move at once; a rollback restores
+    /// them.
     pub(super) fn swap_undoably(&mut self, one: u8, other: u8) {
         let mut undo = self.observers.as_mut().and_then(|it| it.undo.take()).unwrap_or_default();
         undo.swaps.push((one, other));
+        undo.watches.get_or_insert_with(|| self.watches().cloned().unwrap_or_default());
         self.swap_databases(one, other);
         self.observers.get_or_insert_default().undo = Some(undo);
     }

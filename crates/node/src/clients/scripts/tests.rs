@@ -108,6 +108,18 @@ fn a_script_at_a_limit_leaves_nothing() {
 }
 
 #[test]
+fn an_undone_swap_breaks_no_watch() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    for command in ["SET k 1", "WATCH k", "MULTI", "GET k"] {
+        host.ask_as(OTHER, command);
+    }
+    let reply = eval(&mut host, "redis.call('SWAPDB', 0, 1) string.rep('x', 2^31)", &[]);
+    assert!(reply.ends_with("the script has changed nothing "), "{reply}");
+    host.ask_as(OTHER, "EXEC");
+    assert!(host.take_answer_of(OTHER).ends_with("*1\r\n$1\r\n1\r\n"));
+}
+
+#[test]
 fn full_memory_stops_a_script_at_its_first_growing_command() {
     for mut host in hosts() {
         host.may_warn = true;
