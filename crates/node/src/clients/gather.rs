@@ -130,6 +130,12 @@ impl Gather {
         self.missing == 0
     }
 
+    /// Whether the reply of the only part is null.
+    pub(crate) fn is_null(&self) -> bool {
+        let [Part { reply: Some(reply), .. }] = &self.parts[..] else { return false };
+        matches!(&reply[..], b"_\r\n" | b"*-1\r\n")
+    }
+
     /// Stores the reply of one part. Returns true if no reply is missing any more.
     pub(crate) fn answer(&mut self, part: usize, reply: &[u8]) -> bool {
         if self.parts[part].reply.is_some() {

@@ -631,6 +631,24 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_pop_goes_on_to_the_next_key_if_the_first_expires_meanwhile() {
+        let mut host = Host::with_shards(3, None, BTreeMap::new());
+        for lives_ms in 1..=8 {
+            answers(&mut host, &format!("DEL a b\nRPUSH a x\nRPUSH b x\nPEXPIRE a {lives_ms}"));
+            let pop = Event::Received { conn: CLIENT, bytes: b"LMPOP 2 a b LEFT\n" };
+            host.node.handle(host.now, pop);
+            for _ in 0..20 {
+                let mut outputs = Vec::new();
+                let write = host.node.end_turn(host.now, &mut outputs);
+                host.carry_out_all(outputs, write);
+                (host.now.time, host.now.wall_ms) = (host.now.time + 1_000, host.now.wall_ms + 1);
+            }
+            let reply = host.take_answer();
+            assert!(reply.ends_with("$1\r\nx\r\n"), "{lives_ms} ms: {reply}");
+        }
+    }
+
     /// The node borrows the keys' values and writes the results back.
     #[test]
     fn what_is_lent_comes_back_whole() {

@@ -162,6 +162,11 @@ struct BorrowedKey {
 }
 
 impl BorrowedKey {
+    /// Whether the key exists, by the reply to `TYPE`.
+    fn exists(&self) -> bool {
+        self.value.as_deref() != Some(b"+none\r\n")
+    }
+
     /// The key's expiry, in Unix milliseconds.
     fn expires_at_ms(&self) -> Option<u64> {
         number(self.expires_at.as_ref()?)
@@ -454,6 +459,7 @@ impl Clients {
         let shards: Vec<Participant> = others.chain([computation.primary]).map(part).collect();
         let attempt = Attempt {
             id: computation.id,
+            expects_element: computation.is_pop && computation.keys.iter().any(BorrowedKey::exists),
             client: computation.client,
             gather: computation.gather,
             shards,
@@ -539,9 +545,8 @@ impl Computation {
     /// Reduces a pop over several keys to the same command on the first non-empty key.
     fn plan_pop(&self) -> Option<Vec<(ShardId, u16, ArgsBuf)>> {
         let request = self.requests.first().filter(|_| self.is_pop)?;
-        let has_value = |borrowed: &&BorrowedKey| borrowed.value.as_deref() != Some(b"+none\r\n");
         // A shard checks the arguments also if all keys are empty.
-        let borrowed = self.keys.iter().find(has_value).or(self.keys.first())?;
+        let borrowed = self.keys.iter().find(|key| key.exists()).or(self.keys.first())?;
         Some(vec![(
             borrowed.shard,
             slot_of(&borrowed.key).0,

@@ -105,6 +105,8 @@ struct Attempt {
     /// For the write-back of a computation, whose keys are already locked: the original commands
     /// and their replies. Empty replies mean that the shards will supply them.
     computed: Option<(Requests, Vec<Vec<u8>>)>,
+    /// Whether the computation is a pop from a key that had a value when it was locked.
+    expects_element: bool,
     /// Messages of scripts, published on commit.
     to_publish: Vec<Message>,
     /// The keyspace events of a computation, published on commit.
@@ -235,6 +237,7 @@ impl Clients {
             deadline: cx.request_deadline(),
             is_committed: false,
             computed: None,
+            expects_element: false,
             to_publish: Vec::new(),
             events: Vec::new(),
         };
@@ -413,6 +416,10 @@ impl Clients {
     fn conclude(&mut self, cx: &mut Context, number: u64) {
         let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
         if attempt.is_committed && attempt.gather.is_complete() {
+            if attempt.expects_element && attempt.gather.is_null() {
+                // The key has expired under its lock, and a later key may have an element.
+                return self.retry_attempt(cx, number);
+            }
             let to_publish = std::mem::take(&mut attempt.to_publish);
             cx.notifications.key_events.extend(attempt.events.drain(..));
             let replies = match &mut attempt.computed {
@@ -425,10 +432,11 @@ impl Clients {
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock. Another transaction
-    /// held a key, or another node presumed this node dead and aborted the attempt.
+    /// held a key, another node presumed this node dead and aborted the attempt, or the attempt has
+    /// committed without an effect.
     fn retry_attempt(&mut self, cx: &mut Context, number: u64) {
         let Some(mut attempt) = self.transactions.open.remove(&number) else { return };
-        self.send_decision(cx, number, &attempt, Some(false));
+        self.send_decision(cx, number, &attempt, Some(attempt.is_committed));
         if let Some((requests, _)) = attempt.computed.take() {
             let watched = attempt.watched();
             let retry_state = RetryState::new(attempt.deadline).sequential();
