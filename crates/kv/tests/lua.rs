@@ -302,6 +302,19 @@ fn entries_of_level_1_keep_their_meaning() {
     assert_eq!(shard.ask("GET kept"), "$1 1 ");
 }
 
+#[test]
+fn a_sorted_set_that_was_large_has_the_lexical_ranges_of_its_copy() {
+    for (mut shard, is_alike) in [(Shard::whole(), true), (Shard::at_level_1(), false)] {
+        let members = (0..200).map(|number| format!("9 m{number}")).collect::<Vec<_>>().join(" ");
+        shard.ask(&format!("ZADD {{k}}shrunk 1 a 2 b 3 c {members}"));
+        shard.ask("ZREMRANGEBYSCORE {k}shrunk 9 9");
+        shard.ask("ZADD {k}small 1 a 2 b 3 c");
+        let counts =
+            ["shrunk", "small"].map(|key| shard.ask(&format!("ZLEXCOUNT {{k}}{key} - [b")));
+        assert_eq!(counts[0] == counts[1], is_alike, "{counts:?}");
+    }
+}
+
 /// A leader may not know yet that the cluster has reached the level of a call.
 #[test]
 fn a_call_of_level_2_in_an_older_entry_undoes_a_flush_before_it() {

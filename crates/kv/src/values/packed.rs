@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 4 << 10;
 const SPARE_BYTES: usize = 256;
 
 /// Maximum number of elements in a packed string.
-pub(super) const ELEMENTS_MAX: usize = 256;
+pub(crate) const ELEMENTS_MAX: usize = 256;
 
 /// The packed string of an empty collection, which is never stored.
 pub(crate) fn empty(kind: Kind) -> Vec<u8> {

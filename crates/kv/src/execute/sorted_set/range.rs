@@ -12,8 +12,13 @@ use super::super::{Lookup, ReadCall, WriteCall, argument, check_work};
 use super::Shape;
 use crate::args::Args;
 use crate::command::until_nul;
+use crate::values::packed::ELEMENTS_MAX;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
+
+/// The most members of a packed sorted set.
+const SCANNED_MAX: usize = ELEMENTS_MAX / 2;
 
 /// The kind of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +119,12 @@ impl<'a> Span<'a> {
 
     /// The positions of the range's members, without the first `skipped` ones. `is_reverse` means
     /// descending order, in which ranks count from the highest member.
-    fn positions(self, set: SortedSet<'_>, is_reverse: bool, skipped: usize) -> Range<usize> {
+    fn positions(
+        self,
+        set: SortedSet<'_>,
+        (is_reverse, skipped): (bool, usize),
+        level: u8,
+    ) -> Range<usize> {
         let all = match self {
             Self::Ranks(first, last) => ranks(set.len(), first, last, is_reverse),
             Self::Scores(min, max) => {
@@ -127,7 +137,7 @@ impl<'a> Span<'a> {
                 };
                 before(min, min.is_open)..before(max, !max.is_open)
             }
-            Self::Members(min, max) if set.is_small() => {
+            Self::Members(min, max) if is_scanned(set, level) => {
                 return scan_lex_range(set, (min, max), is_reverse, skipped);
             }
             Self::Members(min, max) => {
@@ -138,6 +148,12 @@ impl<'a> Span<'a> {
         let end = all.end.max(all.start);
         if is_reverse { all.start..end - skipped } else { all.start + skipped..end }
     }
+}
+
+/// Whether a range of members is found by a scan. Scan and search differ if the scores do. From
+/// level 2 on the length decides, so a set that was once large answers like its copy.
+fn is_scanned(set: SortedSet<'_>, level: u8) -> bool {
+    set.is_small() || (level >= LEVEL_2 && set.len() <= SCANNED_MAX)
 }
 
 /// The positions between two ranks.
@@ -255,10 +271,10 @@ impl<'a> RangeArgs<'a> {
     }
 
     /// The positions of the requested members.
-    fn positions(&self, set: SortedSet<'_>) -> Range<usize> {
+    fn positions(&self, set: SortedSet<'_>, level: u8) -> Range<usize> {
         let (offset, count) = self.limit;
         let all = match usize::try_from(offset) {
-            Ok(skipped) => self.span.positions(set, self.is_reverse, skipped),
+            Ok(skipped) => self.span.positions(set, (self.is_reverse, skipped), level),
             Err(_) => 0..0,
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len());
@@ -306,7 +322,8 @@ fn list(
         encode::array_header(out, 0);
         return Ok(());
     };
-    let (positions, shape) = (parsed.positions(set), Shape::of(call.args, parsed.has_scores));
+    let (positions, shape) =
+        (parsed.positions(set, call.keyspace.level), Shape::of(call.args, parsed.has_scores));
     if parsed.is_reverse {
         shape.write(positions.len(), set.entries_back(positions.end), out)
     } else {
@@ -320,7 +337,7 @@ pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     let found = match call.sorted_set(call.arg(2))? {
         None => SortedSetEdit::empty(call.keyspace.hasher()),
         Some(set) => {
-            let positions = parsed.positions(set);
+            let positions = parsed.positions(set, call.keyspace.level);
             check_work(positions.len())?;
             SortedSetEdit::part_of(set, positions)
         }
@@ -343,7 +360,8 @@ pub(crate) fn zlexcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 fn count(call: &ReadCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let span = Span::parse(by, call.arg(2), call.arg(3))?;
     let set = call.sorted_set(call.arg(1))?;
-    encode::integer(out, set.map_or(0, |set| span.positions(set, false, 0).len()) as i64);
+    let positions = set.map(|set| span.positions(set, (false, 0), call.keyspace.level));
+    encode::integer(out, positions.unwrap_or_default().len() as i64);
     Ok(())
 }
 
@@ -364,8 +382,9 @@ pub(crate) fn zremrangebylex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Res
 
 fn remove(call: &mut WriteCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, span) = (call.arg(1), Span::parse(by, call.arg(2), call.arg(3))?);
-    let set = call.sorted_set(key)?;
-    let (len, positions) = set.map_or((0, 0..0), |set| (set.len(), span.positions(set, false, 0)));
+    let (set, level) = (call.sorted_set(key)?, call.keyspace.level);
+    let (len, positions) =
+        set.map_or((0, 0..0), |set| (set.len(), span.positions(set, (false, 0), level)));
     let removed = positions.len();
     if removed == len {
         // Removing the key frees the whole set incrementally.
