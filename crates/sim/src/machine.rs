@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flotilla_node::{
-    ConnId, DiskSpace, Event, Inspection, Job, MemoryUse, Node, Now, Output, PortKind, ReadChunk,
+    ConnId, DiskSpace, Event, Freshness, Inspection, Job, MemoryUse, Node, Now, Output, PortKind,
+    ReadChunk,
 };
 use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
@@ -30,8 +31,8 @@ pub(crate) struct Machine {
     pub(crate) boots: u64,
     /// When the last process began.
     pub(crate) started: Micros,
-    /// The last turn in which the node knew that it may lack a change of users (P19).
-    pub(crate) cut_off_at: Option<Micros>,
+    /// The last turn in which the node knew that it may lack a change of users, with its state.
+    pub(crate) last_stale: Option<(Micros, Freshness)>,
     pub(crate) process: Option<Process>,
     /// Connections whose other sides don't know yet that the process is gone.
     pub(crate) ghosts: Vec<(u64, usize)>,
@@ -119,7 +120,7 @@ impl Machine {
             clocks,
             known_level: FEATURE_LEVEL,
             boots: 0,
-            cut_off_at: None,
+            last_stale: None,
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,

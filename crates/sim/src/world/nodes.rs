@@ -300,8 +300,9 @@ impl World {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
-        if process.node.users_freshness().0 == Freshness::CutOff {
-            self.machines[at].cut_off_at = Some(now);
+        let (freshness, _) = process.node.users_freshness();
+        if freshness != Freshness::Current {
+            self.machines[at].last_stale = Some((now, freshness));
         }
         if self.trace.is_told() {
             self.tell_writes(at, boot, write.as_ref());

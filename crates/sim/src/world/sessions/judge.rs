@@ -3,6 +3,7 @@
 //! A *refusal* is an error that the model knows nothing of, such as `OOM` or `NOPERM`. Each refusal
 //! needs a cause in the run, and each command that ran needs the absence of such causes.
 
+use flotilla_node::Freshness;
 use flotilla_resp::Value;
 use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 
@@ -69,8 +70,7 @@ impl<'a> Judge<'a> {
             _ if self.is_refusal(&[], reply)? => {}
             Call::Greeting(_, Some(version)) => match reply.as_error() {
                 Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
-                // A node that is cut off logs in by the users it knows, and runs no command (P19).
-                None if self.world.machines[self.machine].cut_off_at >= Some(pending.sent) => {}
+                None if self.may_log_in_by_stale_users() => {}
                 None => self.sees(Document::User, |it| it == *version && it > 0)?,
             },
             Call::Probe(_, document) => {
@@ -93,6 +93,20 @@ impl<'a> Judge<'a> {
             Call::Greeting(..) | Call::Change(..) => {}
         }
         Ok(reply.as_error().is_none())
+    }
+
+    /// A node without a lease logs a client in by the users that it knows, once the node is cut off
+    /// or the login has waited for its timeout. The node runs no command for that client (P19).
+    fn may_log_in_by_stale_users(&self) -> bool {
+        let (world, sent) = (self.world, self.pending.sent);
+        world.machines[self.machine].last_stale.is_some_and(|(at, freshness)| {
+            at >= sent && (freshness == Freshness::CutOff || self.has_waited_for_timeout())
+        })
+    }
+
+    fn has_waited_for_timeout(&self) -> bool {
+        let timeout = self.world.config.node.request_timeout_ms * MILLI;
+        self.world.now - self.pending.sent >= timeout * 7 / 8
     }
 
     fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {
@@ -254,7 +268,7 @@ impl<'a> Judge<'a> {
             }
             // A node that starts or leaves refuses at once; a timeout is the cluster's failure.
             "CLUSTERDOWN" | "UNAVAILABLE" if !has("load") && world.is_orderly_at(*sent) => {
-                world.now - sent < world.config.node.request_timeout_ms * MILLI * 7 / 8
+                !self.has_waited_for_timeout()
             }
             "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
             "MISCONF" => world.may_lack_disk(),
