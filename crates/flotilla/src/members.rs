@@ -19,7 +19,7 @@ use crate::view::ClusterView;
 
 /// A request is repeated this long while meta has no leader that can judge it.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The planner has heard of a shard's new leader after this time at the latest.
+/// The planner has heard of a shard's new leader, or of a node that is back, after this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 /// The time between two looks at the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -191,7 +191,7 @@ impl Cluster {
         let began = Instant::now();
         let may_pass = |text: &str| {
             text.starts_with("TRYAGAIN")
-                || (text.ends_with("has no leader") && began.elapsed() < REPORTED_WITHIN)
+                || (text.contains("can't leave now") && began.elapsed() < REPORTED_WITHIN)
         };
         loop {
             let leader = self.view.shards.first().and_then(|meta| meta.leader);
