@@ -93,7 +93,7 @@ impl Lease {
         (self.recent, self.version_at_tick) = (Some(self.version), self.version);
     }
 
-    /// Counts a tick, and forgets the peers that are no members.
+    /// Counts a tick, and forgets the peers that are no members and hold no grant.
     pub(crate) fn tick(&mut self, now: Time, is_peer: impl Fn(NodeId) -> bool) {
         if now.since(self.ticked_at) >= u64::from(FALLBACK_TICKS) * self.tick_micros {
             // The process was paused: the peers have had no chance to answer.
@@ -104,7 +104,7 @@ impl Lease {
         self.ticks_without_meta = self.ticks_without_meta.saturating_add(1);
         let version_at_tick = std::mem::replace(&mut self.version_at_tick, self.version);
         self.recent = self.recent.map(|_| version_at_tick);
-        self.peers.retain(|node, _| is_peer(*node));
+        self.peers.retain(|node, peer| is_peer(*node) || peer.holds_until > now);
     }
 
     /// Handles a peer's message. Returns the answer, if the peer gets a grant.
@@ -160,12 +160,14 @@ impl Lease {
         }
     }
 
-    /// Raises the settled version as far as these peers allow. Returns whether it has risen.
+    /// Raises the settled version as far as these peers allow, and former peers that still hold a
+    /// grant. Returns whether the version has risen.
     pub(crate) fn settle(&mut self, peers: impl Iterator<Item = NodeId>, now: Time) -> bool {
         let held_version = |node: NodeId| match self.peers.get(&node) {
             Some(peer) => (peer.holds_until > now).then_some(peer.version),
             None => (self.forgotten_until > now).then_some(0),
         };
+        let peers = peers.chain(self.peers.keys().copied());
         let settled = peers.filter_map(held_version).fold(self.version, u64::min);
         let has_risen = settled > self.settled;
         self.settled = self.settled.max(settled);

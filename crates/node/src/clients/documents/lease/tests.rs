@@ -123,6 +123,20 @@ fn a_dead_node_delays_only_the_first_change() {
 }
 
 #[test]
+fn a_change_waits_for_the_grant_of_a_node_that_has_left() {
+    let (mut lease, mut now) = (Lease::new(TICK, Time(0)), Time(100 * TICK));
+    lease.on_loaded();
+    let asks = Lease::new(TICK, now).message(Some(now));
+    assert!(lease.on_message(NodeId(2), asks, now).is_some_and(|it| it.grants.is_some()));
+    lease.on_applied(1);
+    for tick in 1..=GRANT_TICKS {
+        now = now + TICK;
+        lease.tick(now, |_| false);
+        assert_eq!(lease.settle(std::iter::empty(), now), tick == GRANT_TICKS);
+    }
+}
+
+#[test]
 fn a_node_that_stops_applying_loses_its_lease_only_at_a_change() {
     let mut cluster = Cluster::new(3);
     (cluster.lagging[2], cluster.broken) = (true, vec![(0, 2)]);
