@@ -15,7 +15,6 @@ use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
 use crate::mixed::replies::code;
 use crate::queue::Micros;
-use crate::scenario::MILLI;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 /// Parts of the errors for a user who lacks a right, or no longer exists.
@@ -100,13 +99,8 @@ impl<'a> Judge<'a> {
     fn may_log_in_by_stale_users(&self) -> bool {
         let (world, sent) = (self.world, self.pending.sent);
         world.machines[self.machine].last_stale.is_some_and(|(at, freshness)| {
-            at >= sent && (freshness == Freshness::CutOff || self.has_waited_for_timeout())
+            at >= sent && (freshness == Freshness::CutOff || world.has_waited_for_timeout(sent))
         })
-    }
-
-    fn has_waited_for_timeout(&self) -> bool {
-        let timeout = self.world.config.node.request_timeout_ms * MILLI;
-        self.world.now - self.pending.sent >= timeout * 7 / 8
     }
 
     fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {
@@ -268,7 +262,7 @@ impl<'a> Judge<'a> {
             }
             // A node that starts or leaves refuses at once; a timeout is the cluster's failure.
             "CLUSTERDOWN" | "UNAVAILABLE" if !has("load") && world.is_orderly_at(*sent) => {
-                !self.has_waited_for_timeout()
+                !world.has_waited_for_timeout(*sent)
             }
             "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
             "MISCONF" => world.may_lack_disk(),

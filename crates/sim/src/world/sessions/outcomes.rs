@@ -69,6 +69,7 @@ impl World {
         pending: &Pending,
         is_done: bool,
     ) -> Result<Kind, String> {
+        let is_late = self.has_waited_for_timeout(pending.sent);
         let connection = &mut self.sessions.all[at].connection;
         let last = pending.replies.last().expect("a call has a reply");
         match &pending.call {
@@ -95,7 +96,8 @@ impl World {
                         "UNCERTAIN" | "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" | "MISCONF"
                     )
                 });
-                connection.may_have_old_watch |= has_timed_out && (was_unknown || watch.is_some());
+                connection.may_have_old_watch |=
+                    (has_timed_out || is_late) && (was_unknown || watch.is_some());
                 let age_ms =
                     self.shard_clocks.bounds_ms().1.saturating_sub(connection.watch_clock_ms);
                 let has_jumped = self.counters.fault(Fault::ClocksAhead) > 0;
@@ -264,6 +266,11 @@ impl World {
             step.args.set_resp2();
         }
         step
+    }
+
+    /// Whether a call of that moment has by now waited for about the request timeout.
+    pub(super) fn has_waited_for_timeout(&self, sent: Micros) -> bool {
+        self.now - sent >= self.config.node.request_timeout_ms * MILLI * 7 / 8
     }
 
     /// Whether all that happens from this moment on is planned by an operator.
