@@ -316,3 +316,14 @@ fn an_id_that_the_command_does_not_take_is_an_error_at_once() {
     host.ask("XREAD BLOCK 500 STREAMS a >");
     assert!(host.take_answer().starts_with("-ERR The > ID can be specified only"));
 }
+
+#[test]
+fn a_command_behind_a_write_over_several_shards_blocks() {
+    let mut host = host(3);
+    host.ask_as(OTHERS[0], "PING");
+    host.tell(Event::Received { conn: OTHERS[0], bytes: b"MSET a 1 b 2 c 3\nBLPOP queue 0\n" });
+    host.wait(50_000);
+    assert_eq!(host.take_answer_of(OTHERS[0]), "+PONG\r\n+OK\r\n");
+    host.ask("RPUSH queue x");
+    assert_eq!(host.take_answer_of(OTHERS[0]), "*2\r\n$5\r\nqueue\r\n$1\r\nx\r\n");
+}

@@ -105,6 +105,10 @@ impl Clients {
         if !is_alike || !matches!(spec.reach, Reach::Read | Reach::Write) || spec.is_of_meta() {
             return false;
         }
+        // In a transaction the command would not block.
+        if spec.has_flag("blocking") {
+            return false;
+        }
         let mut pool = std::mem::take(&mut cx.pool);
         let client = self.callers.get(conn).map(|caller| &caller.client);
         let plan = client
