@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flotilla_node::{
-    ConnId, DiskSpace, Event, Freshness, Inspection, Job, MemoryUse, Node, Now, Output, PortKind,
-    ReadChunk,
+    ConnId, DiskSpace, Event, Inspection, Job, MemoryUse, Node, Now, Output, PortKind, ReadChunk,
 };
 use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
@@ -31,8 +30,8 @@ pub(crate) struct Machine {
     pub(crate) boots: u64,
     /// When the last process began.
     pub(crate) started: Micros,
-    /// The last turn in which the node knew that it may lack a change of users, with its state.
-    pub(crate) last_stale: Option<(Micros, Freshness)>,
+    /// The last turn in which the node knew that it may lack a change of users (P19).
+    pub(crate) stale_at: Option<Micros>,
     pub(crate) process: Option<Process>,
     /// Connections whose other sides don't know yet that the process is gone.
     pub(crate) ghosts: Vec<(u64, usize)>,
@@ -120,7 +119,7 @@ impl Machine {
             clocks,
             known_level: FEATURE_LEVEL,
             boots: 0,
-            last_stale: None,
+            stale_at: None,
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,

@@ -300,9 +300,8 @@ impl World {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
-        let (freshness, _) = process.node.users_freshness();
-        if freshness != Freshness::Current {
-            self.machines[at].last_stale = Some((now, freshness));
+        if process.node.users_freshness().0 != Freshness::Current {
+            self.machines[at].stale_at = Some(now);
         }
         if self.trace.is_told() {
             self.tell_writes(at, boot, write.as_ref());

@@ -3,7 +3,6 @@
 //! A *refusal* is an error that the model knows nothing of, such as `OOM` or `NOPERM`. Each refusal
 //! needs a cause in the run, and each command that ran needs the absence of such causes.
 
-use flotilla_node::Freshness;
 use flotilla_resp::Value;
 use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 
@@ -69,7 +68,8 @@ impl<'a> Judge<'a> {
             _ if self.is_refusal(&[], reply)? => {}
             Call::Greeting(_, Some(version)) => match reply.as_error() {
                 Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
-                None if self.may_log_in_by_stale_users() => {}
+                // A node without a lease may log in by its old users, and runs no command (P19).
+                None if self.world.machines[self.machine].stale_at >= Some(pending.sent) => {}
                 None => self.sees(Document::User, |it| it == *version && it > 0)?,
             },
             Call::Probe(_, document) => {
@@ -92,15 +92,6 @@ impl<'a> Judge<'a> {
             Call::Greeting(..) | Call::Change(..) => {}
         }
         Ok(reply.as_error().is_none())
-    }
-
-    /// A node without a lease logs a client in by the users that it knows, once the node is cut off
-    /// or the login has waited for its timeout. The node runs no command for that client (P19).
-    fn may_log_in_by_stale_users(&self) -> bool {
-        let (world, sent) = (self.world, self.pending.sent);
-        world.machines[self.machine].last_stale.is_some_and(|(at, freshness)| {
-            at >= sent && (freshness == Freshness::CutOff || world.has_waited_for_timeout(sent))
-        })
     }
 
     fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {
