@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::META;
 
+use super::Freshness;
 use crate::event::{ConnId, Event};
 use crate::single_node::Host;
 
@@ -85,17 +86,19 @@ fn a_login_by_stale_users_lasts_only_if_the_password_is_right() {
 
 #[test]
 fn a_node_with_stale_users_does_not_claim_that_a_right_is_missing() {
-    let (mut host, load) = starting_after(&["ACL SETUSER ann on >pw +ping"]);
-    let mut stale = with_ann();
-    stale.ask("ACL SETUSER ann -get");
-    host.node.clients.access.users = stale.node.users();
-    host.wait(5_000_000);
-    host.ask_as(ANN, "AUTH ann pw");
-    host.ask_as(ANN, "GET a");
-    assert!(host.take_answer_of(ANN).starts_with("+OK\r\n-UNAVAILABLE "));
-    load(&mut host);
-    host.ask_as(ANN, "GET a");
-    assert!(host.take_answer_of(ANN).starts_with("-NOPERM "));
+    let mut host = with_ann();
+    host.ask("ACL SETUSER ann -get");
+    for (freshness, code) in
+        [(Freshness::CutOff, "-UNAVAILABLE "), (Freshness::Current, "-NOPERM ")]
+    {
+        let Host { node, now, .. } = &mut host;
+        node.handle(*now, Event::Received { conn: ANN, bytes: b"GET a\r\n" });
+        node.clients.documents.freshness = freshness;
+        node.clients.dispatch_fast_path(&mut node.cx, &mut node.shards, ANN, *now);
+        host.wait(10_000);
+        let reply = host.take_answer_of(ANN);
+        assert!(reply.starts_with(code), "{reply}");
+    }
 }
 
 #[test]
