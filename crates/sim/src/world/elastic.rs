@@ -304,6 +304,10 @@ impl World {
         self.places.spare.clear();
         let mut calm_since = self.now;
         loop {
+            // No node can join a cluster at level 0.
+            if self.level == Some(0) {
+                self.wish_level(0, 0);
+            }
             let mut unrest = self.unrest();
             for at in 0..self.machines.len() {
                 let members = self.members_of(at);

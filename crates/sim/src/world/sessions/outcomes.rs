@@ -1,6 +1,7 @@
 //! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
 use flotilla_resp::Value;
+use flotilla_shard::LEVEL_2;
 
 use super::judge::Judge;
 use super::{Pending, Role, World};
@@ -81,7 +82,9 @@ impl World {
             }
             Call::Watch(_) => connection.is_watch_unknown = true,
             Call::Unchecked(step) if step.spec.name == "unwatch" => {
-                connection.watch = None;
+                // Below level 2, the end of a watch can overtake a `WATCH` that waits for a lock.
+                connection.may_have_old_watch |=
+                    connection.watch.take().is_some() && pending.level < LEVEL_2;
                 connection.is_watch_unknown |= !is_done;
             }
             Call::Transaction(..) => {
