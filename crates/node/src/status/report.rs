@@ -258,7 +258,7 @@ impl<'a> Overview<'a> {
             is_loading |= percent.is_some();
             match &replica.state {
                 State::Serving(_) | State::Offloaded(_)
-                    if self.shards.snapshots.is_receiving(replica.shard) =>
+                    if self.shards.snapshots.is_awaited_by(replica) =>
                 {
                     reasons.push(format!("shard {}: receiving a snapshot", replica.shard));
                 }

@@ -21,6 +21,7 @@ use flotilla_raft::{Index, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::event::{ConnId, SnapshotChunk};
+use crate::shards::replica::Replica;
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
 /// The bytes serialized in one slice: at most about 200 µs.
@@ -453,6 +454,13 @@ impl Snapshots {
     /// Whether a snapshot of this shard is arriving over an open connection.
     pub(crate) fn is_receiving(&self, shard: ShardId) -> bool {
         self.receiving.get(&shard).is_some_and(|receiving| receiving.conn.is_some())
+    }
+
+    /// Whether a snapshot is arriving that the replica still needs. The sender of a needless one
+    /// may have died without closing its connection.
+    pub(crate) fn is_awaited_by(&self, replica: &Replica) -> bool {
+        let receiving = self.receiving.get(&replica.shard);
+        receiving.is_some_and(|it| it.conn.is_some() && !replica.has_state_at(it.meta.index))
     }
 
     /// Whether a snapshot of this shard is being sent to a follower.
