@@ -1,7 +1,7 @@
 //! Programs of all feature levels: machines get a later program, or an earlier one again, while an
 //! operator raises the level of the cluster.
 
-use flotilla_shard::FEATURE_LEVEL;
+use flotilla_shard::{FEATURE_LEVEL, MemberState, NodeId};
 
 use super::{Happening, World};
 use crate::check::levels;
@@ -99,12 +99,14 @@ impl World {
         if self.level.replace(level).is_some() {
             self.counters.marks.reach(Mark::LevelRaised);
         }
-        let takes_older = |machine: &Machine| {
+        let Some(process) = &self.machines[at].process else { return };
+        let takes_older = |(machine, number): (&Machine, u32)| {
             let is_as_it_was = !machine.ever_spoiled && !machine.lying && machine.away.is_none();
-            level > 0 && is_as_it_was && !levels::refuses_older(&machine.disk, level)
+            let has_left = process.node.members().state_of(NodeId(number)) == MemberState::Left;
+            level > 0 && is_as_it_was && !has_left && !levels::refuses_older(&machine.disk, level)
         };
         let founders = &self.machines[..self.config.layout.nodes.len()];
-        if let Some(other) = founders.iter().position(takes_older) {
+        if let Some(other) = founders.iter().zip(1..).position(takes_older) {
             self.fail(format!(
                 "node {} uses feature level {level}, and the disk of node {} takes a program that \
                  does not know it",
