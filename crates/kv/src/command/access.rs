@@ -157,7 +157,8 @@ mod tests {
         let is_of_data = |spec: &&Spec| spec.has_keys() && !spec.is_of_node();
         for spec in every.filter(is_of_data) {
             let writes = [spec.key_flags, spec.other_key_flags].map(|it| key_use_of(it).writes);
-            let writes_only_metadata = matches!(spec.name, "xreadgroup" | "flotilla|watch");
+            let writes_only_metadata =
+                matches!(spec.name, "xreadgroup" | "flotilla|watch" | "flotilla|watchmore");
             let changes_key = spec.is_write() && !writes_only_metadata;
             assert_eq!(writes.contains(&true), changes_key, "{}", spec.name);
         }

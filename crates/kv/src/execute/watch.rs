@@ -1,5 +1,5 @@
 //! The commands with which a node registers a client's `WATCH` with a shard. The commands identify
-//! the client by its node, the incarnation of that node, and the client's number on that node.
+//! the watch by the client's node, the incarnation of that node, and a number from that node.
 
 use super::failure::Failure;
 use super::{Lookup, WriteCall};
@@ -12,6 +12,17 @@ pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
         call.keyspace.watch(watcher, at, key, call.scope.now_ms);
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA WATCHMORE node incarnation client key [key ...]`: adds keys to a watch. A watch that
+/// the shard has dropped must not begin anew without its earlier keys.
+pub(crate) fn watch_more(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let watcher = watcher(call)?;
+    if call.keyspace.watches().and_then(|watches| watches.since_ms(watcher)).is_some() {
+        return watch(call, out);
     }
     encode::ok(out);
     Ok(())

@@ -87,12 +87,14 @@ impl Observers {
 
 impl super::Keyspace {
     /// The identifier of a key for which a blocked client waits.
-    pub(crate) fn awaited_key(&self, slot: Slot, database: u8, key: &[u8]) -> AwaitedKey {
+    #[doc(hidden)]
+    pub fn awaited_key(&self, slot: Slot, database: u8, key: &[u8]) -> AwaitedKey {
         AwaitedKey(self.table(slot, database), self.hasher.hash(key))
     }
 
     /// Starts or stops reporting changes of a key.
-    pub(crate) fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
+    #[doc(hidden)]
+    pub fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
         let AwaitedKey(at, hash) = key;
         if is_awaited {
             self.observers.get_or_insert_default().awaited.insert((at, hash));
@@ -103,7 +105,8 @@ impl super::Keyspace {
     }
 
     /// Takes the changes to awaited keys since the last call.
-    pub(crate) fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
+    #[doc(hidden)]
+    pub fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
         let changes = std::mem::take(&mut self.observers.as_mut()?.changes);
         self.drop_idle_observers();
         (changes != AwaitedChanges::default()).then_some(changes)

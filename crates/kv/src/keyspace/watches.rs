@@ -25,7 +25,7 @@ pub(crate) struct Watcher {
     /// The client's node; `incarnation` names the node's boot.
     pub(crate) node: u32,
     pub(crate) incarnation: u64,
-    /// The client's number on that node.
+    /// The number that the node has given the client's watch.
     pub(crate) client: u64,
 }
 

@@ -405,7 +405,7 @@ fn locks_of(
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }
     // The end of a watch must not overtake a `WATCH` that waits for a locked key.
-    if matches!(first, Some("flotilla|watch" | "flotilla|unwatch"))
+    if matches!(first, Some("flotilla|watch" | "flotilla|watchmore" | "flotilla|unwatch"))
         && let Some(watcher) = Watcher::of(group[0].args)
     {
         keys.push((SENDERS, 1 << 63 | u64::from(watcher.node) << 40 ^ watcher.client));

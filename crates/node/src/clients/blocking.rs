@@ -15,7 +15,6 @@
 //! probe finds a value of the command's type, a last attempt follows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use flotilla_kv::command::{Spec, blocking_timeout, found_nothing};
 use flotilla_kv::{ArgsBuf, awaited_keys};
@@ -182,10 +181,8 @@ impl Clients {
         self.last_seq += 1;
         let number = self.last_seq;
         let places = vec![caller.client.defer()];
-        let (id, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
         caller.blocked_id = Some(number);
-        let (is_write, user) = (spec.is_write(), Arc::clone(caller.client.user()));
-        let client = WaitingClient { conn, places, number: id, usual_bytes, is_write, user };
+        let client = WaitingClient::pause(&mut caller.client, conn, places, spec.is_write());
         let until = (wait_ms > 0).then(|| now.time + wait_ms.saturating_mul(1_000));
         self.blocked.due.extend(until.map(|until| (until, number)));
         let owners = awaited_keys(spec, args.as_args());

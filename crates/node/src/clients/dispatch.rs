@@ -358,7 +358,7 @@ impl Clients {
                     }
                     Decision::Reject(error) => {
                         caller.client.reject(spec, &error);
-                        if spec.name == "exec" && !caller.client.watched_shards().is_empty() {
+                        if spec.name == "exec" && !caller.client.watch.shards().is_empty() {
                             // A rejected `EXEC` ends the watch, like any other.
                             self.end_watch(cx, conn);
                             return self.dispatch_fast_path(cx, shards, conn, now);

@@ -343,7 +343,7 @@ impl Clients {
         let (shard, mut asked) = (job.requests[0].shard, Requests::new());
         if gather.begins_with_check() {
             let watcher = job.client.as_ref().filter(|_| !job.watched.is_empty());
-            let watcher = watcher.map_or(0, |client| client.number);
+            let watcher = watcher.map_or(0, |client| client.watch);
             let args = super::transaction::watch_command(cx, b"ATTEMPT", watcher, &[]);
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
@@ -525,7 +525,7 @@ impl Clients {
         match self.localize_scripts((cx, shards), &client.user, requests) {
             Ok(requests) => {
                 gather.remove_leading_check();
-                self.begin_computation_with(cx, client, (requests, &watched), gather, more_keys);
+                self.begin_computation_with(cx, client, (requests, watched), gather, more_keys);
             }
             Err(reply) => self.answer_waiting(cx, &client, &watched, &[reply]),
         }
@@ -550,9 +550,7 @@ impl ScriptJob {
 
 /// Makes the client wait for the reply to its last command.
 pub(crate) fn waiting(caller: &mut Caller, conn: ConnId, place: u64) -> WaitingClient {
-    let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
-    let user = Arc::clone(caller.client.user());
-    WaitingClient { conn, places: vec![place], number, usual_bytes, is_write: true, user }
+    WaitingClient::pause(&mut caller.client, conn, vec![place], true)
 }
 
 impl Gather {

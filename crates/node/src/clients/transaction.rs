@@ -11,7 +11,6 @@
 mod packing;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use flotilla_kv::command::{Combine, Merge, Reach, Spec};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
@@ -97,7 +96,7 @@ impl Clients {
                 }
             };
         let Some(caller) = self.callers.get(conn) else { return true };
-        let is_watched = !caller.client.watched_shards().is_empty();
+        let is_watched = !caller.client.watch.shards().is_empty();
         let queued = caller.client.queued().unwrap_or_default();
         let is_write =
             is_watched || has_scripts || queued.iter().any(|queued| queued.spec.is_write());
@@ -122,7 +121,7 @@ impl Clients {
                 .inspect(|exec| self.monitors.record(client, exec, client.args(), now));
         }
         let place = caller.client.defer_with_command();
-        let watched = caller.client.take_watched();
+        let (watch, watched) = caller.client.watch.end();
         let publishes = caller.client.queued().unwrap_or_default().iter();
         let publishes = publishes.filter(|queued| is_publish(queued.spec)).count() > 0;
         let before = (is_watched || publishes).then(|| caller.client.save_session());
@@ -170,10 +169,8 @@ impl Clients {
             if let Some(before) = before.filter(|_| is_held) {
                 caller.client.defer_session_change(place, before);
             }
-            let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
-            let places = vec![place];
-            let user = Arc::clone(caller.client.user());
-            let client = WaitingClient { conn, places, number, usual_bytes, is_write, user };
+            let client = WaitingClient::pause(&mut caller.client, conn, vec![place], is_write);
+            let client = WaitingClient { watch, ..client };
             if !is_cross_shard {
                 let asked = (Some(client), requests, watched);
                 self.submit_with_scripts(cx, shards, conn, asked, gather, now);
@@ -224,7 +221,7 @@ impl Clients {
     ) -> Result<TransactionPlan, Vec<u8>> {
         let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
         let client = &caller.client;
-        if client.has_watched_too_long(now.time) {
+        if client.watch.is_too_old(now.time) {
             return Err(WATCH_FAILED.to_vec());
         }
         let mut planned = TransactionPlan {
@@ -308,7 +305,7 @@ impl Clients {
         let spans_shards = planned.requests.iter().any(|request| request.spans_shards);
         planned.is_locking = spans_shards || lists;
         planned.is_cross_shard =
-            spans_shards || shards_of(&planned.requests, client.watched_shards()).len() > 1;
+            spans_shards || shards_of(&planned.requests, client.watch.shards()).len() > 1;
         if planned.is_cross_shard {
             if cx.level == 0 {
                 return Err(SEVERAL_SHARDS.to_vec());
@@ -322,8 +319,8 @@ impl Clients {
                 self.localize_scripts((cx, shards), client.user(), planned.requests)?;
         } else if planned.has_scripts {
             // `submit_with_scripts` adds its own leading check.
-        } else if let Some(&shard) = client.watched_shards().first() {
-            let args = watch_command(cx, b"UNTOUCHED", client.id(), &[]);
+        } else if let Some(&shard) = client.watch.shards().first() {
+            let args = watch_command(cx, b"UNTOUCHED", client.watch.number(), &[]);
             planned.requests.insert(0, Request::whole(shard, WHOLE_SHARD, args));
         }
         Ok(planned)
@@ -377,7 +374,9 @@ impl Clients {
             by_shard.entry(shard).or_default().push(key);
         }
         let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
-            let args = watch_command(cx, b"WATCH", client.id(), &keys).with_context_of(args);
+            let continues = cx.level >= LEVEL_2 && client.watch.shards().contains(&shard);
+            let verb: &[u8] = if continues { b"WATCHMORE" } else { b"WATCH" };
+            let args = watch_command(cx, verb, client.watch.number(), &keys).with_context_of(args);
             let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
             request.positions = (0..keys.len() as u32).collect();
             request
@@ -388,13 +387,13 @@ impl Clients {
     /// Cancels a client's watches.
     pub(crate) fn end_watch(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
-        let (number, shards) = (caller.client.id(), caller.client.take_watched());
+        let (number, shards) = caller.client.watch.end();
         self.unwatch(cx, cx.watcher(number), &shards);
     }
 
     /// Cancels the watches of a client that has disconnected.
     pub(crate) fn forget_watches(&mut self, cx: &mut Context, caller: &mut Caller) {
-        let (number, shards) = (caller.client.id(), caller.client.take_watched());
+        let (number, shards) = caller.client.watch.end();
         self.unwatch(cx, cx.watcher(number), &shards);
     }
 
@@ -427,8 +426,8 @@ impl Clients {
 }
 
 impl Context {
-    /// The id under which shards know a watching client of this node.
-    fn watcher(&self, number: u64) -> TransactionId {
+    /// The id under which shards know the watch with this number.
+    pub(super) fn watcher(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
 }
@@ -451,10 +450,10 @@ fn is_publish(spec: &Spec) -> bool {
     matches!(spec.name, "publish" | "spublish")
 }
 
-/// Builds an internal command about the watches of one of this node's clients.
-pub(super) fn watch_command(cx: &Context, verb: &[u8], client: u64, keys: &[&[u8]]) -> ArgsBuf {
+/// Builds an internal command about the watch with this number.
+pub(super) fn watch_command(cx: &Context, verb: &[u8], watch: u64, keys: &[&[u8]]) -> ArgsBuf {
     let Origin { node, incarnation, .. } = cx.origin;
-    let numbers = [node.into(), incarnation, client].map(|number: u64| number.to_string());
+    let numbers = [node.into(), incarnation, watch].map(|number: u64| number.to_string());
     let mut words: Vec<&[u8]> = vec![b"FLOTILLA", verb];
     words.extend(numbers.iter().map(String::as_bytes));
     words.extend(keys);
@@ -570,6 +569,26 @@ mod tests {
             assert!(in_time.ends_with("+QUEUED "), "{in_time}");
             host.wait(60_000);
             assert_eq!(answers(&mut host, "EXEC\nEXEC"), "*-1 -ERR EXEC without MULTI ");
+        }
+    }
+
+    #[test]
+    fn a_watch_that_the_shard_has_dropped_does_not_begin_anew() {
+        let [mut host, _] = hosts();
+        answers(&mut host, "WATCH k");
+        host.now.wall_ms += 7_200_000;
+        host.wait(5_000_000);
+        let answer = answers(&mut host, "SET k 1\nWATCH l\nMULTI\nINCR n\nEXEC");
+        assert!(answer.ends_with("+QUEUED *-1 "), "{answer}");
+    }
+
+    #[test]
+    fn a_store_of_the_same_value_breaks_a_watch() {
+        for mut host in hosts() {
+            let stored = "SADD a x\nWATCH a\nSUNIONSTORE a a b c d\nMULTI\nINCR n\nEXEC";
+            assert!(answers(&mut host, stored).ends_with("+QUEUED *-1 "));
+            let read = "WATCH a\nSUNIONSTORE e a b c d\nMULTI\nINCR n\nEXEC";
+            assert!(answers(&mut host, read).ends_with("+QUEUED *1 :1 "));
         }
     }
 

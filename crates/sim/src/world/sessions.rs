@@ -89,9 +89,6 @@ struct Connection {
     watch_clock_ms: u64,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
-    /// Whether the end of a watch may not have reached a shard in time. The shard then keeps that
-    /// watch, and a later `EXEC` may fail for it.
-    may_have_old_watch: bool,
 }
 
 /// A call without all its replies.

@@ -321,6 +321,19 @@ const UNWATCH: Spec = Spec {
     ..NODE
 };
 
+const WATCH: Spec = Spec {
+    name: "flotilla|watch",
+    arity: -6,
+    first_key: 5,
+    last_key: -1,
+    key_step: 1,
+    key_flags: &["RO"],
+    summary: "Watches keys for a client of a node.",
+    syntax: "node incarnation client key [key ...]",
+    run: Run::Write(watch::watch),
+    ..UNWATCH
+};
+
 /// The commands with which nodes run a cross-shard transaction.
 const TRANSACTION: Spec = Spec {
     arity: 5,
@@ -504,17 +517,13 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         difference: "Not in Redis.",
         ..NODE
     },
+    WATCH,
     Spec {
-        name: "flotilla|watch",
-        arity: -6,
-        first_key: 5,
-        last_key: -1,
-        key_step: 1,
-        key_flags: &["RO"],
-        summary: "Watches keys for a client of a node.",
-        syntax: "node incarnation client key [key ...]",
-        run: Run::Write(watch::watch),
-        ..UNWATCH
+        name: "flotilla|watchmore",
+        summary: "Adds keys to a watch, unless the shard has dropped that watch.",
+        level: 2,
+        run: Run::Write(watch::watch_more),
+        ..WATCH
     },
     Spec {
         name: "flotilla|versions",

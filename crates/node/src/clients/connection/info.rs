@@ -131,8 +131,8 @@ fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
     inputs.view.each_client(&mut |client| {
         subscribers += u64::from(client.is_subscribed);
-        watching += u64::from(client.watched_keys > 0);
-        watched += client.watched_keys;
+        watching += u64::from(client.watch.keys() > 0);
+        watched += client.watch.keys();
     });
     lines.field("pubsub_clients", subscribers);
     lines.field("watching_clients", watching);

@@ -61,6 +61,7 @@ mod tracking;
 mod transaction;
 mod view;
 mod wait;
+mod watch;
 
 use std::sync::Arc;
 
@@ -92,6 +93,7 @@ use replies::{Encoding, Replies};
 use session_commands::Kind;
 pub(crate) use transaction::Queued;
 use transaction::Transaction;
+use watch::Watch;
 
 /// Back pressure: with this many reply bytes unsent, a client's further requests wait. A short
 /// request may have a long reply.
@@ -111,8 +113,6 @@ const EXPECTED_MIN_BYTES: usize = 1 << 10;
 /// Replies up to this many bytes are short: a shard's session can store one for every request that
 /// a node may have unacknowledged.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
-/// Shards drop a watch after an hour. The node assumes less, because clocks differ.
-const WATCH_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
 
 /// The most arguments in one request.
 pub const ARGUMENTS_MAX: usize = 1 << 20;
@@ -192,11 +192,7 @@ pub struct Client {
     scratch: Vec<u8>,
     transaction: Transaction,
     pending_session: Option<Box<PendingSession>>,
-    /// The shards in which the client watches keys, and the number of those keys.
-    watched_shards: Vec<ShardId>,
-    watched_keys: usize,
-    /// The time at which the client watched the first key.
-    watched_since: Time,
+    pub(crate) watch: Watch,
     /// The error replies since the node last collected them.
     errors: Errors,
     /// The ACL denials since the node last collected them.
@@ -269,6 +265,7 @@ impl Client {
             max_elements: ARGUMENTS_MAX,
             max_inline: INLINE_BYTES_MAX,
         };
+        let watch = Watch::new(connected.id);
         let mut client = Self {
             connected,
             since: now.time,
@@ -288,9 +285,7 @@ impl Client {
             scratch: Vec::new(),
             transaction: Transaction::default(),
             pending_session: None,
-            watched_shards: Vec::new(),
-            watched_keys: 0,
-            watched_since: now.time,
+            watch,
             errors: Errors::default(),
             denials: Vec::new(),
             is_subscribed: false,
@@ -526,29 +521,7 @@ impl Client {
 
     /// Records that the client watches `keys` more keys in `shard`.
     pub(crate) fn note_watch(&mut self, shard: ShardId, keys: usize) {
-        if self.watched_keys == 0 {
-            self.watched_since = self.last_input_at;
-        }
-        self.watched_keys += keys;
-        if !self.watched_shards.contains(&shard) {
-            self.watched_shards.push(shard);
-        }
-    }
-
-    /// Whether the shards may have dropped the watch by now. The keys then count as modified.
-    pub(crate) fn has_watched_too_long(&self, now: Time) -> bool {
-        self.watched_keys > 0 && now.since(self.watched_since) > WATCH_MAX_MICROS
-    }
-
-    /// The shards in which the client watches keys.
-    pub(crate) fn watched_shards(&self) -> &[ShardId] {
-        &self.watched_shards
-    }
-
-    /// Clears the client's watches and returns their shards.
-    pub(crate) fn take_watched(&mut self) -> Vec<ShardId> {
-        self.watched_keys = 0;
-        std::mem::take(&mut self.watched_shards)
+        self.watch.add(shard, keys, self.last_input_at);
     }
 
     /// The commands of the transaction that `EXEC` ends.

@@ -489,7 +489,7 @@ pub(super) fn line(client: &Client, activity: Activity, now: Now) -> String {
         session.protocol.number(),
         shown(&session.library_name),
         shown(&session.library_version),
-        client.watched_keys,
+        client.watch.keys(),
     )
     .expect("writing to a String cannot fail");
     line

@@ -21,6 +21,7 @@ use flotilla_shard::{LEVEL_2, META, SLOTS, ShardId, slot_of};
 
 use super::element::{Move, pops_first_nonempty, with_single_key};
 use super::query::SuspendedCommands;
+use super::reachability::Delayed;
 use super::script::{BorrowedKeys, MissingInput};
 use super::second_phase::SecondPhase;
 use super::stream_reads::{GroupRead, is_without_group};
@@ -120,7 +121,7 @@ pub(super) struct RetryState {
     /// Whether the shards are asked one at a time.
     sequential: bool,
     /// When the commands time out.
-    deadline: Time,
+    pub(super) deadline: Time,
     /// Undeclared keys that scripts have used, with their databases.
     extra_keys: Vec<(u8, Vec<u8>)>,
     /// The scripts' whole-keyspace queries and questions to this node, with their results.
@@ -213,24 +214,20 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: WaitingClient,
-        asked: (Requests, &[ShardId]),
+        (requests, watched): (Requests, Vec<ShardId>),
         gather: Gather,
         extra_keys: Vec<(u8, Vec<u8>)>,
     ) {
         let retry_state = RetryState { extra_keys, ..RetryState::new(cx.request_deadline()) };
-        self.begin_computation(cx, client, asked, gather, retry_state);
+        self.begin_computation(
+            cx,
+            SuspendedCommands { client, requests, watched, gather, retry_state },
+        );
     }
 
     /// Begins a computation: commands of which at least one has keys in several shards.
-    pub(super) fn begin_computation(
-        &mut self,
-        cx: &mut Context,
-        client: WaitingClient,
-        (requests, watched): (Requests, &[ShardId]),
-        mut gather: Gather,
-        retry_state: RetryState,
-    ) {
-        gather.reset();
+    pub(super) fn begin_computation(&mut self, cx: &mut Context, commands: SuspendedCommands) {
+        let SuspendedCommands { requests, watched, retry_state, .. } = &commands;
         let (mut keys, mut known): (Vec<BorrowedKey>, _) = (Vec::new(), BTreeSet::new());
         let mut add_key = |database: u8, key: &[u8]| {
             let owner = cx.map.as_ref().and_then(|map| map.owner(slot_of(key)));
@@ -239,7 +236,7 @@ impl Clients {
                 keys.push(BorrowedKey { shard, database, key: key.to_vec(), value, expires_at });
             }
         };
-        for request in &requests {
+        for request in requests {
             let args = request.args();
             if let Some(script) = ScriptCall::of(args) {
                 script.keys.iter().for_each(|key| add_key(args.database(), key));
@@ -254,13 +251,18 @@ impl Clients {
         let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
         // Most commands that store a result store it in their first key. The primary's events come
         // first, and Redis announces a moved element's push before its pop.
-        let moves = Move::of(&requests);
+        let moves = Move::of(requests);
         let first = usize::from(matches!(moves, Some(Move::List { .. })));
         let primary = shards.get(first).or(shards.first()).copied().unwrap_or(META);
         shards.extend(watched);
         shards.extend(requests.iter().any(is_of_meta).then_some(META));
         shards.sort_unstable();
         shards.dedup();
+        if let Some(shard) = self.unreachable_among(&shards) {
+            return self.delay(shard, Delayed { commands, begin: Self::begin_computation });
+        }
+        let SuspendedCommands { client, requests, watched, mut gather, retry_state } = commands;
+        gather.reset();
         self.last_seq += 1;
         let number = self.last_seq;
         let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
@@ -274,7 +276,7 @@ impl Clients {
             group_read: GroupRead::of(&requests),
             requests,
             keys,
-            watched: watched.to_vec(),
+            watched,
             shards,
             primary,
             asked,
@@ -310,7 +312,7 @@ impl Clients {
         for shard in shards {
             let Some(computation) = self.transactions.computing.get(&number) else { return };
             let client =
-                if computation.watched.contains(&shard) { computation.client.number } else { 0 };
+                if computation.watched.contains(&shard) { computation.client.watch } else { 0 };
             let words = [primary.0.to_string(), waits.to_owned(), client.to_string()];
             let mut commands =
                 vec![(CONTROL_PART, WHOLE_SHARD, internal_command(b"HOLD", id, &words))];
@@ -503,15 +505,13 @@ impl Clients {
         if let Some(error) = error {
             return self.answer_waiting(cx, &client, &watched, &[error]);
         }
-        if query.is_none() && !asks {
-            let retry_state = retry_state.sequential();
-            return self.begin_computation(cx, client, (requests, &watched), gather, retry_state);
-        }
+        retry_state.sequential |= query.is_none() && !asks;
         let conn = client.conn;
         let commands = SuspendedCommands { client, requests, watched, gather, retry_state };
         match query {
             Some(query) => self.query_all_shards(cx, query, commands),
-            None => self.ask_node(conn, notes.questions, Asker::OnNode(Box::new(commands))),
+            None if asks => self.ask_node(conn, notes.questions, Asker::OnNode(Box::new(commands))),
+            None => self.begin_computation(cx, commands),
         }
     }
 
@@ -520,7 +520,11 @@ impl Clients {
         let Some(computation) = self.transactions.computing.remove(&number) else { return };
         self.release_locks(cx, &computation, number);
         let Computation { client, requests, watched, gather, retry_state, .. } = computation;
-        self.begin_computation(cx, client, (requests, &watched), gather, retry_state.sequential());
+        let retry_state = retry_state.sequential();
+        self.begin_computation(
+            cx,
+            SuspendedCommands { client, requests, watched, gather, retry_state },
+        );
     }
 
     /// Aborts the computation and sends `reply` to the client.
@@ -614,8 +618,7 @@ impl Computation {
         if has_events {
             keyspace.record_events();
         }
-        let mut run = |slot: u16, args: Args<'_>| {
-            let keyspace = &mut keyspace;
+        let mut run = |keyspace: &mut Keyspace, slot: u16, args: Args<'_>| {
             if let Some(script) = ScriptCall::of(args) {
                 if access.missing.stop.is_some() {
                     return Vec::new();
@@ -642,19 +645,28 @@ impl Computation {
                 continue;
             };
             let (slot, args) = borrowed.write(value, expires_at, has_events);
-            run(slot, args.as_args());
+            run(&mut keyspace, slot, args.as_args());
+        }
+        // A write breaks watches also if the key had that value already.
+        let id_of = |keyspace: &Keyspace, borrowed: &BorrowedKey| {
+            keyspace.awaited_key(slot_of(&borrowed.key), borrowed.database, &borrowed.key)
+        };
+        for borrowed in &self.keys {
+            keyspace.set_awaited(id_of(&keyspace, borrowed), true);
         }
         for (part, request) in self.requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it)) {
-            self.gather.answer(part, &run(request.slot, request.args()));
+            self.gather.answer(part, &run(&mut keyspace, request.slot, request.args()));
         }
+        let written = keyspace.take_awaited_changes().unwrap_or_default().changed;
         let mut writes = Vec::new();
         for borrowed in &self.keys {
             let fetched = [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| {
                 let (slot, args) = borrowed.command(&[verb, &borrowed.key]);
-                run(slot, args.as_args())
+                run(&mut keyspace, slot, args.as_args())
             });
             let [value, expires_at] = &fetched;
-            if Some(value) != borrowed.value.as_ref()
+            if written.contains(&id_of(&keyspace, borrowed))
+                || Some(value) != borrowed.value.as_ref()
                 || Some(expires_at) != borrowed.expires_at.as_ref()
             {
                 let (slot, args) = borrowed.write(value, expires_at, has_events);

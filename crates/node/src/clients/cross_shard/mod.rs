@@ -13,6 +13,7 @@ mod computed;
 mod element;
 mod optimistic_read;
 mod query;
+mod reachability;
 mod recovery;
 pub(crate) mod scan;
 mod script;
@@ -35,6 +36,7 @@ use flotilla_shard::{META, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
+use crate::clients::connection::Client;
 use crate::clients::gather::Gather;
 use crate::clients::plan::{Request, Requests};
 use crate::clients::refusals::is_refusal;
@@ -48,6 +50,7 @@ use computed::{Computation, RetryState};
 use optimistic_read::OptimisticRead;
 use query::KeyspaceQuery;
 pub(super) use query::SuspendedCommands;
+use reachability::Delayed;
 use scan::Scan;
 use second_phase::SecondPhase;
 use stream_reads::split_xread;
@@ -78,6 +81,8 @@ pub(crate) struct Transactions {
     scan: BTreeMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
     queries: BTreeMap<u64, KeyspaceQuery>,
+    /// Commands that wait for an unreachable shard before they take locks.
+    delayed: BTreeMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
     second_phase: BTreeMap<u64, SecondPhase>,
     /// The time of the next check for orphaned transactions.
@@ -122,12 +127,27 @@ pub(crate) struct WaitingClient {
     pub(crate) places: Vec<u64>,
     /// The client's id, as in `CLIENT ID`.
     pub(crate) number: u64,
+    /// The number of the watch that the transaction checks, if the client watches keys.
+    pub(crate) watch: u64,
     /// The expected reply size to restore afterwards, bytes.
     pub(crate) usual_bytes: usize,
     /// Whether the transaction writes.
     pub(crate) is_write: bool,
     /// The client's user, for the ACL checks of scripts.
     pub(crate) user: Arc<User>,
+}
+
+impl WaitingClient {
+    /// Pauses a client's pipeline until these places of its reply queue are filled.
+    pub(crate) fn pause(
+        client: &mut Client,
+        conn: ConnId,
+        places: Vec<u64>,
+        is_write: bool,
+    ) -> Self {
+        let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
+        Self { conn, places, number: client.id(), watch: 0, usual_bytes, is_write, user }
+    }
 }
 
 /// A transaction's work in one shard.
@@ -209,17 +229,28 @@ impl Clients {
             }
             requests = parts;
         }
-        if requests.iter().any(|request| request.spans_shards) {
-            let retry_state = RetryState::new(cx.request_deadline());
-            return self.begin_computation(cx, client, (requests, watched), gather, retry_state);
+        let (watched, retry_state) = (watched.to_vec(), RetryState::new(cx.request_deadline()));
+        let commands = SuspendedCommands { client, requests, watched, gather, retry_state };
+        if commands.requests.iter().any(|request| request.spans_shards) {
+            self.begin_computation(cx, commands);
+        } else {
+            self.begin_split(cx, commands);
         }
+    }
+
+    /// Begins a transaction in which each shard executes its own commands.
+    fn begin_split(&mut self, cx: &mut Context, commands: SuspendedCommands) {
+        let shards = shards_of(&commands.requests, &commands.watched);
+        if let Some(shard) = self.unreachable_among(&shards) {
+            return self.delay(shard, Delayed { commands, begin: Self::begin_split });
+        }
+        let SuspendedCommands { client, requests, watched, gather, retry_state } = commands;
         let part = |shard| Participant {
             shard,
             commands: Vec::new(),
             is_watched: watched.contains(&shard),
         };
-        let mut shards: Vec<Participant> =
-            shards_of(&requests, watched).into_iter().map(part).collect();
+        let mut shards: Vec<Participant> = shards.into_iter().map(part).collect();
         for (at, request) in requests.into_iter().enumerate() {
             if let Some(part) = shards.iter_mut().find(|part| part.shard == request.shard) {
                 part.commands.push((at, request.slot, request.into_args()));
@@ -234,7 +265,7 @@ impl Clients {
             answered: 0,
             refused: Vec::new(),
             sequential: false,
-            deadline: cx.request_deadline(),
+            deadline: retry_state.deadline,
             is_committed: false,
             computed: None,
             expects_element: false,
@@ -288,7 +319,7 @@ impl Clients {
         let Some(attempt) = self.transactions.open.get(&number) else { return };
         let (primary, is_primary) = (attempt.primary(), at == attempt.secondaries());
         let part = &attempt.shards[at];
-        let client = if part.is_watched { attempt.client.number } else { 0 };
+        let client = if part.is_watched { attempt.client.watch } else { 0 };
         let mut commands = Vec::with_capacity(part.commands.len() + 1);
         if is_primary {
             let secondaries = attempt.shards[..at].iter().map(|part| u64::from(part.shard.0));
@@ -355,6 +386,9 @@ impl Clients {
         }
         if matches!(part, DECISION_PART | RECOVERY) {
             return self.on_second_phase_reply(cx, number, shard, reply);
+        }
+        if let Some(delayed) = self.transactions.delayed.remove(&number) {
+            return self.end_delay(cx, delayed, reply);
         }
         if self.transactions.optimistic_read.contains_key(&number) {
             return self.on_read_reply(cx, number, part, reply);
@@ -440,8 +474,9 @@ impl Clients {
         if let Some((requests, _)) = attempt.computed.take() {
             let watched = attempt.watched();
             let retry_state = RetryState::new(attempt.deadline).sequential();
-            let asked = (requests, watched.as_slice());
-            return self.begin_computation(cx, attempt.client, asked, attempt.gather, retry_state);
+            let Attempt { client, gather, .. } = attempt;
+            let commands = SuspendedCommands { client, requests, watched, gather, retry_state };
+            return self.begin_computation(cx, commands);
         }
         attempt.sequential = true;
         self.attempt(cx, attempt);
@@ -478,9 +513,8 @@ impl Clients {
         watched: &[ShardId],
         replies: &[impl AsRef<[u8]>],
     ) {
-        let WaitingClient { conn, ref places, number, usual_bytes, is_write, .. } = *client;
-        let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
-        self.unwatch(cx, id, watched);
+        let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
+        self.unwatch(cx, cx.watcher(watch), watched);
         self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {

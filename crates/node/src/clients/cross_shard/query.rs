@@ -30,7 +30,7 @@ pub(super) struct KeyspaceQuery {
     commands: Option<SuspendedCommands>,
 }
 
-/// Commands to restart.
+/// Commands that hold no locks, and are to begin or restart.
 #[derive(Debug)]
 pub(in crate::clients) struct SuspendedCommands {
     pub(super) client: WaitingClient,
@@ -107,11 +107,10 @@ impl Clients {
     pub(in crate::clients) fn resume_computation(
         &mut self,
         cx: &mut Context,
-        commands: SuspendedCommands,
+        mut commands: SuspendedCommands,
         answers: Answers,
     ) {
-        let SuspendedCommands { client, requests, watched, gather, mut retry_state } = commands;
-        retry_state.known.extend(answers);
-        self.begin_computation(cx, client, (requests, &watched), gather, retry_state);
+        commands.retry_state.known.extend(answers);
+        self.begin_computation(cx, commands);
     }
 }

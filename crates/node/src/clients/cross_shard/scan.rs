@@ -5,8 +5,6 @@
 //! once, for a share of the page that doubles each time. So a small database fits in one page, as
 //! on a single Redis, and a large one costs about one request per page.
 
-use std::sync::Arc;
-
 use flotilla_kv::command::{Merge, PartReply, Spec};
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
@@ -108,10 +106,8 @@ impl Clients {
         }
         let args = ArgsBuf::from(caller.client.args());
         let places = vec![caller.client.defer_with_command()];
-        let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
-        let user = Arc::clone(caller.client.user());
         let scan = Scan {
-            client: WaitingClient { conn, places, number, usual_bytes, is_write: false, user },
+            client: WaitingClient::pause(&mut caller.client, conn, places, false),
             port_kind: caller.client.port_kind(),
             spec,
             wanted: count_of(args.as_args()).unwrap_or(COUNT),

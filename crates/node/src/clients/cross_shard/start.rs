@@ -4,8 +4,6 @@
 //! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
 //! cannot distinguish from serial execution.
 
-use std::sync::Arc;
-
 use flotilla_kv::command::{Merge, Reach, Spec};
 
 use super::WaitingClient;
@@ -80,9 +78,7 @@ impl Clients {
         let Batch { requests, members, places, is_write, .. } = batch;
         let caller = self.callers.get_mut(conn)?;
         let gather = Gather::of_batch(places[0], is_write, members, positions_of(&requests));
-        let (number, usual_bytes) = (caller.client.id(), caller.client.pause_pipeline());
-        let user = Arc::clone(caller.client.user());
-        let client = WaitingClient { conn, places, number, usual_bytes, is_write, user };
+        let client = WaitingClient::pause(&mut caller.client, conn, places, is_write);
         if is_write || spans_shards {
             self.begin_cross_shard(cx, client, requests, &[], gather);
         } else {

@@ -62,6 +62,8 @@ pub(crate) struct RequestQueue {
     /// Whether the epoch's list of pending writes was sent.
     announced: bool,
     target: Option<(u64, NodeId)>,
+    /// Whether the queue had no leader to send to when it last had requests.
+    is_lost: bool,
     not_before: Time,
     /// The target's disk was full: the queue sends no writes before this time.
     disk_full_until: Time,
@@ -105,6 +107,7 @@ impl RequestQueue {
             started: false,
             announced: false,
             target: None,
+            is_lost: false,
             not_before: Time(0),
             disk_full_until: Time(0),
             progress_at: Time(0),
@@ -221,6 +224,7 @@ impl RequestQueue {
 
     /// Sets the leader (term and node) to send to. A change of leader restarts the queue.
     pub(crate) fn set_target(&mut self, target: Option<(u64, NodeId)>, now: Time) {
+        self.is_lost = target.is_none();
         if target != self.target {
             self.target = target;
             self.restart(now);
@@ -659,6 +663,11 @@ impl RequestQueue {
     /// Returns the lowest pending seq, if any.
     pub(crate) fn lowest_pending(&self) -> Option<u64> {
         self.writes.front().map(|write| write.seq)
+    }
+
+    /// Whether the queue had no leader to send to when it last had requests.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost
     }
 
     /// The term and node of the leader that receives the requests.

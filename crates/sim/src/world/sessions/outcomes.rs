@@ -1,7 +1,6 @@
 //! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
 use flotilla_resp::Value;
-use flotilla_shard::LEVEL_2;
 
 use super::judge::Judge;
 use super::{Pending, Role, World};
@@ -13,7 +12,6 @@ use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{is_publish, timeout_ms};
 use crate::mixed::families::CALM;
-use crate::mixed::replies::code;
 use crate::mixed::{ALL_KEYS, Step, members};
 use crate::queue::Micros;
 use crate::scenario::MILLI;
@@ -70,7 +68,6 @@ impl World {
         pending: &Pending,
         is_done: bool,
     ) -> Result<Kind, String> {
-        let is_late = self.has_waited_for_timeout(pending.sent);
         let connection = &mut self.sessions.all[at].connection;
         let last = pending.replies.last().expect("a call has a reply");
         match &pending.call {
@@ -82,9 +79,7 @@ impl World {
             }
             Call::Watch(_) => connection.is_watch_unknown = true,
             Call::Unchecked(step) if step.spec.name == "unwatch" => {
-                // Below level 2, the end of a watch can overtake a `WATCH` that waits for a lock.
-                connection.may_have_old_watch |=
-                    connection.watch.take().is_some() && pending.level < LEVEL_2;
+                connection.watch = None;
                 connection.is_watch_unknown |= !is_done;
             }
             Call::Transaction(..) => {
@@ -93,19 +88,10 @@ impl World {
                 // `EXEC` and `DISCARD` end every watch, unless `MULTI` has failed.
                 connection.is_watch_unknown =
                     pending.replies[0].as_error().is_some() && (was_unknown || watch.is_some());
-                let has_timed_out = last.as_error().is_some_and(|error| {
-                    matches!(
-                        code(error),
-                        "UNCERTAIN" | "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" | "MISCONF"
-                    )
-                });
-                connection.may_have_old_watch |=
-                    (has_timed_out || is_late) && (was_unknown || watch.is_some());
                 let age_ms =
                     self.shard_clocks.bounds_ms().1.saturating_sub(connection.watch_clock_ms);
                 let has_jumped = self.counters.fault(Fault::ClocksAhead) > 0;
-                let is_excused =
-                    connection.may_have_old_watch || (has_jumped && age_ms >= WATCH_LIFETIME_MS);
+                let is_excused = has_jumped && age_ms >= WATCH_LIFETIME_MS;
                 self.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {
                     _ if was_unknown || !has_run => Ok(Kind::Plain),
