@@ -35,6 +35,7 @@ impl Shards {
         if let (Input::Written(_) | Input::Wake, Some(lead)) = (&input, &mut replica.lead) {
             lead.unblock();
         }
+        replica.deferred_until.take_if(|until| *until <= now.time);
         if replica.is_offloaded() {
             replica.raft.report_applying(now.time);
         }
@@ -83,6 +84,7 @@ impl Shards {
             }
             Effect::Apply { entries } => {
                 let behind = replica.has_backlog();
+                replica.defer_costly_entries(cx, &entries, now.time);
                 replica.on_committed(entries);
                 // Entries beyond this turn's budget are applied first in the next turn.
                 if !behind {
@@ -217,6 +219,7 @@ impl Shards {
                     lead.shortage = Shortage::Refuses;
                 }
                 replica.lead = Some(lead);
+                replica.deferred_until = None;
                 replica.ready_learners.clear();
                 replica.ready_at.clear();
                 replica.raft.set_promotable(Some(Vec::new()));

@@ -116,6 +116,10 @@ pub(crate) struct Replica {
     pub(crate) cut: Option<SnapshotMeta>,
     /// Committed entries that are not applied yet.
     queue: VecDeque<Entry>,
+    /// Whether the last applied entry took much more work than its length shows, as scripts do.
+    was_costly: bool,
+    /// A follower applies no entry before this time; see [`Replica::defer_costly_entries`].
+    pub(crate) deferred_until: Option<Time>,
     /// The next entry, if it is too heavy for the event loop and waits for a job.
     pub(crate) heavy_entry: Option<Entry>,
     answers: Answers,
@@ -161,6 +165,8 @@ impl Replica {
             snapshot_damaged: false,
             next_attempt: Backoff::default(),
             queue: VecDeque::new(),
+            was_costly: false,
+            deferred_until: None,
             heavy_entry: None,
             answers: Answers::default(),
             hash_seed,
@@ -325,7 +331,10 @@ impl Replica {
 
     /// Whether committed entries wait that could be applied now.
     pub(crate) fn has_backlog(&self) -> bool {
-        !self.queue.is_empty() && self.machine().is_some() && !self.needs_job()
+        !self.queue.is_empty()
+            && self.deferred_until.is_none()
+            && self.machine().is_some()
+            && !self.needs_job()
     }
 
     /// Whether committed entries wait that need no other node to be applied.

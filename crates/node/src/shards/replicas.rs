@@ -110,8 +110,9 @@ impl Summary {
     fn of(replica: &Replica) -> Self {
         let machine = replica.machine();
         let is_loading = replica.is_loading();
+        let due = replica.raft.deadline().min(replica.deferred_until.unwrap_or(Time::NEVER));
         let of_follower = Self {
-            due: if replica.is_halted() { Time::NEVER } else { replica.raft.deadline() },
+            due: if replica.is_halted() { Time::NEVER } else { due },
             log_bytes: replica.raft.log_bytes(),
             has_backlog: replica.has_backlog(),
             needs_job: replica.needs_job(),

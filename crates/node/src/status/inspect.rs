@@ -1,6 +1,6 @@
 //! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
-use flotilla_raft::{Index, Raft, ReplicaId, Term, Write};
+use flotilla_raft::{Index, Raft, ReplicaId, Term, Time, Write};
 use flotilla_shard::{META, Membership, NodeId, ShardId};
 
 use crate::node::Node;
@@ -32,6 +32,8 @@ pub struct Inspection {
     pub is_offloaded: bool,
     /// Whether the table is about to leave for a job.
     pub awaits_job: bool,
+    /// The time until which a follower collects costly entries before it applies them.
+    pub deferred_until: Option<Time>,
     /// Whether an entry could not be applied (P13).
     pub halted: bool,
     /// Whether the replica accepts no entries for now, since the log is full.
@@ -55,6 +57,7 @@ impl Node {
             ahead_ms: replica.machine().map_or(0, flotilla_kv::Machine::ahead_ms),
             is_offloaded: replica.is_offloaded(),
             awaits_job: replica.needs_job(),
+            deferred_until: replica.deferred_until,
             halted: matches!(replica.state, State::Halted),
             has_full_log: self.shards.has_full_log(replica.shard),
             could_vote: replica.could_vote(),

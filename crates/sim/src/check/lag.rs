@@ -6,6 +6,9 @@ use flotilla_node::{Inspection, Node, Now};
 /// A turn applies more than this, bytes of entries.
 const ONE_TURN_BYTES: u64 = 256 << 10;
 
+/// A follower may collect costly entries for so long, microseconds.
+const DEFERRED_MAX: u64 = 100_000;
+
 /// Judges a replica after a turn, given what was committed and not applied after the turn before.
 /// Gives the same for the next one.
 pub(crate) fn check(
@@ -16,6 +19,7 @@ pub(crate) fn check(
 ) -> Result<Option<u64>, String> {
     if !replica.readable
         || replica.awaits_job
+        || replica.deferred_until.is_some_and(|until| until.since(now.time) <= DEFERRED_MAX)
         || replica.halted
         || replica.applied >= replica.commit
     {
