@@ -1,26 +1,27 @@
-//! Snapshot files in chunks, from one host to another [Raft §7].
+//! Chunked transfer of snapshot files from one host to another [Raft §7].
 //!
-//! The core says who needs a snapshot ([`Effect::SendSnapshot`](crate::Effect::SendSnapshot)) and
-//! wants to hear when it is durable over there. Between the two lies a file that may be larger than
-//! memory, a network that loses, repeats and reorders, and hosts that die half way. This module is
-//! that in between, as pure as the core: no files, no clock, no sockets.
+//! The core names the replica that needs a snapshot
+//! ([`Effect::SendSnapshot`](crate::Effect::SendSnapshot)) and expects a report once the snapshot
+//! is durable there. The file may be larger than memory. The network may lose, duplicate and
+//! reorder messages, and either host may crash midway. This module implements the transfer. Like
+//! the core, it uses no files, clock or sockets.
 //!
-//! | message | goes | says |
+//! | message | direction | meaning |
 //! |---|---|---|
-//! | [`Offer`](ChunkMessage::Offer) | to the receiver | this is the file; repeated until it is answered |
-//! | [`Chunk`](ChunkMessage::Chunk) | to the receiver | some bytes of it, with their CRC |
-//! | [`Have`](ChunkMessage::Have) | back | which chunks are stored; so the sender goes on there |
-//! | [`Durable`](ChunkMessage::Durable) | back | the whole file is on disk |
-//! | [`Refused`](ChunkMessage::Refused) | back | not this file, or not now |
+//! | [`Offer`](ChunkMessage::Offer) | to the receiver | describes the file; repeated until answered |
+//! | [`Chunk`](ChunkMessage::Chunk) | to the receiver | one piece of the file, with its CRC |
+//! | [`Have`](ChunkMessage::Have) | to the sender | lists the stored chunks, so the sender can continue from there |
+//! | [`Durable`](ChunkMessage::Durable) | to the sender | the whole file is on disk |
+//! | [`Refused`](ChunkMessage::Refused) | to the sender | the file is rejected, at least for now |
 //!
 //! # How to use it
 //!
-//! - While a snapshot file is written, let a [`Cutter`] see its bytes; keep the [`Outline`].
-//! - For `SendSnapshot` make a [`Sender`]. After everything it is given, and when
-//!   [`Sender::deadline`] comes, call [`Sender::poll`] until there is nothing to do. Its
-//!   [`Sender::outcome`] ends it: report [`Input::SnapshotSent`](crate::Input::SnapshotSent).
-//! - A [`Receiver`] per replica takes what comes, from whomever, and says what to put where. For
-//!   [`ReceiverTask::Received`] report
+//! - While writing a snapshot file, feed its bytes to a [`Cutter`]. Keep the resulting [`Outline`].
+//! - For each `SendSnapshot`, create a [`Sender`]. After each input to the sender, and at
+//!   [`Sender::deadline`], call [`Sender::poll`] until it returns no task. Once there is a
+//!   [`Sender::outcome`], report [`Input::SnapshotSent`](crate::Input::SnapshotSent).
+//! - Keep one [`Receiver`] per replica. It handles the messages of all senders and tells the host
+//!   which bytes to store where. On [`ReceiverTask::Received`], report
 //!   [`Input::SnapshotReceived`](crate::Input::SnapshotReceived).
 //!
 //! ```
@@ -67,27 +68,28 @@
 //! assert_eq!(arrived, file);
 //! ```
 //!
-//! # What may go wrong, and does no harm
+//! # Tolerated failures
 //!
-//! - Chunks come in any order and any number of times: each is stored once, at its own place.
-//! - A message is lost: it is sent again. A link breaks, or the sender dies: whoever offers the
-//!   *same* file next, the same host or another, sends only what is missing.
-//! - The receiver dies: it may go on from what it noted ([`Receiver::resume`]), or begin anew under
-//!   a higher [`Session`], which tells the sender that earlier answers are void.
-//! - A byte flips under way, or on the sender's disk: the chunk's CRC shows it, and it is sent
-//!   again, or the sender ends with [`Outcome::Damaged`]. Chunks of another file are
-//!   found out by the digest of the whole, and that attempt ends.
-//! - Somebody offers other files: a leader's newer one, or a later leader's, takes the place of the
-//!   one that is on its way; any may, once that one stands still. So one that repairs
-//!   ([`Term::is_of_repair`]) waits, and gives way to any leader's.
+//! - Chunks may arrive in any order and any number of times. Each is stored once, at its offset.
+//! - A lost message is resent. If a link breaks or the sender crashes, the next host to offer the
+//!   *same* file sends only the missing chunks.
+//! - After a crash, the receiver may continue from its recorded chunks ([`Receiver::resume`]) or
+//!   start over. It uses a higher [`Session`], which tells the sender that earlier replies no
+//!   longer hold.
+//! - A chunk's CRC detects corruption in transit or on the sender's disk. The chunk is then resent,
+//!   or the sender ends with [`Outcome::Damaged`]. The digest of the whole file detects chunks of
+//!   another file, and ends that attempt.
+//! - Several files may be offered at once. A newer file from the leader, or a later leader's file,
+//!   replaces the transfer in progress. Any file may replace an idle transfer. So a repair snapshot
+//!   ([`Term::is_of_repair`]) waits its turn, and yields to any leader's snapshot.
 //!
 //! # Invariants
 //!
-//! - A file counts as received only once each chunk was stored, the digest over all of them is
-//!   right, and the host made it durable.
-//! - No chunk's bytes are kept here. A sender has at most [`SenderConfig::window`] chunks under
-//!   way, a receiver at most [`ReceiverConfig::max_open`] being stored; beside these, memory is a
-//!   few bytes per chunk, of which there are at most [`ReceiverConfig::max_chunks`].
+//! - A file counts as received only after every chunk is stored, the digest over all chunks
+//!   matches, and the host has made the file durable.
+//! - This module keeps no chunk data. A sender has at most [`SenderConfig::window`] chunks in
+//!   flight, and a receiver has at most [`ReceiverConfig::max_open`] being stored. Beyond these,
+//!   memory use is a few bytes per chunk, for at most [`ReceiverConfig::max_chunks`] chunks.
 
 mod crc;
 mod outline;
@@ -103,33 +105,33 @@ pub use sender::{Outcome, Sender, SenderConfig, SenderTask};
 
 use crate::{Index, Payload, SnapshotMeta, Term};
 
-/// How many chunks beyond the first missing one a [`ChunkMessage::Have`] can name.
+/// The number of chunks after the first missing one that a [`ChunkMessage::Have`] can report.
 pub const NAMED_ABOVE: u32 = 64;
 
-/// The place of a chunk in its file, from 0.
+/// The position of a chunk in its file, from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkNumber(pub u32);
 
-/// Counts the times that a replica's host began to receive a file. It never descends, also not
-/// over restarts: a boot counter in the upper half does.
+/// Counts the transfers that a replica's host has begun to receive. The number must never decrease,
+/// even across restarts; a boot counter in the upper half achieves that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session(pub u64);
 
-/// Tells snapshot files apart: two of one name have the same bytes.
+/// Identifies a snapshot file. Two files with the same name have the same bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotName {
     /// The last entry that the snapshot covers.
     pub index: Index,
-    /// Its term.
+    /// The term of that entry.
     pub term: Term,
-    /// Over all that is in the file and in its [`Manifest`].
+    /// The digest of the file's content and its [`Manifest`].
     pub digest: Crc,
 }
 
-/// What a snapshot file is, and how it is cut.
+/// Describes a snapshot file and its division into chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// What the snapshot stands for.
+    /// The snapshot's metadata.
     pub meta: SnapshotMeta,
     /// The size of the file.
     pub bytes: u64,
@@ -140,24 +142,24 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// What messages call this file.
+    /// The name that identifies this file in messages.
     pub fn name(&self) -> SnapshotName {
         SnapshotName { index: self.meta.index, term: self.meta.term, digest: self.digest }
     }
 
-    /// How many chunks there are; [`u32::MAX`] if that does not fit.
+    /// The number of chunks, saturating at [`u32::MAX`].
     pub fn chunks(&self) -> u32 {
         u32::try_from(self.bytes.div_ceil(u64::from(self.chunk_bytes.max(1)))).unwrap_or(u32::MAX)
     }
 
-    /// Which bytes of the file a chunk is; `None` if there is no such chunk.
+    /// The byte range of a chunk in the file; `None` if there is no such chunk.
     pub fn range(&self, number: ChunkNumber) -> Option<Range<u64>> {
         let start = u64::from(number.0) * u64::from(self.chunk_bytes);
         let end = self.bytes.min(start + u64::from(self.chunk_bytes));
         (start < end).then_some(start..end)
     }
 
-    /// The digest that goes with these chunks.
+    /// Computes the digest of this manifest and these chunk CRCs.
     fn digest_of(&self, crcs: impl Iterator<Item = Crc>) -> Crc {
         let mut running = crc::Running::default();
         for number in [self.meta.index.0, self.meta.term.0, self.bytes] {
@@ -171,7 +173,7 @@ impl Manifest {
         running.crc()
     }
 
-    /// Whether somebody may have meant this.
+    /// Whether the manifest is valid and has at most `max_chunks` chunks.
     fn is_sensible(&self, max_chunks: u32) -> bool {
         self.chunk_bytes > 0
             && self.chunks() <= max_chunks
@@ -180,46 +182,46 @@ impl Manifest {
     }
 }
 
-/// What two hosts say to each other about one snapshot of one replica.
+/// A message between two hosts about one snapshot for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChunkMessage {
     /// A file that the receiver needs.
     Offer {
-        /// Of [`Effect::SendSnapshot`](crate::Effect::SendSnapshot).
+        /// The term from [`Effect::SendSnapshot`](crate::Effect::SendSnapshot).
         term: Term,
-        /// Which file.
+        /// The description of the file.
         manifest: Manifest,
     },
     /// A piece of the file.
     Chunk {
-        /// Of which file.
+        /// The file.
         name: SnapshotName,
-        /// Which piece.
+        /// The chunk's position in the file.
         number: ChunkNumber,
-        /// Of the bytes.
+        /// The CRC of `bytes`.
         crc: Crc,
-        /// The whole piece.
+        /// The chunk's data.
         bytes: Payload,
     },
-    /// What the receiver has of the file.
+    /// The chunks that the receiver has stored.
     Have {
-        /// Of which file.
+        /// The file.
         name: SnapshotName,
-        /// Answers of lower sessions are void.
+        /// The receiver's session. Replies from lower sessions no longer hold.
         session: Session,
-        /// The first chunk that is missing; their number if none is.
+        /// The first missing chunk, or the number of chunks if none is missing.
         first_missing: ChunkNumber,
-        /// Bit n is set if the chunk n + 1 behind that one is there, for [`NAMED_ABOVE`] bits.
+        /// Bit n is set if chunk `first_missing + n + 1` is stored, for [`NAMED_ABOVE`] bits.
         above: u64,
     },
-    /// The receiver has the whole file on its disk, or needs it no more.
+    /// The receiver has the whole file on disk, or no longer needs it.
     Durable {
-        /// Which file.
+        /// The file.
         name: SnapshotName,
     },
-    /// The receiver does not take the file: it makes no sense, or another is on its way.
+    /// The receiver rejects the file: it is invalid, or another transfer is in progress.
     Refused {
-        /// Which file.
+        /// The file.
         name: SnapshotName,
     },
 }

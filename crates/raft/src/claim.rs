@@ -1,8 +1,8 @@
-//! The core's side of heartbeats that many groups share; the hosts' side is [`crate::host`].
+//! The core's side of coalesced heartbeats. The host's side is [`crate::host`].
 //!
-//! Invariants: a leader falls silent only towards a follower that has all of its log, and only as
-//! long as it does not refuse the claim; a follower upholds a claim only of the leader it follows,
-//! in its term, and only if it has committed what that leader has.
+//! Invariants: a leader suppresses its own heartbeats only to a follower that has the entire log,
+//! and only until that follower rejects the claim. A follower accepts a claim only from its current
+//! leader, in its current term, and only if it has reached that leader's commit index.
 
 use alloc::vec::Vec;
 
@@ -12,14 +12,15 @@ use crate::role::{Leader, Role};
 use crate::{Effect, Index, ReplicaId, Term, Time};
 
 impl Raft {
-    /// Whom this leader has nothing to say but that it lives, for [`crate::host::Claim`]s.
+    /// Returns the followers that need only heartbeats from this leader. The host makes a
+    /// [`crate::host::Claim`] for each.
     pub fn claims(&self) -> Vec<ReplicaId> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
         let silent = leader.progress.iter().filter(|known| self.is_silent_to(leader, known));
         silent.map(|known| known.id).collect()
     }
 
-    /// Whether a shared heartbeat stands for this leader's own to that follower.
+    /// Whether a coalesced heartbeat replaces this leader's own heartbeat to that follower.
     pub(crate) fn is_silent_to(&self, leader: &Leader, progress: &Progress) -> bool {
         let busy =
             leader.reads.pending() > 0 || leader.change.is_some() || leader.transfer.is_some();
@@ -34,7 +35,7 @@ impl Raft {
             && leader.first_index <= self.commit_index
     }
 
-    /// When this leader has to wake next: for heartbeats, or only to see that a quorum is there.
+    /// The time at which this leader must wake next, to send heartbeats or only for CheckQuorum.
     pub(crate) fn next_heartbeat(&self) -> Time {
         let Role::Leader(leader) = &self.role else { return Time::NEVER };
         let soon = self.now.next_turn(self.config.heartbeat_interval);
@@ -45,7 +46,8 @@ impl Raft {
         soon
     }
 
-    /// The leader `from` says by way of its host that it leads `term` and that all is said.
+    /// Handles a claim, relayed by the hosts, that `from` leads `term` and has nothing left to
+    /// send.
     pub(crate) fn on_claim(
         &mut self,
         from: ReplicaId,
@@ -53,8 +55,8 @@ impl Raft {
         commit: Index,
         effects: &mut Vec<Effect>,
     ) {
-        // Whoever is in another term is no follower of that leader yet, or no more: it refuses, and
-        // hears from the leader itself.
+        // A replica in another term does not follow that leader. It rejects the claim, and the
+        // leader then contacts it directly.
         if term != self.hard_state.term || self.is_leader() || from == self.config.id {
             return;
         }
@@ -65,7 +67,8 @@ impl Raft {
         self.commit_to(commit.min(agreed), effects);
     }
 
-    /// Whether this replica follows that leader and has committed all that it has.
+    /// Whether this replica accepts the claim: it follows `from` in `term` and has committed up to
+    /// `commit`.
     pub fn upholds(&self, from: ReplicaId, term: Term, commit: Index) -> bool {
         self.leader() == Some(from)
             && !self.is_leader()
@@ -73,7 +76,7 @@ impl Raft {
             && self.commit_index >= commit
     }
 
-    /// The follower `peer` does not uphold the claim: this leader speaks for itself again.
+    /// Resumes this leader's own heartbeats to `peer`, which rejected the claim.
     pub(crate) fn on_claim_refused(&mut self, peer: ReplicaId, effects: &mut Vec<Effect>) {
         let Some((sender, leader)) = self.sender() else { return };
         if let Some(progress) = leader.progress_mut(peer) {
@@ -82,7 +85,7 @@ impl Raft {
         }
     }
 
-    /// The host of `peer` was heard at `at`, and upholds or makes a claim in this term.
+    /// Records contact with `peer` at time `at`: its host made or accepted a claim in this term.
     pub(crate) fn on_contact(&mut self, peer: ReplicaId, at: Time) {
         match &mut self.role {
             Role::Leader(leader) => {
@@ -91,7 +94,7 @@ impl Raft {
                 }
             }
             Role::Follower(follower) if follower.leader == Some(peer) => {
-                // A link that broke after that was heard ends the stickiness all the same.
+                // If the link broke after this contact, the contact does not restore stickiness.
                 if follower.heard_at.is_none_or(|heard_at| heard_at < at) && at > follower.broke_at
                 {
                     follower.heard_at = Some(at);

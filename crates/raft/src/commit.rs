@@ -1,8 +1,8 @@
-//! What is committed, and handing it out [Raft §5.3, §5.4.2].
+//! Advancing the commit index and emitting committed entries to the host [Raft §5.3, §5.4.2].
 //!
-//! Invariants: `emitted_index = commit_index` at the end of each step, or a hole is next; neither
-//! ever descends; a leader commits by counting only entries of its own term, which commits all
-//! before them.
+//! Invariants: at the end of each step `emitted_index = commit_index`, or the next entry is a hole;
+//! neither index ever decreases. A leader counts replicas only for entries of its own term;
+//! committing such an entry commits all earlier ones.
 
 use alloc::vec::Vec;
 
@@ -12,8 +12,9 @@ use crate::role::Role;
 use crate::{Effect, Index, quorum};
 
 impl Raft {
-    /// Commits what a quorum has on disk, if it is of this leader's term. The leader's own disk
-    /// counts like any other: with what is durable, and not necessarily.
+    /// Commits the highest index that is durable on a quorum, if that entry is of this leader's
+    /// term. The leader counts like any other voter: with its durable index, and the quorum need
+    /// not include it.
     pub(crate) fn advance_commit(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let reached = quorum::reached(self.configurations.current(), |id| {
@@ -30,7 +31,7 @@ impl Raft {
         }
     }
 
-    /// Commits and hands out everything up to `index`, if that is news.
+    /// Commits and emits all entries up to `index`, if that advances the commit index.
     pub(crate) fn commit_to(&mut self, index: Index, effects: &mut Vec<Effect>) {
         if index <= self.commit_index {
             return;
@@ -40,7 +41,8 @@ impl Raft {
         self.hand_out(effects);
     }
 
-    /// Hands out what is committed and was not yet, up to the first hole, to a state that is there.
+    /// Emits the committed entries not yet emitted, up to the first hole. Emits nothing while the
+    /// state is lost.
     pub(crate) fn hand_out(&mut self, effects: &mut Vec<Effect>) {
         if self.lacks_state() {
             return;
@@ -58,7 +60,8 @@ impl Raft {
         effects.push(Effect::Apply { entries });
     }
 
-    /// The last committed entry. Its term is known since a snapshot is of committed entries.
+    /// The position of the last committed entry. Its term is known, because a snapshot covers only
+    /// committed entries.
     pub(crate) fn committed_position(&self) -> Position {
         let index = self.commit_index;
         let term = self.log.term_at(index).expect("the log begins at or below the commit index");

@@ -1,58 +1,64 @@
-//! The numbers a host may set: timeouts and the limits of every queue.
+//! The settings of a replica: timeouts and the limit of every queue.
 
 use crate::random::SplitMix64;
 use crate::{ReplicaId, Time};
 
-/// What one [`crate::Raft`] is told once. All durations are microseconds.
+/// The settings that a [`crate::Raft`] is created with. All durations are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This replica.
+    /// The id of this replica.
     pub id: ReplicaId,
-    /// The least silence of a leader after which a voter campaigns, µs; the actual timeout is
-    /// drawn anew each time, uniformly from `[election_timeout, 2 × election_timeout)`
-    /// [Raft §5.2]. Must not be 0.
+    /// The minimum time without contact from a leader before a voter campaigns, µs. Each actual
+    /// timeout is drawn uniformly from `[election_timeout, 2 × election_timeout)` [Raft §5.2]. Must
+    /// not be 0.
     pub election_timeout: u64,
-    /// A leader tells its followers that it lives at the multiples of this on the host's clock, the
-    /// same for all its groups, µs; well below `election_timeout`.
+    /// The time between a leader's heartbeats, µs. Should be well below `election_timeout`.
+    /// Heartbeats are sent at multiples of this interval on the host's clock, so all groups of a
+    /// host send them together.
     pub heartbeat_interval: u64,
-    /// Entries of one append stop at this many bytes; a single larger entry goes alone.
+    /// The maximum bytes of entries in one append. A single larger entry is sent alone.
     pub max_message_bytes: usize,
-    /// Appends with entries that may be unanswered per follower.
+    /// The maximum number of unacknowledged non-empty appends per follower.
     pub max_inflight_messages: usize,
-    /// Bytes of entries that may be unanswered per follower; one append may exceed it.
+    /// The maximum bytes of unacknowledged entries per follower. One append may exceed the limit.
     pub max_inflight_bytes: usize,
-    /// A leader refuses proposals as long as more than this is uncommitted, bytes.
+    /// The maximum bytes of uncommitted entries. Beyond this limit the leader refuses proposals.
     pub max_uncommitted_bytes: usize,
-    /// A leader refuses proposals as long as more than this is not on its own disk, bytes.
+    /// The maximum bytes of entries not yet durable on the leader's own disk. Beyond this limit the
+    /// leader refuses proposals.
     pub max_undurable_bytes: usize,
-    /// How much of what a snapshot covers already a leader keeps in memory for followers that are
-    /// alive and need it, bytes.
+    /// The maximum bytes of entries already covered by a snapshot that a leader keeps in memory for
+    /// live followers that need them.
     pub max_trailing_bytes: usize,
-    /// A leader whose host has made a snapshot keeps the log under it as long as a follower that is
-    /// alive needs more of it than memory has, but not beyond so many new bytes. 0 for a host that
-    /// wants the log gone at once.
+    /// The maximum bytes that a leader appends while it defers a log compaction. After its host
+    /// takes a snapshot, a leader defers the compaction while a live follower needs more of the
+    /// covered log than would stay in memory. 0 compacts immediately.
     pub max_held_bytes: usize,
-    /// How much of what is applied and durable stays in memory, bytes; what followers need beyond
-    /// comes back by [`crate::Effect::Load`]. `usize::MAX` for a host that can't load.
+    /// The maximum bytes of applied, durable entries kept in memory. Older entries that followers
+    /// need are read back with [`crate::Effect::Load`]. Use `usize::MAX` if the host cannot load
+    /// entries.
     pub max_window_bytes: usize,
-    /// A leader whose host ends no write, or applies nothing, for longer than this although there
-    /// is something to do, hands over, µs.
+    /// The time after which a leader transfers its leadership if its host has pending work but
+    /// completes no write, or applies no entry, µs.
     pub stall_timeout: u64,
-    /// Followers that a quorum can do without are sent entries at the multiples of this on the
-    /// host's clock, the same for all its groups, µs; 0 to send everybody everything at once.
+    /// The period of deferred replication, µs. Followers outside the fastest quorum receive entries
+    /// only at multiples of this period on the host's clock, in all groups of the host together. 0
+    /// sends every entry to every follower immediately.
     pub reserve_period: u64,
-    /// The host sends heartbeats for all its groups together ([`crate::host`]).
+    /// Whether the host coalesces the heartbeats of all its groups ([`crate::host`]).
     pub shares_heartbeats: bool,
-    /// Campaign at once if this replica has never seen a term: so founding spreads leaders.
+    /// Whether this replica campaigns immediately if it has never seen a term. A host uses this to
+    /// spread the leaders of new groups.
     pub campaign_at_start: bool,
-    /// The seed of the jitter; mixed with `id`, so replicas may share it. It differs at each start
-    /// of a replica, if followers serve reads: it also names this start's requests.
+    /// The seed of the timers' jitter. The seed is mixed with `id`, so replicas may share one. If
+    /// followers serve reads, the seed must differ at each start of a replica, because it also
+    /// yields the nonce of the replica's ReadIndex requests.
     pub seed: u64,
 }
 
 impl Config {
-    /// The defaults for replica `id`: for nodes in one data centre, with disks that sync in
-    /// milliseconds at worst.
+    /// Returns the defaults for replica `id`. They suit nodes in one data centre whose disks sync
+    /// in milliseconds at worst.
     pub fn new(id: ReplicaId, seed: u64) -> Self {
         Self {
             id,
@@ -74,7 +80,7 @@ impl Config {
         }
     }
 
-    /// Panics if a number makes no sense, since that is the host's programming error.
+    /// Panics if a setting is invalid, since that is a programming error in the host.
     pub(crate) fn validate(&self) {
         assert!(self.election_timeout > 0, "an election timeout is above 0");
         assert!(
@@ -89,8 +95,8 @@ impl Config {
     }
 }
 
-/// `PeerGone` of the leader makes a voter ask for pre-votes within this time, µs. The jitter keeps
-/// voters that lost the same leader from splitting the vote.
+/// After `PeerGone` for the leader, a voter requests pre-votes within this time, µs. The jitter
+/// keeps voters that lost the same leader from splitting the vote.
 pub(crate) const PEER_GONE_DELAY_MAX: u64 = 20_000;
 
 /// The jitter of a replica's timers.
@@ -98,17 +104,17 @@ pub(crate) const PEER_GONE_DELAY_MAX: u64 = 20_000;
 pub(crate) struct Random(pub(crate) SplitMix64);
 
 impl Random {
-    /// A stream that differs per replica also where all have the same seed.
+    /// Creates a generator whose sequence differs per replica, even if all have the same seed.
     pub(crate) fn new(seed: u64, id: ReplicaId) -> Self {
         Self(SplitMix64::new(seed ^ SplitMix64::new(id.0).draw()))
     }
 
-    /// Uniform in `0..bound`, near enough; 0 for a bound of 0.
+    /// Returns a nearly uniform number in `0..bound`, or 0 for a bound of 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0.below(bound)
     }
 
-    /// When a timer set at `now` fires, given the least timeout.
+    /// Returns a random deadline for an election timer set at `now`, given the minimum timeout.
     pub(crate) fn election_deadline(&mut self, now: Time, election_timeout: u64) -> Time {
         now + election_timeout + self.below(election_timeout)
     }

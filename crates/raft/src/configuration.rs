@@ -1,13 +1,13 @@
-//! Configurations on the wire and on disk, and which one is in force.
+//! The encoding of configurations, and the history that determines the current one.
 //!
-//! A configuration takes effect when it is appended, not when it is committed [Raft §6]; so the
-//! history of those not yet under a snapshot is kept, and a truncation rolls back as many as it
-//! removes.
+//! A configuration takes effect when it is appended, not when it is committed [Raft §6]. A replica
+//! therefore keeps all configurations since its snapshot. Truncating the log rolls back the
+//! configurations in the removed entries.
 //!
-//! Invariants: the history is never empty; its indexes ascend; its first is in force at the
-//! snapshot's index.
+//! Invariants: the history is never empty; its indexes increase; its first configuration is the one
+//! in effect at the snapshot's index.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 4 | number of voters, little-endian |
 //! | 4 | number of outgoing voters |
@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = 12;
 const TRAILER_BYTES: usize = 16;
 
 impl Configuration {
-    /// A plain configuration of these voters, in any order, without learners.
+    /// Creates a non-joint configuration of these voters, given in any order, without learners.
     pub fn of_voters(voters: impl IntoIterator<Item = ReplicaId>) -> Self {
         let mut voters: Vec<ReplicaId> = voters.into_iter().collect();
         voters.sort_unstable();
@@ -33,7 +33,7 @@ impl Configuration {
         Self { voters, ..Self::default() }
     }
 
-    /// The bytes of an [`EntryKind::Configuration`] entry.
+    /// Encodes the configuration as the payload of an [`EntryKind::Configuration`] entry.
     pub fn encode(&self) -> Vec<u8> {
         let lists = [&self.voters, &self.outgoing, &self.learners];
         let ids: usize = lists.iter().map(|list| list.len()).sum();
@@ -50,7 +50,7 @@ impl Configuration {
         bytes
     }
 
-    /// What [`Configuration::encode`] made; `None` for anything else.
+    /// Decodes the output of [`Configuration::encode`]. Returns `None` for any other bytes.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (header, ids) = bytes.split_at_checked(HEADER_BYTES)?;
         let (ids, []) = ids.as_chunks::<8>() else { return None };
@@ -68,7 +68,8 @@ impl Configuration {
         (ids.next().is_none() && configuration.is_well_formed()).then_some(configuration)
     }
 
-    /// Whether it has voters, its lists ascend strictly, and no learner is an incoming voter.
+    /// Whether the configuration has voters, its lists are strictly ascending, and no learner is an
+    /// incoming voter.
     pub fn is_well_formed(&self) -> bool {
         let ascends = |list: &[ReplicaId]| list.windows(2).all(|pair| pair[0] < pair[1]);
         !self.voters.is_empty()
@@ -83,7 +84,7 @@ impl Configuration {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Everybody who votes, ascending, once each.
+    /// Returns the voters of both halves, ascending, without duplicates.
     pub fn all_voters(&self) -> Vec<ReplicaId> {
         let mut ids = [self.voters.as_slice(), &self.outgoing].concat();
         ids.sort_unstable();
@@ -91,7 +92,7 @@ impl Configuration {
         ids
     }
 
-    /// Everybody who gets the log, ascending, once each.
+    /// Returns all voters and learners, ascending, without duplicates.
     pub fn members(&self) -> Vec<ReplicaId> {
         let mut ids = [self.voters.as_slice(), &self.outgoing, &self.learners].concat();
         ids.sort_unstable();
@@ -99,22 +100,22 @@ impl Configuration {
         ids
     }
 
-    /// Whether it has two halves.
+    /// Whether this is a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` gets the log.
+    /// Whether `id` is a voter or a learner.
     pub fn is_member(&self, id: ReplicaId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// The highest id that is a member or ever was one; new members have higher ones.
+    /// The highest id of any current or former member. New members must have higher ids.
     pub fn highest_id(&self) -> ReplicaId {
         self.members().last().copied().unwrap_or_default().max(self.retired)
     }
 
-    /// With these voters and learners, and everybody else who is a member now retired.
+    /// Returns `next`, with `retired` raised to cover the current members that `next` drops.
     pub(crate) fn succeeded_by(&self, next: Self) -> Self {
         let gone = self.members().into_iter().filter(|&id| !next.is_member(id)).max();
         let retired = self.retired.max(gone.unwrap_or_default());
@@ -126,33 +127,34 @@ impl Configuration {
         self.voters == [id] && self.outgoing.iter().all(|&other| other == id)
     }
 
-    /// The configuration that `entry` carries. Panics if it carries none that can be read, which
-    /// is refused before an entry gets into a log.
+    /// Decodes the configuration in `entry`. Panics if it is undecodable; such entries are rejected
+    /// before they reach a log.
     fn of_entry(entry: &Entry) -> Self {
         Self::decode(entry.payload.bytes()).expect("only readable configurations are appended")
     }
 }
 
-/// The configurations from the snapshot's on.
+/// The snapshot's configuration and all later ones.
 #[derive(Clone, Hash)]
 pub(crate) struct ConfigurationHistory {
     versions: Vec<(Index, Configuration)>,
 }
 
 impl ConfigurationHistory {
-    /// Begins at a snapshot.
+    /// Starts a history with a snapshot's configuration.
     pub(crate) fn new(snapshot: Index, configuration: Configuration) -> Self {
         Self { versions: vec![(snapshot, configuration)] }
     }
 
-    /// Takes note of `entry`, which was appended.
+    /// Records the appended `entry`, if it is a configuration.
     pub(crate) fn appended(&mut self, entry: &Entry) {
         if entry.kind == EntryKind::Configuration {
             self.versions.push((entry.index, Configuration::of_entry(entry)));
         }
     }
 
-    /// Takes note of `entry`, which is in the log and was not readable before.
+    /// Records the repaired `entry`, if it is a configuration. The entry was in the log but
+    /// unreadable.
     pub(crate) fn repaired(&mut self, entry: &Entry) {
         if entry.kind == EntryKind::Configuration {
             let place = self.versions.partition_point(|(at, _)| *at < entry.index);
@@ -160,32 +162,32 @@ impl ConfigurationHistory {
         }
     }
 
-    /// Rolls back what was appended from `index` on.
+    /// Rolls back the configurations at `index` and above.
     pub(crate) fn truncate_from(&mut self, index: Index) {
         while self.versions.len() > 1 && self.versions[self.versions.len() - 1].0 >= index {
             self.versions.pop();
         }
     }
 
-    /// Begins anew at a snapshot whose configuration is known, with what was appended after it.
+    /// Restarts the history at a snapshot with this configuration, and keeps the later ones.
     pub(crate) fn begin_at(&mut self, index: Index, configuration: Configuration) {
         let after = self.versions.partition_point(|(at, _)| *at <= index);
         self.versions.splice(..after, [(index, configuration)]);
     }
 
-    /// Forgets what is under a snapshot at `index`.
+    /// Drops the configurations that a snapshot at `index` supersedes.
     pub(crate) fn compact(&mut self, index: Index) {
         let kept = self.versions.partition_point(|(at, _)| *at <= index).saturating_sub(1);
         self.versions.drain(..kept);
         self.versions[0].0 = index;
     }
 
-    /// Where the configuration in force was appended.
+    /// The index of the current configuration.
     pub(crate) fn current_index(&self) -> Index {
         self.versions[self.versions.len() - 1].0
     }
 
-    /// The configuration in force: the last one appended.
+    /// The current configuration: the last one appended.
     pub(crate) fn current(&self) -> &Configuration {
         &self.versions[self.versions.len() - 1].1
     }
@@ -204,15 +206,15 @@ impl ConfigurationHistory {
         self.versions[after - 1..].iter().map(|(_, configuration)| configuration)
     }
 
-    /// Where the configurations come from, for [`crate::Raft::check_invariants`].
+    /// All configurations with their indexes, for [`crate::Raft::check_invariants`].
     pub(crate) fn versions(&self) -> &[(Index, Configuration)] {
         &self.versions
     }
 }
 
-/// Whether a host may put these entries behind (`prev_index`, `prev_term`) in `term`: contiguous,
-/// terms not descending nor above the sender's, and every configuration readable. What fails this
-/// was not sent by a replica.
+/// Whether these entries may follow (`prev_index`, `prev_term`) in a message of `term`. They must
+/// be contiguous, their terms must neither decrease nor exceed the sender's, and every
+/// configuration must be decodable. No correct replica sends entries that fail this check.
 pub(crate) fn are_well_formed(
     entries: &[Entry],
     prev_index: Index,

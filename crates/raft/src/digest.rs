@@ -1,13 +1,13 @@
-//! A replica as a word, for who explores what may become of it: equal words mean equal futures.
+//! A hash of a replica's state, for model checking: equal digests mean equal future behaviour.
 //!
-//! | left out | since |
+//! | omitted | reason |
 //! |---|---|
-//! | when an election timeout is drawn to end, and the generator | whoever explores lets every armed deadline come next |
-//! | the numbers of writes, sums of bytes | only differences matter |
-//! | what the last note said | it decides nothing but notes |
+//! | the randomly drawn election deadline, and the generator | the model checker lets any armed deadline fire next |
+//! | write sequence numbers, running byte sums | only differences matter |
+//! | the content of the last note | it affects only notes |
 //!
-//! Moments count as ages, as far as some rule can tell them apart. Every structure is taken apart
-//! by name, so a new field has to be decided about.
+//! Times are hashed as ages, only as precisely as some rule can distinguish them. Every structure
+//! is destructured by field name, so a new field forces a decision here.
 
 use core::hash::{Hash, Hasher};
 
@@ -15,10 +15,10 @@ use crate::raft::Raft;
 use crate::role::{Follower, Leader, Role};
 use crate::{Config, Time};
 
-/// The silence after which a newcomer is not waited for any more, in election timeouts.
+/// The silence after which the leader stops waiting for a new member, in election timeouts.
 const LONG: u64 = 10;
 
-/// Turns moments into what a rule can tell of them.
+/// Converts times into the ages that the protocol's rules can distinguish.
 #[derive(Clone, Copy)]
 pub(crate) struct Ages {
     now: Time,
@@ -28,7 +28,7 @@ pub(crate) struct Ages {
 }
 
 impl Ages {
-    /// How long ago `past` was: exactly below an election timeout, then in two classes.
+    /// The age of `past`: exact below an election timeout, and one of two classes above.
     pub(crate) fn since(self, past: Time) -> u64 {
         match self.now.since(past) {
             age if age < self.timeout => age,
@@ -37,31 +37,31 @@ impl Ages {
         }
     }
 
-    /// How far away `future` is; what has come is 0.
+    /// The time until `future`; 0 if it has passed.
     pub(crate) fn until(self, future: Time) -> u64 {
         if future == Time::NEVER { u64::MAX } else { future.since(self.now) }
     }
 
-    /// How long ago `past` was, to the microsecond.
+    /// The age of `past`, to the microsecond.
     pub(crate) fn exactly(self, past: Time) -> u64 {
         self.now.since(past)
     }
 
-    /// What only decides who is in reserve, and when.
+    /// Passes on a duration that affects only deferred replication, or 0 if that is disabled.
     pub(crate) fn of_reserve(self, micros: u64) -> u64 {
         if self.has_reserve { micros } else { 0 }
     }
 
-    /// Whether the host was waited for in vain since `past`.
+    /// Whether a wait for the host since `past` has exceeded the stall timeout.
     pub(crate) fn is_stalled(self, past: Time) -> bool {
         self.now.since(past) > self.stall
     }
 }
 
 impl Raft {
-    /// Feeds everything that decides what this replica will do to `hasher`, but for its
-    /// configuration ([`Config`]): two replicas that feed the same do the same from now on, if
-    /// their deadlines come in the same order.
+    /// Feeds all state that determines this replica's behaviour to `hasher`, except its settings
+    /// ([`Config`]). Two replicas that feed the same data behave the same from now on, provided
+    /// that their deadlines fire in the same order.
     pub fn digest<H: Hasher>(&self, hasher: &mut H) {
         let Self {
             config: Config { election_timeout, stall_timeout, reserve_period, .. },
@@ -114,7 +114,7 @@ impl Follower {
         let Self {
             leader,
             heard_at,
-            // It matters only to hosts whose messages can't overtake each other.
+            // This matters only to hosts with in-order transports.
             spoke_at: _,
             broke_at,
             agreed,

@@ -1,13 +1,13 @@
-//! Elections: pre-votes, votes, stickiness, transfers [Raft §5.2, §5.4.1, Thesis §3.10, §4.2.3,
-//! §9.6].
+//! Elections: pre-votes, votes, leader stickiness, transfers
+//! [Raft §5.2, §5.4.1, Thesis §3.10, §4.2.3, §9.6].
 //!
-//! Invariants: at most one vote per term, durable before it is sent or counted; a term never
-//! descends; the election timer is reset only by the leader of the term, by a vote given, and by
-//! the own campaign, so a hopeless candidate can't keep others from campaigning.
+//! Invariants: a replica casts at most one vote per term, durable before it is sent or counted; the
+//! term never decreases. Only the term's leader, a granted vote and the replica's own campaign
+//! reset the election timer, so a candidate that cannot win does not keep others from campaigning.
 //!
-//! `Differs:` from [Thesis §9.6]: a refused pre-vote carries the term of who refuses, and the
-//! asker enters it. Otherwise a long log in a low term and a short log in a high term could
-//! refuse each other for ever.
+//! `Differs:` from [Thesis §9.6]: a refused pre-vote carries the term of the refusing replica, and
+//! the pre-candidate adopts that term. Otherwise a replica with a long log in a low term and one
+//! with a short log in a high term could refuse each other forever.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -24,21 +24,21 @@ use crate::{
 };
 
 impl Raft {
-    /// Nobody led for an election timeout.
+    /// Handles an election timeout without contact from a leader.
     pub(crate) fn on_election_timeout(&mut self, effects: &mut Vec<Effect>) {
         self.reset_election_timer();
         let durable = self.log.writes().holds(self.hard_state);
         match &self.role {
-            // Its disk has not kept its own vote yet; another term would only add to its work.
+            // The candidate's own vote is not durable yet. A new term would only add disk work.
             Role::Candidate(candidate) if !(candidate.asked || candidate.inquires && durable) => {}
             _ if self.leaves_it_to_others() => {}
             _ => self.become_pre_candidate(effects),
         }
     }
 
-    /// Whether this replica had better not lead, since it stalls and could only hand over again;
-    /// unless nobody else could lead. Who is only late with applying is needed by others that lack
-    /// entries: it brings them up to date first.
+    /// Whether this replica should skip the election because it is stalled and would only transfer
+    /// the leadership again. A sole voter never skips. Neither does a replica that only lags in
+    /// applying while others lack its entries: it must bring them up to date first.
     fn leaves_it_to_others(&self) -> bool {
         let is_needed = match &self.role {
             Role::Follower(follower) => follower.is_needed,
@@ -59,7 +59,8 @@ impl Raft {
         }
     }
 
-    /// A candidate for `term` asks whether this replica would vote for it. Promises nothing.
+    /// Tells a pre-candidate whether this replica would vote for it in `term`. The reply is not
+    /// binding.
     pub(crate) fn on_request_pre_vote(
         &mut self,
         from: ReplicaId,
@@ -80,14 +81,14 @@ impl Raft {
         effects.push(Effect::Send(Message { from: self.config.id, to: from, term, body }));
     }
 
-    /// `from` would vote for this replica in `term`.
+    /// Counts the pre-vote that `from` granted for `term`.
     pub(crate) fn on_pre_vote_granted(
         &mut self,
         from: ReplicaId,
         term: Term,
         effects: &mut Vec<Effect>,
     ) {
-        // Late answers find another role or another term, and start nothing.
+        // A late reply finds another role or another term, and is ignored.
         let Role::PreCandidate(candidate) = &mut self.role else { return };
         if term != self.hard_state.term.next() {
             return;
@@ -98,14 +99,14 @@ impl Raft {
         }
     }
 
-    /// A candidate of the present term asks for a vote [Raft Figure 2, RequestVote RPC].
+    /// Handles a vote request in the current term [Raft Figure 2, RequestVote RPC].
     pub(crate) fn on_request_vote(
         &mut self,
         from: ReplicaId,
         last: Position,
         effects: &mut Vec<Effect>,
     ) {
-        // Who campaigns or leads has voted for itself.
+        // A candidate or leader has already voted for itself.
         let vote_free = self.hard_state.voted_for.is_none_or(|candidate| candidate == from);
         if !vote_free || self.leader().is_some() || !self.log.is_not_ahead_of(last) {
             return self.send(from, Body::VoteReply { granted: false }, effects);
@@ -132,7 +133,7 @@ impl Raft {
         self.send(candidate, Body::VoteReply { granted: true }, effects);
     }
 
-    /// An answer to a vote asked for in the present term.
+    /// Handles a vote reply in the current term.
     pub(crate) fn on_vote_reply(
         &mut self,
         from: ReplicaId,
@@ -146,7 +147,7 @@ impl Raft {
         }
     }
 
-    /// Asks for votes once the own vote is durable, and counts it.
+    /// Once the candidate's own vote is durable, counts that vote and requests the others.
     pub(crate) fn ask_for_votes(&mut self, effects: &mut Vec<Effect>) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         let durable = self.log.writes().holds(self.hard_state);
@@ -155,7 +156,7 @@ impl Raft {
         }
         candidate.asked = true;
         add_vote(&mut candidate.votes, self.config.id);
-        // The time that the own disk took is not that of the others.
+        // The time spent on the local write must not shorten the voters' time to reply.
         self.reset_election_timer();
         for voter in self.other_voters() {
             self.ask_again(voter, effects);
@@ -163,7 +164,8 @@ impl Raft {
         self.become_leader_if_elected(effects);
     }
 
-    /// Asks `voter` for what this campaign needs, perhaps once more: its link is new.
+    /// Sends `voter` this campaign's pre-vote or vote request. Also used to resend after a
+    /// reconnect.
     pub(crate) fn ask_again(&mut self, voter: ReplicaId, effects: &mut Vec<Effect>) {
         let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
         let (term, body) = match &self.role {
@@ -181,13 +183,14 @@ impl Raft {
         }
     }
 
-    /// Whether a request for a vote is not even to be heard [Raft §6, Thesis §4.2.3, §6.4.1].
+    /// Whether leader stickiness or a lease promise makes this replica ignore a vote request from
+    /// `candidate` [Raft §6, Thesis §4.2.3, §6.4.1].
     pub(crate) fn is_bound_against(&self, candidate: ReplicaId) -> bool {
         self.is_loyal_against(candidate) || self.promise.binds(candidate, self.now)
     }
 
-    /// Whether a living leader keeps this replica from voting for `candidate`. The leader itself
-    /// may ask: it does not lead any more.
+    /// Whether a live leader keeps this replica from voting for `candidate`. A request from the
+    /// leader itself is allowed, since it shows that the leader has stepped down.
     pub(crate) fn is_loyal_against(&self, candidate: ReplicaId) -> bool {
         match &self.role {
             Role::Leader(_) => true,
@@ -201,23 +204,23 @@ impl Raft {
         }
     }
 
-    /// Enters a later term, whose vote is free and whose leader is not known.
+    /// Enters a later term, with no vote cast and no leader known.
     pub(crate) fn enter_term(&mut self, term: Term, effects: &mut Vec<Effect>) {
         assert!(term > self.hard_state.term, "a term never descends");
         self.finish_transfer(effects);
-        // Before the term changes: a leader's farewell names the term it led.
+        // Step down before the term changes: `SteppedDown` names the term that was led.
         self.become_follower(None, effects);
         self.hard_state = HardState { term, voted_for: None };
     }
 
-    /// Follows `leader` in the present term, or waits for one. The timer goes on, unless this
-    /// replica led and had none.
+    /// Follows `leader` in the current term, or waits for a leader. The election timer keeps
+    /// running. A former leader had no timer and starts one.
     pub(crate) fn become_follower(&mut self, leader: Option<ReplicaId>, effects: &mut Vec<Effect>) {
         let follower = Follower { leader, ..Follower::default() };
         self.change_role(Role::Follower(follower), effects);
     }
 
-    /// Takes another role; what was asked of the one before is refused.
+    /// Switches roles and refuses the requests that were pending in the old role.
     fn change_role(&mut self, role: Role, effects: &mut Vec<Effect>) {
         match core::mem::replace(&mut self.role, role) {
             Role::Follower(followed) => followed.reads.refuse_all(effects),
@@ -242,13 +245,14 @@ impl Raft {
         if !self.may_campaign() {
             return;
         }
-        // It would break its own promise; a hint that the leader is gone does not end one.
+        // Campaigning would break the lease promise. A hint that the leader is gone does not end a
+        // promise.
         if self.promise.binds(self.config.id, self.now) {
             let jitter = self.random.below(PEER_GONE_DELAY_MAX);
             self.election_deadline = self.promise.until() + jitter;
             return;
         }
-        // The vote of this term, if one was given, stays given.
+        // A vote already cast in this term remains cast.
         let candidate = PreCandidate { votes: vec![self.config.id] };
         self.change_role(Role::PreCandidate(candidate), effects);
         if self.is_sole_voter() {
@@ -259,7 +263,8 @@ impl Raft {
         }
     }
 
-    /// An election would be won, by the configuration that is known.
+    /// Starts an election after winning the pre-vote in the known configuration. Starts an inquiry
+    /// instead if the configuration may be in a damaged entry.
     fn campaign(&mut self, effects: &mut Vec<Effect>) {
         if self.is_configuration_unknown() {
             self.inquire(effects);
@@ -268,7 +273,7 @@ impl Raft {
         }
     }
 
-    /// Enters the next term; votes are asked for once the own one is durable.
+    /// Enters the next term as a candidate. The vote requests wait until its own vote is durable.
     pub(crate) fn become_candidate(&mut self, transfer: bool, effects: &mut Vec<Effect>) {
         let term = self.hard_state.term.next();
         self.hard_state = HardState { term, voted_for: Some(self.config.id) };
@@ -308,7 +313,8 @@ impl Raft {
         self.broadcast_appends(effects);
     }
 
-    /// Appends the no-op of this leader's term, once and not past a hole.
+    /// Appends the no-op of this leader's term, unless it is already appended or the log has a
+    /// hole.
     pub(crate) fn open_term(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         if leader.first_index > self.log.last_index() && self.log.holes().is_empty() {
@@ -331,7 +337,7 @@ impl Raft {
         self.broadcast_appends(effects);
     }
 
-    /// Appends an entry of this leader's term. Where it is.
+    /// Appends an entry of this leader's term and returns its position.
     pub(crate) fn append_own(&mut self, kind: EntryKind, payload: Payload) -> Position {
         let (index, term) = (self.log.last_index().next(), self.hard_state.term);
         let entry = Entry { index, term, kind, payload };
@@ -355,7 +361,8 @@ impl Raft {
             self.random.election_deadline(heard_at, self.config.election_timeout);
     }
 
-    /// The leader's link broke: campaigns soon, with jitter, unless it is heard again.
+    /// Schedules an early election, with jitter, after the leader's link broke. New contact with
+    /// the leader resets the deadline.
     pub(crate) fn hasten_election(&mut self) {
         let soon = self.now + self.random.below(PEER_GONE_DELAY_MAX);
         self.election_deadline = self.election_deadline.min(soon);

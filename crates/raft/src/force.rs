@@ -1,12 +1,12 @@
-//! Forced recovery: a group whose majority is lost for ever goes on from one survivor.
+//! Forced recovery: restarts a group that has permanently lost its majority from one survivor.
 //!
-//! This breaks what Raft promises: entries that were committed may be gone, and entries that were
-//! never acknowledged may be committed. It is an operator's decision, made while no replica of the
-//! group runs, and it returns what has to be logged about it. The other survivors are wiped and
-//! join again under new ids: whatever they promised to the old group is void.
+//! Forced recovery breaks Raft's guarantees: committed entries may be lost, and entries that were
+//! never acknowledged may be committed. An operator must decide on it while no replica of the group
+//! is running, and must log the returned report. The other survivors are wiped and rejoin under new
+//! ids, because their votes and acknowledgements in the old group no longer hold.
 //!
-//! The survivor becomes the only voter by an entry of a new term behind its log, so everything in
-//! the tail, configurations included, is superseded and not edited.
+//! The survivor appends an entry of a new term that makes it the only voter. This entry supersedes
+//! the tail of the log, including any configurations, without editing it.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -17,23 +17,24 @@ use crate::{
     WriteSeq,
 };
 
-/// What a forced recovery did, to be logged, and what is to be written.
+/// The result of a forced recovery: the write to perform and the facts to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForcedRecovery {
-    /// To be made durable before the replica starts.
+    /// The write that must be durable before the replica starts.
     pub write: Write,
-    /// What the disk holds after that.
+    /// The state on disk after that write.
     pub recovered: Recovered,
-    /// The configuration that was in force at the survivor.
+    /// The survivor's previous configuration.
     pub before: Configuration,
     /// The entries above this index may or may not have been committed before; now they will be.
     pub doubtful_after: Index,
-    /// How many entries were dropped, since the first of them was damaged beyond repair.
+    /// The number of entries dropped because the first of them was damaged beyond repair.
     pub dropped: u64,
 }
 
 impl Recovered {
-    /// Where the log ends. Of several survivors, the one where this is greatest has the most.
+    /// The term and index of the last entry. The survivor with the greatest value has the most
+    /// up-to-date log.
     pub fn last(&self) -> (Term, Index) {
         let snapshot = (self.snapshot.term, self.snapshot.index);
         self.entries.last().map_or(snapshot, |entry| (entry.term, entry.index))
@@ -42,8 +43,8 @@ impl Recovered {
     /// Makes the survivor `id` the only voter of the group. `seen` is the highest term that any
     /// survivor has seen.
     ///
-    /// Damaged entries end the log: nobody is left to have them whole. Panics if a configuration
-    /// that is not named as damaged can't be read.
+    /// Truncates the log at the first damaged entry, since no replica is left to supply an intact
+    /// copy. Panics if a configuration entry that is not listed as damaged is undecodable.
     pub fn force_sole_voter(mut self, id: ReplicaId, seen: Term) -> ForcedRecovery {
         let length = self.entries.len();
         if let Some(&hole) = self.damaged.iter().min() {

@@ -1,82 +1,83 @@
-//! Heartbeats of many groups, one per pair of hosts.
+//! Coalesced heartbeats: one heartbeat per pair of hosts for many groups.
 //!
-//! An idle group has nothing to say but that its leader lives, and a thousand of them say it a
-//! thousand times. A host that has many groups sends one [`Heartbeat`] to each other host instead,
-//! with the *claims* of its leaders over followers there. The list of claims goes only when it
-//! changed; as long as its generation stays the same, a heartbeat stands for all of them. The
-//! answer names what is refused.
+//! An idle group sends only heartbeats, and a thousand idle groups send a thousand times as many. A
+//! host with many groups instead sends one [`Heartbeat`] to each other host. The heartbeat carries
+//! *claims*. A claim states that a leader on the sending host still leads an up-to-date follower on
+//! the receiving host. The list of claims is sent only when it has changed. While the list's
+//! generation stays the same, each heartbeat renews all its claims. The reply lists the rejected
+//! claims.
 //!
-//! Contact with a leader means: its host was heard **and** it claims this group in this term.
-//! Contact with a follower means: its host answered **and** upheld this very claim. That a host is
-//! alive says nothing about a group.
+//! A follower has contact with its leader if the leader's host sent a heartbeat **and** claims this
+//! group in this term. A leader has contact with a follower if the follower's host replied **and**
+//! accepted this exact claim. A live host alone says nothing about a group.
 //!
 //! # How to use it
 //!
-//! - Give each core [`crate::Config::shares_heartbeats`]. A leader then sends no heartbeats of its
-//!   own to followers with whom all is said ([`Raft::claims`]).
-//! - After each step of a leader put its claims into [`Heartbeats::set_claim`]; when a core's
+//! - Set [`crate::Config::shares_heartbeats`] for each core. A leader then sends no heartbeats of
+//!   its own to followers that are up to date ([`Raft::claims`]).
+//! - After each step of a leader, pass its claims to [`Heartbeats::set_claim`]. When a core's
 //!   leader or term changes, call [`Heartbeats::lapse`].
-//! - Before each step of a core call [`Heartbeats::contacts`] and step what it gives, once per
-//!   turn: deadlines, stickiness and CheckQuorum all rest on it.
-//! - When [`Heartbeats::deadline`] comes, send what [`Heartbeats::wake`] gives. Step
+//! - Before stepping a core, call [`Heartbeats::contacts`] and step the inputs it returns, once per
+//!   turn of the host's loop. Deadlines, leader stickiness and CheckQuorum all depend on them.
+//! - At [`Heartbeats::deadline`], send the heartbeats that [`Heartbeats::wake`] returns. Step
 //!   [`Input::Claim`] for each claim that [`Heartbeats::on_heartbeat`] asks about, and
-//!   [`Input::ClaimRefused`] for each that [`Heartbeats::on_reply`] returns.
+//!   [`Input::ClaimRefused`] for each claim that [`Heartbeats::on_reply`] returns.
 //!
 //! # Invariants
 //!
-//! A claim counts for its leader from the first answer to a heartbeat of a generation that had it;
-//! for its follower as long as neither its leader nor its term changed. Answers to another boot of
-//! a host count for nothing.
+//! A leader counts a claim as contact from the first reply to a generation that contained the
+//! claim. A follower counts a claim until its leader or its term changes. Replies addressed to
+//! another incarnation of a host are ignored.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::{Index, Input, Raft, ReplicaId, Term, Time};
 
-/// One host, among those that share heartbeats.
+/// The id of a host that takes part in coalesced heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostId(pub u64);
 
-/// One group.
+/// The id of a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 
-/// A leader's word to one follower that it lives and that all is said.
+/// A leader's statement to one follower that the leader is alive and has nothing left to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Which group.
+    /// The group.
     pub group: GroupId,
-    /// Its leader.
+    /// The leader.
     pub from: ReplicaId,
     /// The follower.
     pub to: ReplicaId,
-    /// The term it leads.
+    /// The leader's term.
     pub term: Term,
-    /// What is committed there.
+    /// The leader's commit index.
     pub commit: Index,
 }
 
-/// From one host to another.
+/// A coalesced heartbeat from one host to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Of the sender; higher at each start.
+    /// The sender's incarnation, which increases at each start.
     pub incarnation: u64,
-    /// Counts the changes of the claims.
+    /// The version of the list of claims, which increases with each change.
     pub generation: u64,
     /// The claims, unless the receiver is known to have this generation.
     pub claims: Option<Vec<Claim>>,
 }
 
-/// The answer.
+/// The reply to a coalesced heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// Of the heartbeat answered.
+    /// The incarnation in the heartbeat being answered.
     pub incarnation: u64,
-    /// Of the heartbeat answered.
+    /// The generation in the heartbeat being answered.
     pub generation: u64,
-    /// Whether the claims of that generation are known; else they have to be sent.
+    /// Whether the replying host has the claims of that generation. If not, they must be resent.
     pub known: bool,
-    /// The claims not upheld.
+    /// The groups whose claims were rejected.
     pub refused: Vec<GroupId>,
 }
 
@@ -86,9 +87,9 @@ pub struct Heartbeats {
     incarnation: u64,
     interval: u64,
     at: Time,
-    /// What is claimed of each host.
+    /// This host's claims, by receiving host.
     own: BTreeMap<HostId, Outgoing>,
-    /// What each host claims here.
+    /// The other hosts' claims, by sending host.
     theirs: BTreeMap<HostId, Incoming>,
 }
 
@@ -96,14 +97,14 @@ pub struct Heartbeats {
 struct Outgoing {
     generation: u64,
     claims: BTreeMap<GroupId, Claimed>,
-    /// The newest generation that was answered, and when.
+    /// The newest generation that was acknowledged, and the time of the reply.
     answered: Option<(u64, Time)>,
 }
 
 #[derive(Debug)]
 struct Claimed {
     claim: Claim,
-    /// The first generation with it.
+    /// The first generation that contained the claim.
     since: u64,
 }
 
@@ -112,19 +113,21 @@ struct Incoming {
     incarnation: u64,
     generation: u64,
     claims: BTreeMap<GroupId, Claim>,
-    /// Claims that stood and do no more.
+    /// The groups whose claims were accepted earlier and are no longer valid.
     lapsed: Vec<GroupId>,
     heard_at: Time,
 }
 
 impl Heartbeats {
-    /// The heartbeats of a host in this incarnation, sent every `interval` µs.
+    /// Creates the heartbeat state for this incarnation of a host. Heartbeats are sent every
+    /// `interval` µs.
     pub fn new(incarnation: u64, interval: u64) -> Self {
         let (own, theirs) = (BTreeMap::new(), BTreeMap::new());
         Self { incarnation, interval, at: Time(0), own, theirs }
     }
 
-    /// What a leader here claims of the follower of `group` on `peer`; `None` for nothing.
+    /// Sets a local leader's claim on the follower of `group` on host `peer`. `None` removes the
+    /// claim.
     pub fn set_claim(&mut self, peer: HostId, group: GroupId, claim: Option<Claim>) {
         let own = self.own.entry(peer).or_default();
         if own.claims.get(&group).map(|known| known.claim) == claim {
@@ -138,8 +141,8 @@ impl Heartbeats {
         };
     }
 
-    /// A replica of `group` here follows another leader, or none, or is in another term: it upholds
-    /// no claim that was made before.
+    /// Invalidates all accepted claims for `group`. Call this when the local replica changes its
+    /// leader, loses its leader, or enters another term.
     pub fn lapse(&mut self, group: GroupId) {
         for theirs in self.theirs.values_mut() {
             if theirs.claims.remove(&group).is_some() {
@@ -148,12 +151,12 @@ impl Heartbeats {
         }
     }
 
-    /// When to call [`Heartbeats::wake`].
+    /// Returns the time at which to call [`Heartbeats::wake`].
     pub fn deadline(&self) -> Time {
         if self.own.values().any(|own| !own.claims.is_empty()) { self.at } else { Time::NEVER }
     }
 
-    /// What is to be sent, if it is time.
+    /// Returns the heartbeats to send, or none before the deadline.
     pub fn wake(&mut self, now: Time) -> Vec<(HostId, Heartbeat)> {
         if now < self.deadline() {
             return Vec::new();
@@ -170,8 +173,9 @@ impl Heartbeats {
         claiming.map(heartbeat).collect()
     }
 
-    /// Takes a heartbeat. `upholds` steps a claim's core with [`Input::Claim`] and says whether
-    /// [`Raft::upholds`] it. Returns the answer, unless the heartbeat is of an earlier boot.
+    /// Handles a heartbeat. The callback `upholds` must step the claim's core with [`Input::Claim`]
+    /// and return the result of [`Raft::upholds`]. Returns the reply, or `None` if the heartbeat is
+    /// from an earlier incarnation or generation.
     pub fn on_heartbeat(
         &mut self,
         from: HostId,
@@ -205,8 +209,8 @@ impl Heartbeats {
         Some(HeartbeatReply { incarnation, generation, known, refused })
     }
 
-    /// Takes an answer. Returns the claims that were refused, for [`Input::ClaimRefused`]; they are
-    /// not claimed any more until the core says so again.
+    /// Handles a reply. Returns the rejected claims, for [`Input::ClaimRefused`]. They are dropped
+    /// until the core makes them again.
     pub fn on_reply(&mut self, from: HostId, reply: HeartbeatReply, now: Time) -> Vec<Claim> {
         let Some(own) = self.own.get_mut(&from) else { return Vec::new() };
         if reply.incarnation != self.incarnation || reply.generation > own.generation {
@@ -214,7 +218,7 @@ impl Heartbeats {
         }
         let mut refused = Vec::new();
         for group in reply.refused {
-            // A claim made since then was not meant.
+            // The rejection does not apply to a claim made in a later generation.
             let meant = |claimed: &Claimed| claimed.since <= reply.generation;
             if own.claims.get(&group).is_some_and(meant) {
                 refused.extend(own.claims.remove(&group).map(|claimed| claimed.claim));
@@ -230,8 +234,8 @@ impl Heartbeats {
         refused
     }
 
-    /// What to step a core with before anything else: whom it has had contact with, and when.
-    /// `host_of` tells where a replica is.
+    /// Returns the inputs to step before any other: the peers that the core has had contact with,
+    /// and when. `host_of` maps a replica to its host.
     pub fn contacts(
         &self,
         group: GroupId,

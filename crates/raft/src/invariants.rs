@@ -1,12 +1,12 @@
-//! What must hold between any two steps. The cheap part is checked after every step, also in
-//! release builds; the rest on demand.
+//! The invariants that hold between any two steps. The cheap ones are checked after every step,
+//! also in release builds. The rest are checked on demand.
 
 use crate::raft::Raft;
 use crate::role::{Follower, Leader, Role};
 use crate::{Configuration, EntryKind, Index, ReplicaId};
 
 impl Raft {
-    /// The order of all positions, in constant time.
+    /// Checks the order of all log positions, in constant time.
     pub(crate) fn check_order(&self) {
         let (base, snapshot) = (self.log.base(), self.log.snapshot());
         let last = self.log.last_index();
@@ -26,11 +26,11 @@ impl Raft {
         assert!(self.log.last_term() <= self.hard_state.term, "no entry is of a later term");
     }
 
-    /// Checks every invariant of the crate that one replica can see between two steps, in time
-    /// linear in its log. What spans steps (terms and the commit index never descend) or replicas
-    /// (one leader per term) needs a witness outside.
+    /// Checks every invariant that one replica can verify between two steps, in time linear in its
+    /// log. Invariants that span steps (terms and the commit index never decrease) or replicas (one
+    /// leader per term) need an external checker.
     ///
-    /// Panics with the claim that is broken.
+    /// Panics with a message that states the broken invariant.
     pub fn check_invariants(&self) {
         self.check_order();
         assert!(self.due == self.next_due(), "a deadline changes only with a step");
@@ -102,7 +102,8 @@ impl Raft {
         }
     }
 
-    /// A leader follows everybody else, and who leaves only until that is committed.
+    /// Checks that a leader tracks every other member, and a removed one only until the removal
+    /// commits.
     fn check_members(&self, leader: &Leader) {
         let last = self.log.last_index();
         let ascending = leader.progress.windows(2).all(|pair| pair[0].id < pair[1].id);
@@ -135,7 +136,7 @@ impl Raft {
         let readable = versions.iter().skip(1).all(|(_, known)| known.is_well_formed());
         assert!(readable, "only readable configurations are appended");
         let first = self.log.base().max(self.log.snapshot().index);
-        // What left memory can't be compared.
+        // Entries evicted from memory cannot be compared.
         let versions = versions[1..].iter().filter(|(at, _)| *at > first);
         let entries = self.log.entries().iter();
         let changes = entries

@@ -1,4 +1,4 @@
-//! What happens to a replica, and what it wants done.
+//! The inputs and effects of a replica.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -7,296 +7,301 @@ use crate::{
     Entry, Index, Message, Payload, ReplicaId, RequestId, SnapshotMeta, Term, Time, Write, WriteSeq,
 };
 
-/// What happens to a [`crate::Raft`].
+/// An event that the host passes to a [`crate::Raft`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The deadline has come (calling early or late does no harm).
+    /// The deadline has passed. An early or late wake-up is harmless.
     Wake,
-    /// A message of another replica of the group.
+    /// A message from another replica of the group.
     Message(Message),
-    /// Append this payload. Answered at once by [`Effect::Proposed`] or [`Effect::Refuse`].
+    /// Appends a payload to the log. Answered in the same step by [`Effect::Proposed`] or
+    /// [`Effect::Refuse`].
     Propose {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
-        /// What to append.
+        /// The payload to append.
         payload: Payload,
     },
-    /// Append these payloads in this order, as far as there is room: one write and one message per
-    /// follower for all of them. Each is answered as a [`Input::Propose`] of its own.
+    /// Appends these payloads in order, as far as the limits allow. The batch shares one write and
+    /// one message per follower. Each payload is answered like a separate [`Input::Propose`].
     ProposeBatch {
-        /// The host's name for each, handed back, and what to append.
+        /// The payloads to append, each with the request id for its answer.
         proposals: Vec<(RequestId, Payload)>,
     },
-    /// Find an index that a linearizable read may be served at; a follower asks its leader.
-    /// Answered by [`Effect::ReadReady`] or [`Effect::Refuse`], perhaps later.
+    /// Requests an index at which a linearizable read may be served. A follower asks its leader.
+    /// Answered by [`Effect::ReadReady`] or [`Effect::Refuse`], possibly in a later step.
     Read {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
     },
-    /// The write `seq`, and so all before it, is durable.
+    /// The write with this sequence number is durable, and so are all earlier writes.
     Written(WriteSeq),
-    /// The host has applied everything up to here.
+    /// The host has applied all entries up to this index.
     Applied(Index),
-    /// A durable snapshot of the host's own covers everything up to here (at most the applied
-    /// index); `meta` is what [`crate::Raft::snapshot_meta`] gave when it was begun.
+    /// The host has taken a durable snapshot, at or below the applied index. `meta` is the value
+    /// that [`crate::Raft::snapshot_meta`] returned when the snapshot began.
     Compact {
-        /// Which snapshot.
+        /// The snapshot's metadata.
         meta: Box<SnapshotMeta>,
     },
-    /// A snapshot of the leader `from` is durable on this replica's disk and can be restored; or
-    /// one of anybody's that repairs ([`Term::is_of_repair`]).
+    /// A received snapshot is durable on this replica's disk and can be restored. The sender is the
+    /// leader, or any replica for a repair snapshot ([`Term::is_of_repair`]).
     SnapshotReceived {
-        /// Who sent it.
+        /// The sender.
         from: ReplicaId,
         /// The term in [`Effect::SendSnapshot`].
         term: Term,
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: Box<SnapshotMeta>,
     },
-    /// The snapshot asked for by [`Effect::SendSnapshot`] was delivered, or could not be.
+    /// The transfer that [`Effect::SendSnapshot`] requested has succeeded or failed.
     SnapshotSent {
-        /// To whom.
+        /// The receiver.
         to: ReplicaId,
         /// The index of the snapshot sent, if it is now durable at the receiver.
         delivered: Option<Index>,
     },
-    /// Make these the voters and the learners, from whatever they are now. The core adds who is
-    /// new as a learner, lets it catch up, and goes through a joint configuration. Answered by
-    /// [`Effect::Completed`] or [`Effect::Refuse`]; where the answer is a refusal or never comes,
-    /// the same call may be made again, to whoever leads.
+    /// Changes the membership to these voters and learners, from any current ones. The core adds
+    /// each new voter as a learner, lets it catch up, and then goes through a joint configuration.
+    /// Answered by [`Effect::Completed`] or [`Effect::Refuse`]. After a refusal or no answer, the
+    /// host may repeat the call on the current leader.
     ChangeMembership {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
         /// The voters, in any order; not empty.
         voters: Vec<ReplicaId>,
         /// The learners, in any order; none of them a voter.
         learners: Vec<ReplicaId>,
     },
-    /// Hand the leadership to the voter `to`. Proposals are refused as [`Refusal::Busy`] until
-    /// that is done or given up, about an election timeout later. Answered by
-    /// [`Effect::Completed`] or [`Effect::Refuse`].
+    /// Transfers the leadership to the voter `to`. The leader refuses proposals with
+    /// [`Refusal::Busy`] until the transfer completes or is aborted, after about one election
+    /// timeout. Answered by [`Effect::Completed`] or [`Effect::Refuse`].
     TransferLeadership {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
         /// The next leader.
         to: ReplicaId,
     },
-    /// Replace a member that is dead for ever, since it forgot what it promised, by a new one: a
-    /// change of membership in which the dead one counts for nothing from now on. Answered like
-    /// [`Input::ChangeMembership`].
+    /// Replaces a member that has lost its durable state, and so can never return, with a new
+    /// member. This is a membership change during which the leader immediately stops counting the
+    /// dead member. Answered like [`Input::ChangeMembership`].
     ReplaceReplica {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
-        /// Who is dead.
+        /// The member to remove.
         dead: ReplicaId,
-        /// Who takes its place.
+        /// The replacement.
         by: ReplicaId,
     },
-    /// The payloads of these entries were found damaged on disk while this replica runs. What
-    /// memory still has comes back as [`Effect::Repair`]; what it has not is applied, and the next
-    /// snapshot covers it.
+    /// The host found the payloads of these entries damaged on disk while the replica was running.
+    /// The core returns those still in memory in an [`Effect::Repair`]. The others are already
+    /// applied, so the next snapshot covers them.
     Damaged {
-        /// Which entries.
+        /// The indexes of the damaged entries.
         indexes: Vec<Index>,
     },
-    /// The host has got payloads that [`crate::Recovered::damaged`] named; they are on its disk.
+    /// The host has recovered payloads listed in [`crate::Recovered::damaged`] and has them on
+    /// disk.
     Repaired {
-        /// The whole entries.
+        /// The intact entries.
         entries: Vec<Entry>,
     },
-    /// The snapshot that the log begins at can't be read: there is no state to apply anything to.
-    /// This replica knows what it promised, so it goes on voting and acknowledging, but nothing is
-    /// handed out before another snapshot comes with [`Effect::Restore`]. What was handed out
-    /// since that snapshot is void.
+    /// The snapshot at the start of the log is unreadable, so the host has no state to apply
+    /// entries to. The replica still has its term, vote and log, so it keeps voting and
+    /// acknowledging. It emits no entries to apply until another snapshot arrives with
+    /// [`Effect::Restore`]. Entries emitted since the unreadable snapshot count as not applied.
     StateLost,
-    /// After that the same snapshot could be read all the same: there is the state at its index.
+    /// The snapshot reported as lost was readable after all. The host has the state at its index.
     StateFound,
-    /// Let voters promise their votes for so long, so that the leader can read alone, µs; 0 turns
-    /// that off. At most the election timeout. Answered like [`Input::ChangeMembership`].
+    /// Sets the duration of leader leases. Voters promise not to vote for another replica for this
+    /// long, so the leader can serve reads locally. Answered like [`Input::ChangeMembership`].
     SetLease {
-        /// Handed back.
+        /// The request id, returned in the answer.
         id: RequestId,
-        /// How long, µs.
+        /// The duration, µs; at most the election timeout. 0 disables leases.
         lease: u64,
     },
-    /// The leader `from` claims by way of its host ([`crate::host`]) that it leads `term` and that
-    /// this replica has all of its log.
+    /// A coalesced heartbeat ([`crate::host`]) claims that `from` leads `term` and that this
+    /// replica has the leader's entire log.
     Claim {
         /// The leader.
         from: ReplicaId,
-        /// The term it leads.
+        /// The leader's term.
         term: Term,
-        /// What is committed there.
+        /// The leader's commit index.
         commit: Index,
     },
-    /// The follower `peer` does not uphold the claim of this leader.
+    /// The follower `peer` rejected this leader's claim in a coalesced heartbeat.
     ClaimRefused {
         /// The follower.
         peer: ReplicaId,
     },
-    /// The host of `peer` was heard, and upholds or makes a claim of this term
+    /// A heartbeat or reply from the host of `peer` made or accepted a claim in the current term
     /// ([`crate::host::Heartbeats::contacts`]).
     Contact {
-        /// Who.
+        /// The replica that was heard from.
         peer: ReplicaId,
-        /// When.
+        /// The time of the contact.
         at: Time,
     },
-    /// A long message of that replica has arrived in part: it lives, although nothing else can be
-    /// heard of it. For hosts whose messages can't overtake each other; about once per heartbeat
-    /// interval is enough.
+    /// Part of a long message from this peer has arrived, so the peer is alive although its other
+    /// messages are queued behind the long one. Meant for hosts with in-order transports. One
+    /// report per heartbeat interval is enough.
     Arriving(ReplicaId),
-    /// What [`Effect::Load`] asked for.
+    /// The entries that [`Effect::Load`] requested.
     Loaded {
-        /// As asked for.
+        /// The first index requested.
         from: Index,
-        /// The entries from there on, contiguous, at least one; none if the log does not have
-        /// them any more.
+        /// At least one contiguous entry, starting at `from`. Empty if the log no longer has them.
         entries: Vec<Entry>,
     },
-    /// The link to this replica's node is up.
+    /// The link to this peer's node is up.
     PeerAlive(ReplicaId),
-    /// The link to this replica's node broke: a hint that it may be dead.
+    /// The link to this peer's node broke, a hint that the peer may be dead.
     PeerGone(ReplicaId),
 }
 
-/// What a [`crate::Raft`] wants done. The order matters within three streams: `Write`s; `Apply`,
-/// `Restore`, `ReadReady`, `Proposed`; `Send`s.
+/// An action that a [`crate::Raft`] asks its host to carry out. Order matters within three streams:
+/// `Write`s; `Apply`, `Restore`, `ReadReady`, `Proposed`; `Send`s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Make this durable, then report [`Input::Written`].
     Write(Write),
-    /// Send this message. It depends on no write that is still open.
+    /// Send this message now. No pending write has to complete first.
     Send(Message),
     /// These entries are committed: apply them in order, then report [`Input::Applied`].
     Apply {
         /// Contiguous, not empty.
         entries: Vec<Entry>,
     },
-    /// The proposal `id` is in the log at this place; whether it commits shows at `Apply`.
+    /// The proposal `id` was appended at this index and term. A later `Apply` shows whether it
+    /// committed.
     Proposed {
-        /// The host's name for it.
+        /// The id of the request.
         id: RequestId,
-        /// Where it is.
+        /// The index of the entry.
         index: Index,
-        /// In which term.
+        /// The term of the entry.
         term: Term,
     },
-    /// The change of membership or the transfer `id` is done: the new configuration is committed,
-    /// or the leadership was given up for the receiver that was named.
+    /// The membership change or leadership transfer `id` is complete: the new configuration is
+    /// committed, or the leader has stepped down in favour of the named target.
     Completed {
-        /// The host's name for it.
+        /// The id of the request.
         id: RequestId,
     },
     /// The read `id` may be served once `index` is applied.
     ReadReady {
-        /// The host's name for it.
+        /// The id of the request.
         id: RequestId,
-        /// What must be applied first.
+        /// The read index.
         index: Index,
-        /// It holds only if [`crate::Raft::lease_until`] is still in the future once the value was
-        /// read; else ask again.
+        /// Whether the read relies on the lease. If so, the result is valid only if
+        /// [`crate::Raft::lease_until`] is still in the future after the host has read the value.
+        /// Otherwise the host must request the read again.
         by_lease: bool,
     },
-    /// The proposal or read `id` was not and will not be done.
+    /// The proposal or read `id` was refused and will not be carried out.
     Refuse {
-        /// The host's name for it.
+        /// The id of the request.
         id: RequestId,
-        /// Why.
+        /// The reason for the refusal.
         reason: Refusal,
     },
-    /// The replica `to` needs a snapshot: send it the newest durable one, whose index must be at
-    /// least `at_least`, with `term` and this replica's id, then report [`Input::SnapshotSent`].
-    /// Where there is none yet that a replica without its state needs, make one; it asks again.
+    /// Send the newest durable snapshot to the replica `to`, together with `term` and this
+    /// replica's id, then report [`Input::SnapshotSent`]. The snapshot's index must be at least
+    /// `at_least`. If a replica that lost its state needs a snapshot that does not exist yet, take
+    /// one; that replica will ask again.
     SendSnapshot {
-        /// A follower that lags, or anybody whose log is damaged.
+        /// A lagging follower, or any replica whose log is damaged.
         to: ReplicaId,
-        /// The first index that the log can serve, less one.
+        /// The index before the first entry that the log can serve.
         at_least: Index,
-        /// This leader's term, or a mark with it ([`Term::is_of_repair`]) for a snapshot that
-        /// repairs, which also others send; handed to the receiver's core as it is.
+        /// The sender's term. For a repair snapshot, which non-leaders also send, the term carries
+        /// a flag ([`Term::is_of_repair`]). Pass it to the receiver's core unchanged.
         term: Term,
     },
-    /// Put these payloads, whose entries the log on disk has, in the place of damaged ones. No
-    /// identity changes, so nothing waits for it.
+    /// Overwrite the damaged payloads of these entries in the log on disk. No index or term
+    /// changes, so the core does not wait for this write.
     Repair {
         /// Ascending, not necessarily contiguous.
         entries: Vec<Entry>,
     },
-    /// Read these entries from the log on disk, which has them since they are durable and above
-    /// the snapshot; they left memory ([`crate::Config::max_window_bytes`]). Answered by
-    /// [`Input::Loaded`]; the core goes on meanwhile.
+    /// Read entries that were evicted from memory ([`crate::Config::max_window_bytes`]) from the
+    /// log on disk. They are durable and above the snapshot, so the disk has them. Answer with
+    /// [`Input::Loaded`]. The core keeps running meanwhile.
     Load {
         /// The first entry wanted.
         from: Index,
         /// About how many bytes of entries to read; at least one entry.
         bytes: usize,
     },
-    /// Replace the applied state by this snapshot, which is durable here; what was applied before
-    /// is void. Reads wait until it is loaded. Needs no `Applied`.
+    /// Replace the applied state with this snapshot, which is already durable on this replica.
+    /// Reads must wait until the snapshot is loaded. No `Applied` report is needed.
     Restore(Box<SnapshotMeta>),
-    /// Something an operator or a router wants to know.
+    /// A notification for operators or request routing.
     Note(Note),
 }
 
-/// Why something that was asked for was refused.
+/// The reason why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica does not lead, or no more: what it had begun may be finished by the next
-    /// leader.
+    /// This replica is not the leader, or is no longer. The next leader may finish an operation
+    /// that this replica had started.
     NotLeader,
-    /// Too much is uncommitted or not yet durable, or the leadership is being handed over; try
-    /// again later.
+    /// Too much of the log is uncommitted or not yet durable, or a leadership transfer is in
+    /// progress. Retry later.
     Busy,
-    /// No entry of the leader's term is committed yet, or another change or transfer is under
-    /// way; try again later.
+    /// The leader has not yet committed an entry of its term, or another membership change or
+    /// transfer is in progress. Retry later.
     NotYet,
-    /// Nobody would vote, a learner would vote, or the receiver of the leadership has no vote.
+    /// The request is invalid: it names no voter, names a learner as a voter, or transfers the
+    /// leadership to a non-voter.
     Invalid,
-    /// A new member's id is not above every id that was ever a member.
+    /// A new member's id is not higher than the ids of all current and former members.
     IdUsed,
-    /// Who should vote or lead does not keep up with the log. New members stay as learners, so
-    /// the same call can be made again.
+    /// A prospective voter or leader does not keep up with the log. New members remain learners, so
+    /// the host can repeat the call.
     NotCaughtUp,
-    /// The receiver of the leadership did not take it in time, or lost its vote.
+    /// The target of the leadership transfer did not take over in time, or is no longer a voter.
     Aborted,
 }
 
-/// What a leader waited for in vain, so that it hands over.
+/// The part of the host that stalled and caused a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stall {
-    /// Its log's writes.
+    /// Writes to the log.
     Log,
-    /// Its state machine.
+    /// The state machine.
     Apply,
 }
 
-/// A change of role, told once per change.
+/// A change of role or leader, reported once per change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     /// This replica now leads `term`.
     BecameLeader {
-        /// The term it leads.
+        /// The leader's term.
         term: Term,
-        /// Whether the leader before has handed it the lead.
+        /// Whether the previous leader transferred the leadership to this replica.
         was_handed: bool,
     },
-    /// This replica no longer leads `term`; open proposals and reads of that term are open
-    /// questions, each pending read is refused.
+    /// This replica no longer leads `term`. Pending proposals of that term may or may not commit.
+    /// Every pending read is refused.
     SteppedDown {
-        /// The term it led.
+        /// The term that this replica led.
         term: Term,
     },
-    /// This leader hands over, since it waits in vain for its own host.
+    /// This leader is transferring its leadership because its host has stalled.
     Stalled {
-        /// What for.
+        /// The part that stalled.
         what: Stall,
     },
-    /// A leader is known, or none is.
+    /// The known leader has changed, or no leader is known any more.
     LeaderChanged {
-        /// The present term.
+        /// The current term.
         term: Term,
-        /// Its leader.
+        /// The leader of that term, if known.
         leader: Option<ReplicaId>,
     },
 }

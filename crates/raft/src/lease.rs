@@ -1,23 +1,25 @@
-//! Leases: reads without a round, at the price of trusting clocks [Thesis §6.4.1]. Off by default.
+//! Leader leases: reads without a quorum round, at the price of trusting clocks [Thesis §6.4.1].
+//! Off by default.
 //!
-//! The mode is part of the configuration, so it is replicated. A voter that knows it promises with
-//! each answer to a leader that it will vote for nobody else for the lease's length; a leader that
-//! got such promises from a quorum may read alone, until the first of them can end.
+//! The lease duration is part of the configuration, so it is replicated. With each reply to a
+//! leader, a voter that has this configuration promises not to vote for another replica for that
+//! duration. A leader with such promises from a quorum may serve reads locally until the first
+//! promise can expire.
 //!
-//! | duty | of | why |
+//! | rule | applies to | reason |
 //! |---|---|---|
-//! | no vote, also none for itself, while promised | voters | or another leader commits meanwhile |
+//! | no vote, not even for itself, during a promise | voters | another leader could commit meanwhile |
 //! | the same for one lease after a restart or a promotion | voters | the promise is not on disk |
-//! | the lease begins when the round is *sent*, an eighth shorter | leader | answers travel, clocks drift |
-//! | only answers of who has the configuration count | leader | others promised nothing |
-//! | no lease any more in a term in which it asked for a takeover | leader | that vote breaks promises |
-//! | the clock is looked at after the value was read | host | a process may be paused at any time |
+//! | the lease starts when the round is *sent* and is an eighth shorter | leader | replies take time, clocks drift |
+//! | only replies from voters that have the configuration count | leader | the others promised nothing |
+//! | no lease for the rest of the term after sending TimeoutNow | leader | that election overrides promises |
+//! | the clock is checked after the value is read | host | a process may be paused at any time |
 //!
-//! `Differs:` promises bind who knows the mode instead of everybody always, and only they are
-//! counted; so a group without leases restarts without waiting.
+//! `Differs:` promises bind only the voters that know that leases are on, and only those voters are
+//! counted. A group without leases therefore restarts without waiting.
 //!
-//! A paused virtual machine whose clock stands still with it can serve stale reads by lease. Rounds
-//! can't.
+//! A virtual machine whose clock stops while it is paused can serve stale reads under a lease.
+//! Quorum reads are not affected.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -28,43 +30,43 @@ use crate::raft::Raft;
 use crate::role::Role;
 use crate::{Configuration, Effect, Refusal, ReplicaId, RequestId, Time, quorum};
 
-/// Clocks may differ in speed by one part in so many over a lease.
+/// The tolerated clock drift during a lease is one part in this number.
 const DRIFT_PART: u64 = 8;
 
-/// What a leader knows of its lease.
+/// A leader's lease.
 #[derive(Clone, Default)]
 pub(crate) struct Lease {
     /// Rounds not yet answered by a quorum, with the time they were sent.
     rounds: VecDeque<(u64, Time)>,
-    /// When the newest round was sent that a quorum of promises has answered.
+    /// The send time of the newest round that a quorum has answered with promises.
     from: Option<Time>,
-    /// Somebody was asked to take over in this term.
+    /// Whether the leader has sent TimeoutNow in this term, which disables the lease.
     forgone: bool,
 }
 
-/// What a voter promised.
+/// A voter's promise not to vote for anyone but one leader until a given time.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Promise {
     until: Time,
-    /// To whom; `None` for what it may have promised before a restart.
+    /// The leader. `None` stands for an unknown promise made before a restart.
     to: Option<ReplicaId>,
 }
 
 impl Lease {
-    /// A round was sent.
+    /// Records that a round was sent.
     pub(crate) fn on_round(&mut self, number: u64, now: Time) {
         if !self.forgone {
             self.rounds.push_back((number, now));
         }
     }
 
-    /// Never again in this term.
+    /// Gives up the lease for the rest of this term.
     pub(crate) fn forgo(&mut self) {
         self.forgone = true;
         self.rounds.clear();
     }
 
-    /// A quorum of promises has answered `number`.
+    /// Records that a quorum has answered round `number` with promises.
     fn on_answered(&mut self, number: u64) {
         while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| *round <= number) {
             self.from = Some(sent);
@@ -81,7 +83,7 @@ impl Lease {
         assert!(!self.forgone || self.rounds.is_empty(), "what is forgone is not prolonged");
     }
 
-    /// Feeds what decides how long it lasts.
+    /// Hashes the state that determines when the lease expires.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { rounds, from, forgone } = self;
         (forgone, from.map(|from| ages.since(from)), rounds.len()).hash(hasher);
@@ -90,41 +92,42 @@ impl Lease {
         }
     }
 
-    /// What was sent so long ago is of no use.
+    /// Drops the rounds sent before `time`, which are too old to extend the lease.
     fn forget_before(&mut self, time: Time) {
         while self.rounds.pop_front_if(|(_, sent)| *sent < time).is_some() {}
     }
 }
 
 impl Promise {
-    /// What a replica may have promised before it started.
+    /// The promise that a replica must assume it made before it restarted.
     pub(crate) fn after_restart(now: Time, lease: u64) -> Self {
         Self { until: now + lease, to: None }
     }
 
-    /// Whether it forbids a vote for `candidate` now.
+    /// Whether the promise forbids a vote for `candidate` now.
     pub(crate) fn binds(&self, candidate: ReplicaId, now: Time) -> bool {
         now < self.until && self.to != Some(candidate)
     }
 
-    /// Feeds what decides whom it binds: nobody, once it has ended.
+    /// Hashes the remaining duration and, unless the promise has expired, its leader.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { until, to } = self;
         let left = ages.until(*until);
         (left, to.filter(|_| left > 0)).hash(hasher);
     }
 
-    /// When it ends.
+    /// The time at which the promise expires.
     pub(crate) fn until(&self) -> Time {
         self.until
     }
 }
 
 impl Raft {
-    /// Until when this leader may serve reads alone, if it may at all.
+    /// Returns the time until which this leader may serve reads locally, or `None` without a lease.
     ///
-    /// After it has read the value for an [`Effect::ReadReady`] by lease, a host looks at its clock
-    /// and answers only if this is still in the future; else it reads anew.
+    /// For an [`Effect::ReadReady`] by lease, the host first reads the value and then checks its
+    /// clock. The host replies only if this time is still in the future. Otherwise it repeats the
+    /// read.
     pub fn lease_until(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         let lease = self.configuration().lease;
@@ -134,7 +137,7 @@ impl Raft {
         (lease > 0).then(|| from + (lease - lease / DRIFT_PART))
     }
 
-    /// Begins a round for the lease alone; the heartbeats that follow carry its number.
+    /// Starts a round only to renew the lease. The following heartbeats carry its number.
     pub(crate) fn start_lease_round(&mut self) {
         let lease = self.configuration().lease;
         let now = self.now;
@@ -165,15 +168,16 @@ impl Raft {
         leader.reads.lease.on_answered(answered);
     }
 
-    /// This voter was heard by, or is about to answer, the leader `to`.
+    /// Makes or extends the lease promise to the leader `to`, which this voter has heard from or is
+    /// about to answer.
     pub(crate) fn promise(&mut self, to: ReplicaId) {
         let mut lease = self.configuration().lease;
         if self.is_configuration_unknown() {
             lease = lease.max(self.config.election_timeout);
         }
         if lease > 0 {
-            // Whoever leads now was elected when all promises to others had ended, by a voter that
-            // shared in both; so only one has to be remembered.
+            // The current leader was elected after all promises to other leaders had expired, since
+            // the two quorums share a voter. So remembering one promise is enough.
             let same = if self.promise.to == Some(to) { self.promise.until } else { Time(0) };
             self.promise = Promise { until: same.max(self.now + lease), to: Some(to) };
         }

@@ -1,8 +1,9 @@
 //! Raft consensus for one group, as a pure state machine.
 //!
-//! A [`Raft`] is one replica. It does no IO, reads no clock and draws no randomness but from its
-//! seed: a host gives it one [`Input`] at a time and carries out the [`Effect`]s. The same inputs
-//! give the same effects. It knows nothing of what the entries mean, of addresses, or of files.
+//! A [`Raft`] is one replica. It does no IO, reads no clock and takes all randomness from its seed.
+//! The host (the program that embeds the replica) passes in one [`Input`] at a time and carries out
+//! the resulting [`Effect`]s. The same inputs produce the same effects. The replica knows nothing
+//! about the meaning of entries, network addresses or files.
 //!
 //! # How to drive it
 //!
@@ -38,24 +39,28 @@
 //! assert_eq!(applied.last().expect("it was committed").payload.bytes(), b"hello");
 //! ```
 //!
-//! The [`guide`] tells the whole story in the order in which a host meets it; `examples/` has a
-//! driver with threads and one in virtual time.
+//! The [`guide`] covers each topic in the order in which a host needs it. `examples/` has one
+//! driver that uses threads and one that runs in virtual time.
 //!
 //! # The host's contract
 //!
-//! - Time never goes back. [`Input::Wake`] comes at or after [`Raft::deadline`], which is read
-//!   again after every step; being late costs availability, never safety.
-//! - Three streams keep their order: the writes; `Apply`, `Restore`, `ReadReady` and `Proposed`;
-//!   the messages (which may be lost, repeated, delayed and reordered none the less).
-//! - A [`Write`] is made whole or not at all as far as a recovery can see, in order, and
-//!   [`Input::Written`] comes only once it is durable. Messages go out at once: what depends on a
-//!   write is held back *here*, so a leader's disk and its followers' work in parallel.
-//! - The commit index is not persisted: after a restart it is the snapshot's until a leader tells.
-//! - A replica that lost what was reported as written must not come back under its id.
-//! - The snapshot that [`Effect::SendSnapshot`] asks for travels beside the core ([`chunks`] is a
-//!   way to do that), and is durable at the receiver before [`Input::SnapshotReceived`].
-//! - A snapshot may be ahead of the log: the log begins at the one that a [`Write`] named last, and
-//!   that file stays until another is named.
+//! - Time never goes backwards. The host rereads [`Raft::deadline`] after every step and steps
+//!   [`Input::Wake`] at or after that time. A late wake-up costs availability, never safety.
+//! - The host preserves the order within three streams of effects: the writes; `Apply`, `Restore`,
+//!   `ReadReady` and `Proposed`; the messages. The network may still lose, duplicate, delay and
+//!   reorder messages.
+//! - The host performs each [`Write`] in order, and atomically as seen by recovery. It reports
+//!   [`Input::Written`] only once the write is durable. It sends messages immediately: the *core*
+//!   holds back every message that depends on a write, so the leader's and the followers' disks
+//!   work in parallel.
+//! - The commit index is not persisted. After a restart it equals the snapshot's index until a
+//!   leader announces a higher one.
+//! - A replica that lost data reported as written must not rejoin under the same id.
+//! - The host transfers the snapshot that [`Effect::SendSnapshot`] requests outside the core, for
+//!   example with [`chunks`]. The snapshot must be durable at the receiver before
+//!   [`Input::SnapshotReceived`].
+//! - The host's newest snapshot may be ahead of the start of the log. The log starts at the last
+//!   snapshot that a [`Write`] named, and the host keeps that file until a write names another.
 //!
 //! # Invariants
 //!
@@ -66,49 +71,53 @@
 //! term of the last entry ≤ current_term        matched < next ≤ last_index + 1
 //! ```
 //!
-//! with `base` the place before the first entry in memory. Terms and the commit index never
-//! descend. One vote per term, durable before it counts anywhere. Broken invariants panic, in
-//! release builds too: a wrong replica must stop. Bytes that no replica would send are ignored.
+//! Here `base` is the index before the first entry in memory, and a hole is an entry whose payload
+//! is damaged. Terms and the commit index never decrease. A replica casts one vote per term, and
+//! the vote is durable before any replica counts it. A broken invariant panics, also in release
+//! builds, because a faulty replica must stop. Messages that no correct replica would send are
+//! ignored.
 //!
 //! # Changing the group
 //!
-//! [`Input::ChangeMembership`] names the voters and learners wanted, whatever they are now. A host
-//! starts the newcomers first: blank, with the group's founding configuration as their snapshot
-//! of index 0, each under an id above all that were ever used. The leader answers with
-//! [`Effect::Completed`] once the new configuration is committed. A replica that was removed may
-//! be told so, or not; its host learns it from who asked for the change.
+//! [`Input::ChangeMembership`] names the desired voters and learners, independently of the current
+//! ones. The host starts the new replicas first. Each starts empty, with the group's initial
+//! configuration as its snapshot at index 0, and with an id higher than any id ever used. The
+//! leader reports [`Effect::Completed`] once the new configuration is committed. A removed replica
+//! may never hear of its removal, so its host must learn of it from the caller that requested the
+//! change.
 //!
-//! [`Input::TransferLeadership`] hands the leadership on without a pause for an election timeout.
-//! A leader whose own disk or machine stalls does the same unasked.
+//! [`Input::TransferLeadership`] transfers the leadership without waiting for an election timeout.
+//! A leader whose disk or state machine stalls starts a transfer on its own.
 //!
 //! # The messages
 //!
-//! | message | answer | held back for durability |
+//! | message | reply | waits for durability |
 //! |---|---|---|
 //! | `RequestPreVote` | `PreVoteReply` | no: it promises nothing |
-//! | `RequestVote` | `VoteReply` | the request for the own vote, the answer for the vote given |
-//! | `AppendEntries` | `AppendReply` | `Matched` names durable entries of a durable term only |
+//! | `RequestVote` | `VoteReply` | the request waits for the candidate's own vote, the reply for the granted vote |
+//! | `AppendEntries` | `AppendReply` | `Matched` covers only durable entries, and waits for a durable term |
 //! | `ReadIndex` | `ReadIndexReply` | no |
-//! | `FetchEntries` | `FetchedEntries` | "missing" is said in a durable term only |
+//! | `FetchEntries` | `FetchedEntries` | entries are reported missing only in a durable term |
 //! | `FetchSnapshot` | a snapshot ([`Effect::SendSnapshot`]) | no |
-//! | `TimeoutNow` | a `RequestVote` that breaks stickiness | as any campaign |
+//! | `TimeoutNow` | a `RequestVote` that overrides leader stickiness | as in any election |
 //!
 //! # Reads
 //!
-//! [`Input::Read`] gives the host an index; once that is applied, the state answers linearizably.
-//! By default a quorum confirms each round of reads, whatever clocks say. A read that came from
-//! another replica's host confirms the leader itself where the two are a quorum
-//! ([`Raft::confirmed_by`]). A group whose
-//! configuration has a lease ([`Input::SetLease`]) lets its leader read alone; the host then looks
-//! at [`Raft::lease_until`] *after* it has read the value.
+//! [`Input::Read`] gives the host a read index. Once the host has applied that index, a read of its
+//! state is linearizable. By default a quorum confirms each round of reads, so reads do not depend
+//! on clocks. A read forwarded by another replica's host needs no round if that replica and the
+//! leader form a quorum ([`Raft::confirmed_by`]). If the configuration enables leases
+//! ([`Input::SetLease`]), the leader serves reads locally. The host must then check
+//! [`Raft::lease_until`] *after* reading the value.
 //!
 //! # Where to find the paper
 //!
 //! `election` [Raft §5.2, §5.4.1], `replication` and `sending` [Raft §5.3], `commit` [Raft §5.4.2],
 //! `configuration`, `quorum` and `membership` [Raft §6, Thesis §4], `snapshot` [Raft §7], `read`
-//! and `lease` [Raft §8, Thesis §6.4], `transfer` [Thesis §3.10], `repair` [PAR FAST'18];
-//! `log`, `writes` and `progress` are the state that Figure 2 lists, with what pipelining and
-//! slow disks add to it. `force`, `claim`, `reserve`, [`host`] and [`chunks`] are in no paper.
+//! and `lease` [Raft §8, Thesis §6.4], `transfer` [Thesis §3.10], `repair` [PAR FAST'18]. `log`,
+//! `writes` and `progress` hold the state listed in Figure 2, extended for pipelining and
+//! asynchronous writes. `force`, `claim`, `reserve`, [`host`] and [`chunks`] have no counterpart in
+//! the papers.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -1,15 +1,17 @@
-//! The log: a window of entries in memory, and the terms of all that the disk has.
+//! The log: a window of entries in memory, and the terms of all entries on disk.
 //!
 //! ```text
 //! start = min(base, snapshot)      base ≤ applied      base ≤ durable      snapshot ≤ commit_index
 //! ```
 //!
-//! The snapshot is where a recovered log would begin, `base` is the place before the first entry
-//! in memory. What was applied and is durable may leave memory, so the base may be above the
-//! snapshot; a leader keeps some entries below the snapshot for followers that need them, so it
-//! may be below. Terms are known from `start` on, as runs, since few terms make a long log; an
-//! unknown term is `None` and equals no term. The byte sizes are kept as running sums, so all
-//! counts of bytes are differences and nothing has to be counted down.
+//! A recovered log would start at the snapshot. `base` is the index before the first entry in
+//! memory. Applied, durable entries may be evicted from memory, so the base may be above the
+//! snapshot. A leader keeps some entries below the snapshot for followers that need them, so the
+//! base may also be below it.
+//!
+//! Terms are known from `start` on. They are run-length encoded, since a long log has few terms. An
+//! unknown term is `None` and equals no term. Byte sizes are stored as running sums, so every byte
+//! count is a difference and no counter needs to be decremented.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -20,15 +22,15 @@ use crate::digest::Ages;
 use crate::writes::Writes;
 use crate::{Entry, HardState, Index, SnapshotMeta, Term, Time, Write, WriteSeq};
 
-/// What an entry costs beside its payload, in all counts of bytes.
+/// The fixed cost of an entry in addition to its payload, in all byte counts.
 const ENTRY_BYTES: u64 = 32;
 
-/// What an entry with this payload counts in all limits, bytes.
+/// The bytes that an entry with this payload counts against all limits.
 pub(crate) fn entry_bytes(payload_bytes: usize) -> u64 {
     payload_bytes as u64 + ENTRY_BYTES
 }
 
-/// A place in a log: two logs with the same entry here are the same up to here [Raft §5.3].
+/// An index and its term. Two logs that share a position are identical up to it [Raft §5.3].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Position {
     pub(crate) index: Index,
@@ -41,22 +43,24 @@ pub(crate) struct Log {
     start: Position,
     snapshot: Position,
     base: Index,
-    /// Where each term above `start` begins, ascending; the first may begin below.
+    /// The first position of each term above `start`, ascending. The first term may begin below
+    /// `start`.
     terms: VecDeque<Position>,
     entries: VecDeque<Entry>,
-    /// `ends[i]`: the bytes ever put in front of `entries[i + 1]`; `base_end` those at the base.
+    /// `ends[i]` is the running sum of bytes through `entries[i]`. `base_end` is the sum at the
+    /// base.
     ends: VecDeque<u64>,
     base_end: u64,
-    /// Entries whose payload is damaged. None of them was handed out.
+    /// The holes: entries whose payload is damaged. None of them has been emitted for applying.
     holes: BTreeSet<Index>,
     writes: Writes,
 }
 
 impl Log {
-    /// A recovered log. Panics unless the entries follow the snapshot without gaps.
+    /// Creates a log from recovered entries. Panics unless they follow the snapshot without gaps.
     pub(crate) fn new(hard_state: HardState, snapshot: Position, entries: Vec<Entry>) -> Self {
         let writes = Writes::new(hard_state, Index(snapshot.index.0 + entries.len() as u64));
-        // A leader's first entry comes at once: it must not have everything moved.
+        // A new leader appends immediately. Spare capacity keeps that append from reallocating.
         let room = entries.len() / 8 + 64;
         let mut entries = VecDeque::from(entries);
         entries.reserve(room);
@@ -80,15 +84,15 @@ impl Log {
         log
     }
 
-    /// Says which entries are damaged. Panics if one is none of this log.
+    /// Marks these entries as damaged. Panics if one is not in this log.
     pub(crate) fn set_holes(&mut self, holes: BTreeSet<Index>) {
         let known = |&index: &Index| index > self.base && index <= self.last_index();
         assert!(holes.iter().all(known), "what is damaged is an entry of the log");
         self.holes = holes;
     }
 
-    /// Puts a whole entry in place of a damaged one of the same index and term. Whether there was
-    /// one.
+    /// Replaces a damaged entry with an intact one of the same index and term. Returns whether
+    /// there was such a damaged entry.
     pub(crate) fn fill(&mut self, entry: &Entry) -> bool {
         let fits = self.term_at(entry.index) == Some(entry.term);
         if !fits || !self.holes.remove(&entry.index) {
@@ -103,7 +107,7 @@ impl Log {
         true
     }
 
-    /// Appends an entry behind the last one; the next write will hold it.
+    /// Appends an entry. The next write will include it.
     pub(crate) fn append(&mut self, entry: Entry) {
         self.writes.appended(entry.index);
         self.push(entry);
@@ -114,7 +118,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// An entry comes behind the last one.
+    /// Updates the term runs and running sums for an entry that follows `last`.
     fn note(&mut self, last: Position, entry: &Entry) {
         assert_eq!(entry.index, last.index.next(), "a log has no gaps");
         assert!(entry.term >= last.term, "terms never descend along a log");
@@ -138,8 +142,8 @@ impl Log {
         self.writes.truncated_to(index.previous());
     }
 
-    /// The host's snapshot `meta` covers the log up to its index; the next write says so. Entries
-    /// stay in memory until [`Log::release`].
+    /// Moves the start of the log to the host's snapshot `meta`. The next write records this. The
+    /// covered entries stay in memory until [`Log::release`].
     pub(crate) fn compact(&mut self, meta: SnapshotMeta) {
         assert_eq!(
             self.term_at(meta.index),
@@ -152,7 +156,7 @@ impl Log {
         self.advance_start();
     }
 
-    /// Forgets the terms of what is neither in memory nor on disk.
+    /// Drops the terms of entries that are neither in memory nor on disk.
     fn advance_start(&mut self) {
         let index = self.base.min(self.snapshot.index);
         let term = self.term_at(index).expect("the start only goes up");
@@ -165,8 +169,7 @@ impl Log {
         }
     }
 
-    /// Drops entries under the snapshot, but none above `floor` as long as what stays below the
-    /// snapshot is within `max_bytes`.
+    /// Drops the entries that the snapshot covers. Keeps those above `floor`, up to `max_bytes`.
     pub(crate) fn release(&mut self, floor: Index, max_bytes: usize) {
         let covered = self.bytes_through(self.snapshot.index);
         while let (Some(entry), Some(&end)) = (self.entries.front(), self.ends.front()) {
@@ -181,8 +184,8 @@ impl Log {
         self.advance_start();
     }
 
-    /// Drops the oldest entries up to `limit`, which the disk has, as long as those up to there
-    /// are more than `max_bytes`.
+    /// Evicts the oldest entries from memory until at most `max_bytes` remain up to `limit`. The
+    /// disk has all entries up to `limit`.
     pub(crate) fn evict(&mut self, limit: Index, max_bytes: usize) {
         if max_bytes == usize::MAX {
             return;
@@ -202,8 +205,8 @@ impl Log {
         self.advance_start();
     }
 
-    /// Replaces the whole log by a leader's snapshot. Until the write that names it is durable,
-    /// the disk is known to agree with it up to `agreed` only.
+    /// Replaces the entire log with a leader's snapshot. Until the write that names the snapshot is
+    /// durable, the disk is known to match it only up to `agreed`.
     pub(crate) fn restore(&mut self, meta: SnapshotMeta, agreed: Index) {
         self.base_end = self.bytes_through(self.last_index());
         self.entries.clear();
@@ -225,12 +228,12 @@ impl Log {
         Some(Write { seq: next.seq, hard_state, snapshot: next.snapshot, entries })
     }
 
-    /// The write `seq` is durable.
+    /// Records that the write `seq` is durable.
     pub(crate) fn written(&mut self, seq: WriteSeq, now: Time) {
         self.writes.written(seq, now);
     }
 
-    /// What is durable.
+    /// The state of the log's writes.
     pub(crate) fn writes(&self) -> &Writes {
         &self.writes
     }
@@ -251,27 +254,27 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The entry at `index`, if it is in memory and whole.
+    /// The entry at `index`, if it is in memory and intact.
     pub(crate) fn whole_entry(&self, index: Index) -> Option<&Entry> {
         self.entry(index).filter(|_| !self.holes.contains(&index))
     }
 
-    /// The place before the first entry in memory.
+    /// The index before the first entry in memory.
     pub(crate) fn base(&self) -> Index {
         self.base
     }
 
-    /// The first place whose term is known.
+    /// The first position whose term is known.
     pub(crate) fn start(&self) -> Position {
         self.start
     }
 
-    /// Where a recovered log would begin.
+    /// The position at which a recovered log would start.
     pub(crate) fn snapshot(&self) -> Position {
         self.snapshot
     }
 
-    /// The last index, of the base if there is no entry.
+    /// The index of the last entry, or the base if no entry is in memory.
     pub(crate) fn last_index(&self) -> Index {
         Index(self.base.0 + self.entries.len() as u64)
     }
@@ -305,15 +308,14 @@ impl Log {
         if limit < self.start.index || self.start.term > term {
             return None;
         }
-        // Terms ascend from run to run, so those small enough are a prefix.
+        // Terms increase from run to run, so the runs that qualify form a prefix.
         let fitting = self.terms.partition_point(|run| run.term <= term);
         let end = self.terms.get(fitting).map_or(self.last_index(), |run| run.index.previous());
         let index = limit.min(end).max(self.start.index);
         self.term_at(index).map(|term| Position { index, term })
     }
 
-    /// Whether who has everything up to `index` lacks no more than `max_bytes`, and all of it is in
-    /// memory.
+    /// Whether the entries above `index` are all in memory and total at most `max_bytes`.
     pub(crate) fn lacks_at_most(&self, index: Index, max_bytes: u64) -> bool {
         index >= self.base()
             && self.bytes_through(self.last_index()) - self.bytes_through(index) <= max_bytes
@@ -342,8 +344,8 @@ impl Log {
         self.copy(self.offset(from)..self.offset(last.next()))
     }
 
-    /// Copies the entries at these places. Slices know their length, which an iterator over a
-    /// deque does not tell a vector.
+    /// Copies the entries at these offsets. Copying slices is faster than collecting a deque's
+    /// iterator, because the vector knows their length.
     fn copy(&self, places: Range<usize>) -> Vec<Entry> {
         let mut copied = Vec::with_capacity(places.len());
         let (front, back) = self.entries.as_slices();
@@ -386,7 +388,8 @@ impl Log {
         (index.0 - self.base.0 - 1) as usize
     }
 
-    /// Feeds what decides what becomes of this log. Terms and sums follow from the rest.
+    /// Hashes the state that determines this log's behaviour. The running sums follow from the
+    /// rest.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { start, snapshot, base, terms, entries, ends: _, base_end: _, holes, writes } =
             self;

@@ -1,17 +1,17 @@
-//! A replica whose snapshot can't be read any more, while its log above it can.
+//! Recovery of a replica whose snapshot is unreadable while the log above the snapshot is intact.
 //!
-//! It knows every promise it made, so it votes and acknowledges by identity, and even leads where
-//! nobody else has its entries, until somebody has; but it has no state to apply them to, so it
-//! hands nothing out. It asks one member after the other for a snapshot of a later entry than the
-//! one it lost: the log on disk begins at that one, and a file at the same place would not tell
-//! from it.
+//! The replica still has its term, vote and log, so it votes and acknowledges by index and term. If
+//! no other replica has its entries, it even leads until one does. But it has no state to apply
+//! entries to, so it emits none. It asks the members in turn for a snapshot with a higher index
+//! than the lost one. The log on disk starts at the lost snapshot, and a new file with the same
+//! index would be indistinguishable from it.
 //!
-//! Where no later entry is committed the group is idle, and its leader appends an empty one.
+//! If no later entry is committed, the group is idle, and the leader appends an empty entry.
 //!
-//! What could not be read once may be read later, so its host goes on trying.
+//! A read that failed once may succeed later, so the host keeps retrying the snapshot.
 //!
-//! Invariants: nothing is handed out before a snapshot is restored; no entry that was acknowledged
-//! is given up for it.
+//! Invariants: no entry is emitted before a snapshot is restored; restoring discards no
+//! acknowledged entry.
 
 use alloc::vec::Vec;
 
@@ -20,12 +20,12 @@ use crate::role::Role;
 use crate::{Body, Effect, EntryKind, Index, Payload, ReplicaId, SnapshotMeta};
 
 impl Raft {
-    /// Whether the state is lost ([`crate::Input::StateLost`]) and none has come in its place.
+    /// Whether the state is lost ([`crate::Input::StateLost`]) and has not been replaced yet.
     pub fn lacks_state(&self) -> bool {
         self.search.state_lost
     }
 
-    /// The snapshot can't be read: what was handed out above it goes with it.
+    /// Handles an unreadable snapshot. The entries emitted above it no longer count as applied.
     pub(crate) fn on_state_lost(&mut self, effects: &mut Vec<Effect>) {
         self.search.state_lost = true;
         self.emitted_index = self.log.snapshot().index;
@@ -34,7 +34,7 @@ impl Raft {
         self.search(effects);
     }
 
-    /// The snapshot could be read in another attempt; the log above it has stayed.
+    /// Resumes after a retry could read the snapshot. The log above the snapshot was kept.
     pub(crate) fn on_state_found(&mut self, effects: &mut Vec<Effect>) {
         if self.lacks_state() {
             self.search.state_lost = false;
@@ -43,7 +43,7 @@ impl Raft {
         }
     }
 
-    /// Asks `to` for another state, if this one is lost.
+    /// Asks `to` for a snapshot if this replica's state is lost.
     pub(crate) fn fetch_state_from(&self, to: ReplicaId, effects: &mut Vec<Effect>) {
         if self.lacks_state() {
             let at_least = self.log.snapshot().index.next();
@@ -51,8 +51,8 @@ impl Raft {
         }
     }
 
-    /// Whether a snapshot of committed entries covers all of a log that lacks its state or some of
-    /// its payloads: then nothing that was acknowledged is lost with that log.
+    /// Whether this replica lacks its state or some payloads, and a snapshot of committed entries
+    /// covers its entire log. Discarding such a log loses no acknowledged entry.
     pub(crate) fn is_beyond_what_lacks(&self, meta: &SnapshotMeta) -> bool {
         (self.lacks_state() || !self.log.holes().is_empty())
             && meta.index > self.log.last_index()
@@ -60,7 +60,7 @@ impl Raft {
             && !self.is_leader()
     }
 
-    /// Somebody has no state.
+    /// Handles a snapshot request from a replica that has lost its state.
     pub(crate) fn on_fetch_snapshot(
         &mut self,
         from: ReplicaId,

@@ -1,23 +1,24 @@
-//! Changes of membership: from any voters to any others in one call [Raft §6, Thesis §4].
+//! Membership changes: from any set of voters to any other in one call [Raft §6, Thesis §4].
 //!
-//! | stage | configuration | goes on when |
+//! | stage | configuration | ends when |
 //! |---|---|---|
-//! | catching up | who will vote listens as a learner | each of them kept up in a round |
+//! | catching up | the future voters are learners | each of them has finished a round in time |
 //! | joint | both halves decide | that entry is committed |
 //! | done | the new half alone | that entry is committed |
 //!
-//! The first stage is skipped if nobody is new, the second if the voters stay the same. Any leader
-//! that finds a joint configuration in its log leaves it, so a change that became joint is always
-//! finished; before that it ends with its leader, and the newcomers stay as learners.
+//! The first stage is skipped if there is no new voter, the second if the voters stay the same. Any
+//! leader that finds a joint configuration in its log moves on to the new half, so a change that
+//! became joint always finishes. Before that stage, a change ends when its leader steps down, and
+//! the new members remain learners.
 //!
-//! Catching up goes in rounds [Thesis §4.2.1]: each sends what the log had when it began. Who
-//! finishes one within an election timeout is near enough; who does not after
-//! [`CATCH_UP_ROUNDS_MAX`] of them, or is not heard for [`CATCH_UP_SILENCE`] election timeouts,
-//! ends the change.
+//! Catching up proceeds in rounds [Thesis §4.2.1]. Each round replicates the entries that the log
+//! had when the round began. A learner that finishes a round within an election timeout has caught
+//! up. The leader aborts the change if a learner has not caught up after [`CATCH_UP_ROUNDS_MAX`]
+//! rounds, or is silent for [`CATCH_UP_SILENCE`] election timeouts.
 //!
-//! Invariants: a leader appends a configuration only if an entry of its own term is committed and
-//! so is the configuration before; a replica id is never used twice; who is being removed hears of
-//! it, as far as its link allows, before it is forgotten.
+//! Invariants: a leader appends a configuration only after an entry of its own term and the
+//! previous configuration are committed; a replica id is never used twice; the leader notifies a
+//! removed replica, if its link allows, before it stops tracking that replica.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -30,39 +31,39 @@ use crate::{
     Configuration, Effect, EntryKind, Index, Payload, Refusal, ReplicaId, RequestId, Time,
 };
 
-/// A newcomer that is still behind after so many rounds is not promoted.
+/// A new member that is still behind after this many rounds is not promoted.
 pub(crate) const CATCH_UP_ROUNDS_MAX: u32 = 10;
 
-/// A newcomer that is silent for so many election timeouts is not waited for.
+/// The leader stops waiting for a new member that is silent for this many election timeouts.
 const CATCH_UP_SILENCE: u64 = 10;
 
-/// A change under way.
+/// A membership change in progress.
 #[derive(Clone)]
 pub(crate) struct Change {
     id: RequestId,
-    /// What it leads to.
+    /// The final configuration.
     target: Configuration,
-    /// Who has to catch up before it votes.
+    /// The future voters that must catch up first.
     newcomers: Vec<Newcomer>,
 }
 
-/// One who catches up.
+/// A future voter that is catching up.
 #[derive(Clone)]
 struct Newcomer {
     id: ReplicaId,
-    /// The round under way, from 1.
+    /// The current round, from 1.
     round: u32,
     began: Time,
     /// The last entry when the round began.
     end: Index,
-    /// Its last round took less than an election timeout.
+    /// Whether the last round took less than an election timeout.
     caught_up: bool,
 }
 
 impl Raft {
-    /// From now on a change of membership promotes only these learners, once their logs have caught
-    /// up too; `None`, the default, stands for all. A host names the learners whose state machines
-    /// are loaded, so that no majority consists of replicas that can't serve.
+    /// Restricts the learners that a membership change may promote once their logs have caught up.
+    /// `None`, the default, allows all. A host lists the learners whose state machines are loaded,
+    /// so that no majority consists of replicas that cannot serve.
     pub fn set_promotable(&mut self, learners: Option<Vec<ReplicaId>>) {
         self.promotable = learners;
     }
@@ -82,8 +83,8 @@ impl Raft {
         self.start_change(id, target, effects);
     }
 
-    /// Starts a change that puts `by` in the place of `dead`, which counts for nothing from now on:
-    /// its disk may have lost what it acknowledged.
+    /// Starts a change that replaces `dead` with `by`. The leader stops counting `dead`
+    /// immediately, because its disk may have lost acknowledged entries.
     pub(crate) fn on_replace_replica(
         &mut self,
         id: RequestId,
@@ -96,7 +97,7 @@ impl Raft {
             return Self::refuse(id, Refusal::Invalid, effects);
         }
         let mut target = Configuration { outgoing: Vec::new(), ..current.clone() };
-        // A change that ended with its leader has left it as a learner.
+        // An earlier attempt, interrupted by a leader change, may have left `by` as a learner.
         target.learners.retain(|&id| id != by);
         for list in [&mut target.voters, &mut target.learners] {
             if let Ok(place) = list.binary_search(&dead) {
@@ -159,8 +160,8 @@ impl Raft {
         target.members().iter().any(used).then_some(Refusal::IdUsed)
     }
 
-    /// One configuration at a time, and none before an entry of the own term is committed: two
-    /// leaders could otherwise each change a configuration the other does not know of.
+    /// Whether the previous configuration and an entry of this leader's term are both committed.
+    /// Otherwise two leaders could each make a change that the other does not know of.
     fn may_append_configuration(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.commit_index >= leader.first_index
@@ -173,12 +174,13 @@ impl Raft {
         assert!(next.is_well_formed(), "a leader makes configurations that can be read");
         let payload = Payload::new(next.encode());
         self.append_as_leader(EntryKind::Configuration, payload, effects);
-        // Those who decide now may all have answered already; nobody would answer a sole voter.
+        // The new quorum may have answered the open round already, and a sole voter gets no
+        // replies.
         self.finish_round(effects);
     }
 
-    /// Follows everybody whom the configuration in force names; who left it is kept until its
-    /// removal is committed.
+    /// Tracks the progress of every member of the current configuration. A removed member stays
+    /// tracked until its removal is committed.
     pub(crate) fn follow_members(&mut self, next: Index) {
         let members = self.configurations.current().members();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -191,7 +193,7 @@ impl Raft {
         }
     }
 
-    /// Takes the next step of a change, if its time has come.
+    /// Takes the next step of a membership change, if the previous step is committed.
     pub(crate) fn advance_change(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_append_configuration() {
             return;
@@ -207,7 +209,7 @@ impl Raft {
         }
     }
 
-    /// Takes the next step of the change that was asked for. Whether none is left.
+    /// Takes the next step of the requested change. Returns whether no step is left.
     fn advance_call(&mut self, effects: &mut Vec<Effect>) -> bool {
         let Role::Leader(leader) = &mut self.role else { return true };
         let current = self.configurations.current();
@@ -233,7 +235,7 @@ impl Raft {
         false
     }
 
-    /// Looks how far the newcomers have come, and goes on or gives up.
+    /// Checks the new members' progress, and continues or aborts the change.
     pub(crate) fn check_newcomers(&mut self, effects: &mut Vec<Effect>) {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let last = self.log.last_index();
@@ -257,7 +259,7 @@ impl Raft {
         }
     }
 
-    /// Tells who was removed that this is committed, and forgets it.
+    /// Tells each removed member that its removal is committed, and stops tracking it.
     fn forget_removed(&mut self, effects: &mut Vec<Effect>) {
         let members = self.configurations.current();
         let Role::Leader(leader) = &self.role else { return };
@@ -272,8 +274,8 @@ impl Raft {
         leader.progress.retain(|known| members.is_member(known.id));
     }
 
-    /// The leader's own removal is committed: it tells everybody, hands over and goes
-    /// [Thesis §4.2.2].
+    /// Steps down once the leader's own removal is committed. The leader first notifies all members
+    /// and asks a successor to take over [Thesis §4.2.2].
     fn leave(&mut self, effects: &mut Vec<Effect>) {
         let Some((sender, leader)) = self.sender() else { return };
         for progress in &leader.progress {
@@ -297,7 +299,7 @@ impl Change {
         }
     }
 
-    /// Feeds what decides how it goes on.
+    /// Hashes the state that determines how the change proceeds.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { id, target, newcomers } = self;
         (id, target).hash(hasher);
@@ -306,7 +308,7 @@ impl Change {
         }
     }
 
-    /// Who asked for it.
+    /// The id of the request that started the change.
     pub(crate) fn id(&self) -> RequestId {
         self.id
     }

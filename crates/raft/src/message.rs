@@ -1,4 +1,4 @@
-//! What replicas of one group say to each other.
+//! The messages between the replicas of one group.
 
 use alloc::vec::Vec;
 
@@ -11,35 +11,36 @@ pub struct Message {
     pub from: ReplicaId,
     /// The receiver.
     pub to: ReplicaId,
-    /// The sender's term; in pre-vote requests the term it would campaign in.
+    /// The sender's term. A pre-vote request carries the term that the sender would campaign in.
     pub term: Term,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
 /// The bodies of messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
-    /// Would you vote for me in `term`? [Thesis §9.6]
+    /// Asks whether the receiver would vote for the sender in `term` [Thesis §9.6].
     RequestPreVote {
         /// Index of the candidate's last entry.
         last_index: Index,
         /// Term of the candidate's last entry.
         last_term: Term,
     },
-    /// Answer to [`Body::RequestPreVote`]. Granted: the message's term is the one asked about;
-    /// refused: the answerer's own term, so that terms are learned.
+    /// The reply to [`Body::RequestPreVote`]. A grant carries the term of the request. A refusal
+    /// carries the sender's own term, so that the pre-candidate learns it.
     PreVoteReply {
-        /// Whether it would.
+        /// Whether the sender would grant its vote.
         granted: bool,
     },
-    /// [Raft §5.2]
+    /// Requests a vote [Raft §5.2].
     RequestVote {
         /// Index of the candidate's last entry.
         last_index: Index,
         /// Term of the candidate's last entry.
         last_term: Term,
-        /// A leader asked for this campaign (TimeoutNow): stickiness does not apply.
+        /// Whether a leader requested this election with TimeoutNow. If so, leader stickiness does
+        /// not apply.
         transfer: bool,
     },
     /// Answer to [`Body::RequestVote`].
@@ -47,11 +48,11 @@ pub enum Body {
         /// Whether the vote was given.
         granted: bool,
     },
-    /// [Raft §5.3]; with no entries it is a heartbeat.
+    /// Replicates entries [Raft §5.3]. An append without entries is a heartbeat.
     AppendEntries {
-        /// The entry before `entries`.
+        /// The index of the entry before `entries`.
         prev_index: Index,
-        /// Its term.
+        /// The term of that entry.
         prev_term: Term,
         /// The leader's commit index.
         commit: Index,
@@ -62,62 +63,62 @@ pub enum Body {
     },
     /// Answer to [`Body::AppendEntries`], and to a snapshot.
     AppendReply {
-        /// The round of the request answered.
+        /// The read round of the request being answered.
         round: u64,
-        /// What became of it.
+        /// The result of the append.
         outcome: AppendOutcome,
     },
     /// Start an election at once [Thesis §3.10].
     TimeoutNow,
-    /// The payloads of these entries are damaged at the sender.
+    /// Requests entries whose payloads are damaged at the sender.
     FetchEntries {
         /// Index and term of each.
         places: Vec<(Index, Term)>,
     },
-    /// The state at the sender is lost: it needs a snapshot.
+    /// Requests a snapshot because the sender has lost its state.
     FetchSnapshot {
-        /// That covers at least this entry.
+        /// The minimum index that the snapshot must cover.
         at_least: Index,
     },
     /// Answer to [`Body::FetchEntries`].
     FetchedEntries {
-        /// Those that are whole here, ascending, not necessarily contiguous.
+        /// The requested entries that the sender has intact; ascending, not necessarily contiguous.
         entries: Vec<Entry>,
-        /// Those that are not in the log here, in a durable term.
+        /// The requested entries that the sender's log lacks. Reported only in a durable term.
         missing: Vec<Index>,
     },
-    /// A follower wants an index for reads of its own [Thesis §6.4].
+    /// Requests a read index for a follower's own reads [Thesis §6.4].
     ReadIndex {
-        /// Of this start of the follower.
+        /// Identifies the follower's current run, to tell it from runs before a restart.
         nonce: u64,
-        /// Of this request; one is open at a time.
+        /// The request's sequence number. A follower has one request outstanding at a time.
         number: u64,
     },
     /// Answer to [`Body::ReadIndex`].
     ReadIndexReply {
-        /// Repeated.
+        /// The request's nonce.
         nonce: u64,
-        /// Repeated.
+        /// The request's number.
         number: u64,
-        /// The commit index of a leader that led after the request came.
+        /// The commit index of a leader that still led after the request arrived.
         index: Index,
     },
 }
 
-/// How an append went.
+/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AppendOutcome {
-    /// The follower's log agrees with the leader's, durably, up to here.
+    /// The follower's durable log matches the leader's up to `index`.
     Matched {
-        /// The last index known to agree.
+        /// The last index known to match.
         index: Index,
     },
-    /// The log has no entry `prev_index` of term `prev_term` (both repeated here).
+    /// The follower's log has no entry at the request's `prev_index` with the term `prev_term`.
     Conflict {
         /// The request's `prev_index`.
         prev_index: Index,
-        /// The greatest index at which the logs may still agree: the follower's last entry with a
-        /// term not above the request's `prev_term`.
+        /// The highest index at which the logs may still match: the follower's last entry whose
+        /// term is at most the request's `prev_term`.
         hint_index: Index,
         /// The term of the follower's entry at `hint_index`.
         hint_term: Term,

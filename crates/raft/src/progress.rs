@@ -1,14 +1,14 @@
-//! What a leader knows of one follower, and how fast it may send to it.
+//! A leader's view of one follower, and the flow control for that follower.
 //!
-//! | flow | sends | leaves it |
+//! | state | sends | transition |
 //! |---|---|---|
-//! | `Probe` | one append at a time, to find where the logs agree | `Matched` up to the probe → `Replicate` |
-//! | `Replicate` | appends without waiting, within a window | `Conflict` or a broken link → `Probe` |
+//! | `Probe` | one append at a time, to find where the logs match | `Matched` up to the probe → `Replicate` |
+//! | `Replicate` | pipelined appends, within a window | `Conflict` or a broken link → `Probe` |
 //! | `Snapshot` | heartbeats only | the snapshot was delivered → `Probe` |
 //!
-//! Invariants: `matched < next`; `matched` never descends within a term, but for a replica that is
-//! found to be dead; the window is part of `Replicate`, so it can't outlive it, nor can the bytes
-//! in flight, which are the sum of its parts.
+//! Invariants: `matched < next`; `matched` never decreases within a term, except for a replica that
+//! is declared dead. The window and its byte total are part of `Replicate`, so neither can outlive
+//! that state.
 
 use alloc::collections::VecDeque;
 use core::hash::{Hash, Hasher};
@@ -21,55 +21,55 @@ use crate::{Index, ReplicaId, Term, Time};
 #[derive(Clone)]
 pub(crate) struct Progress {
     pub(crate) id: ReplicaId,
-    /// The follower's log agrees with the leader's, durably, up to here [Raft Figure 2,
-    /// matchIndex].
+    /// The follower's durable log matches the leader's up to this index
+    /// [Raft Figure 2, matchIndex].
     pub(crate) matched: Index,
     /// The next entry to send [Raft Figure 2, nextIndex].
     pub(crate) next: Index,
     /// The newest read round answered.
     pub(crate) round: u64,
-    /// When an answer of this term last came; before the first, when the term began.
+    /// The time of the last contact in this term, or the start of the term if there was none.
     pub(crate) heard_at: Time,
-    /// When it last answered itself; before the first answer, when the term began. Its host may be
-    /// heard for much longer.
+    /// The time of the last reply from the follower's core, or the start of the term if there was
+    /// none. Contact with its host may continue for much longer.
     pub(crate) answered_at: Time,
-    /// Whether any answer of this term came.
+    /// Whether the follower has replied in this term.
     pub(crate) heard: bool,
-    /// It has not refused a claim since it last answered.
+    /// Whether the follower has rejected no claim since its last reply.
     pub(crate) upholds: bool,
-    /// What it takes to answer for entries, smoothed, µs; 0 before the first answer.
+    /// The follower's smoothed append latency, µs; 0 before the first reply.
     pub(crate) pace: u64,
-    /// When it was last sent entries, there were no more.
+    /// Whether the last send to the follower reached the end of the log.
     pub(crate) had_all: bool,
-    /// It is in reserve, and is sent the entries that there are for it then, at the latest.
+    /// The latest time at which the follower is sent its deferred entries, if it is in reserve.
     pub(crate) owed_at: Option<Time>,
     pub(crate) flow: Flow,
 }
 
-/// How entries flow to a follower.
+/// The state of replication to a follower.
 #[derive(Clone)]
 pub(crate) enum Flow {
     Probe {
-        /// A probe is under way; a heartbeat repeats it.
+        /// Whether a probe is in flight. Heartbeats repeat the probe.
         paused: bool,
     },
     Replicate {
-        /// Each append that is not answered.
+        /// The unacknowledged appends.
         in_flight: VecDeque<Sent>,
-        /// Those bytes together.
+        /// The total bytes of those appends.
         bytes: u64,
     },
     Snapshot {
-        /// The snapshot that was the newest when this one was asked for.
+        /// The index of the newest snapshot at the time of the request.
         pending: Index,
-        /// Below this, the log does not help.
+        /// The follower must reach this index before the log can serve it.
         at_least: Index,
-        /// When to ask again; [`Time::NEVER`] while the host has not given up.
+        /// The time of the next attempt; [`Time::NEVER`] while the host is still sending.
         retry_at: Time,
     },
 }
 
-/// An append on its way.
+/// An append in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) last: Index,
@@ -77,11 +77,12 @@ pub(crate) struct Sent {
     pub(crate) at: Time,
 }
 
-/// The weight of the newest sample of a pace is one in so many.
+/// The newest latency sample has a weight of one in this number.
 const SMOOTHING: u64 = 8;
 
 impl Progress {
-    /// A follower of which nothing is known but that the leader's log ends before `next`.
+    /// Creates the progress of a follower whose log is unknown. The leader's log ends before
+    /// `next`.
     pub(crate) fn new(id: ReplicaId, next: Index, now: Time) -> Self {
         Self {
             id,
@@ -99,7 +100,7 @@ impl Progress {
         }
     }
 
-    /// An answer of this term came.
+    /// Records a reply in this term.
     pub(crate) fn on_heard(&mut self, now: Time, round: u64) {
         self.heard_at = self.heard_at.max(now);
         self.answered_at = now;
@@ -108,13 +109,13 @@ impl Progress {
         self.round = self.round.max(round);
     }
 
-    /// Whether an answer of this term came in the last `silence` µs.
+    /// Whether the follower has replied in this term and had contact in the last `silence` µs.
     pub(crate) fn is_active(&self, now: Time, silence: u64) -> bool {
         self.heard && now.since(self.heard_at) < silence
     }
 
-    /// The follower agrees up to `index`. `start` is where the leader's log begins.
-    /// Returns whether that is news.
+    /// Records that the follower matches up to `index`. `start` is the start of the leader's log.
+    /// Returns whether `matched` advanced.
     pub(crate) fn on_matched(&mut self, index: Index, start: Index, now: Time) -> bool {
         let news = index > self.matched;
         self.matched = self.matched.max(index);
@@ -131,7 +132,7 @@ impl Progress {
                 false
             }
             Flow::Probe { .. } => self.matched.next() >= self.next,
-            // The log suffices again, whatever became of the snapshot.
+            // The log can serve the follower again, whatever happened to the snapshot.
             Flow::Snapshot { at_least, .. } => {
                 self.matched > Index(0) && self.matched >= start.max(*at_least)
             }
@@ -144,8 +145,9 @@ impl Progress {
         news
     }
 
-    /// The follower lacks (`prev_index`, its term); the logs may still agree up to the hint.
-    /// What was answered before something newer is known is ignored: it may arrive late or twice.
+    /// Handles a rejected append: the follower lacks the entry at `prev_index`, and the logs may
+    /// still match up to the hint. Ignores stale rejections, since replies may be late or
+    /// duplicated.
     pub(crate) fn on_conflict(
         &mut self,
         prev_index: Index,
@@ -170,14 +172,14 @@ impl Progress {
         self.probe_from(agree.min(limit).next());
     }
 
-    /// Falls back to probing at `next`, at most where sending had come to.
+    /// Falls back to probing at `next`, but never at or below `matched`.
     pub(crate) fn probe_from(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.flow = Flow::Probe { paused: false };
     }
 
-    /// The link broke: what is in flight may be lost, and nothing more is sent but heartbeats
-    /// until the follower answers.
+    /// Handles a broken link. Appends in flight may be lost, so the leader sends only heartbeats
+    /// until the follower replies.
     pub(crate) fn on_link_broken(&mut self) {
         if !matches!(self.flow, Flow::Snapshot { .. }) {
             if matches!(self.flow, Flow::Replicate { .. }) {
@@ -187,7 +189,7 @@ impl Progress {
         }
     }
 
-    /// The link is new: whatever was in flight on the old one is lost, and a probe may go.
+    /// Handles a reconnect. Appends in flight on the old link are lost, and a probe may be sent.
     pub(crate) fn on_link_restored(&mut self) {
         self.on_link_broken();
         if let Flow::Probe { paused } = &mut self.flow {
@@ -195,7 +197,8 @@ impl Progress {
         }
     }
 
-    /// Takes note that it is owed nothing, if it was sent everything up to `last`; says whether.
+    /// Clears the deferred send if the follower was sent everything up to `last`. Returns whether
+    /// it was.
     pub(crate) fn settle_if_told(&mut self, last: Index) -> bool {
         let is_told = matches!(self.flow, Flow::Replicate { .. }) && self.next > last;
         if is_told {
@@ -216,7 +219,7 @@ impl Progress {
         }
     }
 
-    /// Entries up to `last`, of so many bytes, were sent.
+    /// Records that entries up to `last`, totalling `sent_bytes`, were sent.
     pub(crate) fn on_sent(&mut self, last: Index, sent_bytes: u64, now: Time) {
         match &mut self.flow {
             Flow::Probe { paused } => *paused = true,
@@ -229,7 +232,7 @@ impl Progress {
         }
     }
 
-    /// Feeds what decides what is sent and counted.
+    /// Hashes the state that determines what the leader sends and counts.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self {
             id,
@@ -304,7 +307,8 @@ mod tests {
         progress
     }
 
-    /// Whoever needs a snapshot may have got what it lacks by another way: then the log suffices.
+    /// A follower that needs a snapshot may get the missing entries another way. The log then
+    /// suffices.
     #[test]
     fn a_snapshot_is_not_waited_for_once_the_log_suffices() {
         let replicates = |at_least, matched, start| {
@@ -318,7 +322,7 @@ mod tests {
         assert!(replicates(0, 1, 0));
     }
 
-    /// A conflict counts if it is of what was sent last, and of nothing that is known to agree.
+    /// A conflict counts only if it answers a current append above the index known to match.
     #[test]
     fn late_conflicts_are_ignored() {
         let start = Position { index: Index(0), term: Term(0) };

@@ -1,12 +1,13 @@
 //! Majorities of a configuration, joint or not [Raft §6].
 //!
 //! Invariant: any two quorums of one configuration share a voter. A joint configuration needs a
-//! majority of each half by itself; learners never count; no voters have no quorum.
+//! separate majority of each half. Learners never count. A configuration without voters has no
+//! quorum.
 
 use crate::{Configuration, ReplicaId};
 
-/// The greatest value that a quorum has reached, if `value` tells what each voter has. 0 without
-/// voters.
+/// The greatest value that a quorum has reached, where `value` gives each voter's value. Returns 0
+/// without voters.
 pub(crate) fn reached(configuration: &Configuration, value: impl Fn(ReplicaId) -> u64) -> u64 {
     let incoming = majority_reached(&configuration.voters, &value);
     if configuration.outgoing.is_empty() {
@@ -15,12 +16,12 @@ pub(crate) fn reached(configuration: &Configuration, value: impl Fn(ReplicaId) -
     incoming.min(majority_reached(&configuration.outgoing, &value))
 }
 
-/// Whether a quorum is in `holds`.
+/// Whether the voters that satisfy `holds` form a quorum.
 pub(crate) fn has_quorum(configuration: &Configuration, holds: impl Fn(ReplicaId) -> bool) -> bool {
     reached(configuration, |id| u64::from(holds(id))) == 1
 }
 
-/// The greatest value that more than half of `voters` have reached. Free of allocation.
+/// The greatest value that more than half of `voters` have reached. Does not allocate.
 fn majority_reached(voters: &[ReplicaId], value: &impl Fn(ReplicaId) -> u64) -> u64 {
     if let [a, b, c] = *voters {
         let (a, b, c) = (value(a), value(b), value(c));
@@ -32,15 +33,16 @@ fn majority_reached(voters: &[ReplicaId], value: &impl Fn(ReplicaId) -> u64) -> 
         *place = value(id);
     }
     values.sort_unstable();
-    // So many are below it, and the others a majority.
+    // This many values sort before the result. The remaining ones form a majority.
     let below = voters.len().saturating_sub(1) / 2;
     values.get(below).copied().unwrap_or(0)
 }
 
-/// So many voters' values are sorted on the stack; a configuration seldom has more than five.
+/// The maximum number of values sorted on the stack. A configuration seldom has more than five
+/// voters.
 const FEW: usize = 8;
 
-/// The same for any number of them, in quadratic time.
+/// Computes the majority's value for any number of voters, in quadratic time.
 #[cold]
 fn reached_by_many(voters: &[ReplicaId], value: &impl Fn(ReplicaId) -> u64) -> u64 {
     let majority = voters.len() / 2 + 1;
@@ -65,7 +67,7 @@ mod tests {
         }
     }
 
-    /// The same by sorting.
+    /// A reference implementation that sorts.
     fn reached_slowly(voters: &[u64], values: &[u64]) -> u64 {
         let mut sorted: Vec<u64> = voters.iter().map(|&id| values[id as usize]).collect();
         sorted.sort_unstable();

@@ -1,4 +1,4 @@
-//! The replica: what it holds, and which handler gets which input.
+//! The replica's state, and the dispatch of inputs to their handlers.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use crate::{
     Recovered, Refusal, ReplicaId, RequestId, RoleName, SnapshotMeta, Term, Time, WriteSeq,
 };
 
-/// One replica of one group. A copy of one is for who explores what may become of it.
+/// One replica of one group. Cloning is meant for model checkers that explore its possible futures.
 #[derive(Clone)]
 pub struct Raft {
     pub(crate) config: Config,
@@ -26,36 +26,37 @@ pub struct Raft {
     pub(crate) configurations: ConfigurationHistory,
     pub(crate) role: Role,
     pub(crate) commit_index: Index,
-    /// Everything up to here was handed out by `Apply` or `Restore`.
+    /// The last index emitted to the host in an `Apply` or `Restore`.
     pub(crate) emitted_index: Index,
-    /// Everything up to here was applied, says the host.
+    /// The last index that the host reported as applied.
     pub(crate) applied_index: Index,
-    /// When that was last news, or nothing was left to apply.
+    /// The last time that the applied index advanced or nothing was left to apply.
     pub(crate) applied_at: Time,
-    /// When to campaign, for every role but the leader's.
+    /// The time of the next campaign. Unused while this replica leads.
     pub(crate) election_deadline: Time,
-    /// What this voter promised to a leader with a lease.
+    /// This voter's lease promise to a leader.
     pub(crate) promise: Promise,
     pub(crate) search: Search,
-    /// Tells this start's requests for read indexes from those of others.
+    /// Distinguishes this run's ReadIndex requests from those sent before a restart.
     pub(crate) read_nonce: u64,
-    /// The last such request.
+    /// The number of the last ReadIndex request.
     pub(crate) read_number: u64,
-    /// What the last `LeaderChanged` said.
+    /// The term and leader reported in the last `LeaderChanged`.
     pub(crate) noted_leader: (Term, Option<ReplicaId>),
-    /// The learners that a change of membership may promote; `None` for all.
+    /// The learners that a membership change may promote; `None` for all.
     pub(crate) promotable: Option<Vec<ReplicaId>>,
-    /// When to wake it, as of the end of the last step.
+    /// The wake-up deadline, as of the end of the last step.
     pub(crate) due: Time,
 }
 
 impl Raft {
-    /// A replica as it was found on disk, a follower. The host has restored the snapshot, if its
-    /// index is not 0, and calls [`Raft::step`] with [`Input::Wake`] at [`Raft::deadline`].
+    /// Creates a follower from the state recovered from disk. The host must have restored the
+    /// snapshot, unless its index is 0. The host then calls [`Raft::step`] with [`Input::Wake`] at
+    /// [`Raft::deadline`].
     ///
-    /// Panics if `config` makes no sense, or if what was recovered breaks Raft's invariants: gaps,
-    /// descending terms, a configuration that can't be read, a log of a later term than the
-    /// recovered one.
+    /// Panics if `config` is invalid, or if the recovered state breaks Raft's invariants: a gap in
+    /// the log, decreasing terms, an undecodable configuration, or an entry whose term is above the
+    /// recovered term.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         config.validate();
         let Recovered { hard_state, snapshot, entries, damaged } = recovered;
@@ -105,7 +106,7 @@ impl Raft {
         raft
     }
 
-    /// Takes one input at time `now` and appends what must be done to `effects`.
+    /// Processes one input at time `now` and appends the resulting effects to `effects`.
     ///
     /// Panics if an invariant of Raft or the host's contract is broken (crate documentation).
     pub fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -174,15 +175,16 @@ impl Raft {
         }
     }
 
-    /// Every pair of a message and how its term compares is spelled out here and in
-    /// [`Raft::on_stale`]; [`Raft::on_current`] only sees messages of the present term.
+    /// Dispatches a message by its term. This function and [`Raft::on_stale`] handle every message
+    /// of another term, so [`Raft::on_current`] sees only messages of the current term.
     fn on_message(&mut self, message: Message, effects: &mut Vec<Effect>) {
         let Message { from, to, term, body } = message;
         if to != self.config.id || from == self.config.id {
             return;
         }
         match &body {
-            // Pre-votes are about a term nobody is in yet: they never raise one when granted.
+            // A pre-vote is about a term that has not begun, so a request or grant never raises the
+            // term.
             Body::RequestPreVote { last_index, last_term } => {
                 let last = Position { index: *last_index, term: *last_term };
                 return self.on_request_pre_vote(from, term, last, effects);
@@ -190,8 +192,8 @@ impl Raft {
             Body::PreVoteReply { granted: true } => {
                 return self.on_pre_vote_granted(from, term, effects);
             }
-            // Neither term nor timer changes for who would disturb a living leader
-            // [Raft §6, Thesis §4.2.3]; an answer in the lower term would not be heard.
+            // A candidate that would disrupt a live leader changes neither term nor timer
+            // [Raft §6, Thesis §4.2.3]. The candidate would ignore a reply in the lower term.
             Body::RequestVote { transfer: false, .. } if self.is_bound_against(from) => return,
             _ => {}
         }
@@ -204,7 +206,7 @@ impl Raft {
         self.on_current(from, body, effects);
     }
 
-    /// What a message of the present term does in each role.
+    /// Dispatches a message of the current term by role.
     fn on_current(&mut self, from: ReplicaId, body: Body, effects: &mut Vec<Effect>) {
         use RoleName::{Candidate, Follower, Leader, PreCandidate};
         match (self.role.name(), body) {
@@ -213,7 +215,7 @@ impl Raft {
                 self.on_request_vote(from, last, effects);
             }
             (Candidate, Body::VoteReply { granted }) => self.on_vote_reply(from, granted, effects),
-            // Of a leader: its term has no other, which the handler asserts.
+            // A leader cannot get this message: a term has one leader, as the handler asserts.
             (_, Body::AppendEntries { prev_index, prev_term, commit, round, entries }) => {
                 let prev = Position { index: prev_index, term: prev_term };
                 self.on_append_entries(from, prev, commit, round, entries, effects);
@@ -235,8 +237,8 @@ impl Raft {
             (Follower, Body::ReadIndexReply { nonce, number, index }) => {
                 self.on_read_index_reply(nonce, number, index, effects);
             }
-            // Late, since the role that asked, or was asked, has ended; or a refused pre-vote,
-            // which only teaches terms; requests for one never come here.
+            // Ignored: late messages for a role that has ended, and refused pre-votes, which only
+            // convey a term. Pre-vote requests never reach this function.
             (Follower | PreCandidate | Leader, Body::VoteReply { .. })
             | (
                 Follower | PreCandidate | Candidate,
@@ -247,8 +249,8 @@ impl Raft {
         }
     }
 
-    /// A request of an older term is refused, which teaches the sender the present one; an older
-    /// reply says nothing about this term.
+    /// Handles a message of an older term. A request is refused, which tells the sender the current
+    /// term. A reply says nothing about the current term and is ignored.
     fn on_stale(&mut self, from: ReplicaId, body: Body, effects: &mut Vec<Effect>) {
         match body {
             Body::RequestVote { .. } => {
@@ -259,7 +261,7 @@ impl Raft {
                 let outcome = AppendOutcome::Conflict { prev_index, hint_index, hint_term };
                 self.send(from, Body::AppendReply { round: 0, outcome }, effects);
             }
-            // An entry is what its index and term say, whoever sends it and when.
+            // Index and term identify an entry, regardless of the sender and its term.
             Body::FetchEntries { places } => self.on_fetch(from, places, effects),
             Body::FetchSnapshot { at_least } => self.on_fetch_snapshot(from, at_least, effects),
             Body::FetchedEntries { entries, .. } => self.fill(entries, true, effects),
@@ -273,7 +275,7 @@ impl Raft {
         }
     }
 
-    /// Whatever was held back for this write may go out now.
+    /// Releases the messages and commits that were waiting for this write.
     fn on_written(&mut self, seq: WriteSeq, effects: &mut Vec<Effect>) {
         self.log.written(seq, self.now);
         self.shrink_window();
@@ -296,7 +298,8 @@ impl Raft {
         }
     }
 
-    /// Links come and go for reasons of their own; this only saves waiting for a timer.
+    /// Resends to a peer whose link is up again. Links change state for reasons unrelated to Raft,
+    /// so this only saves waiting for a timer.
     fn on_peer_alive(&mut self, peer: ReplicaId, effects: &mut Vec<Effect>) {
         self.on_peer_found(peer);
         match &mut self.role {
@@ -327,19 +330,19 @@ impl Raft {
         }
     }
 
-    /// Answers `id`, which this replica can't serve.
+    /// Refuses the request `id`.
     pub(crate) fn refuse(id: RequestId, reason: Refusal, effects: &mut Vec<Effect>) {
         effects.push(Effect::Refuse { id, reason });
     }
 
-    /// Sends `body` in the present term.
+    /// Sends `body` in the current term.
     pub(crate) fn send(&self, to: ReplicaId, body: Body, effects: &mut Vec<Effect>) {
         let message = Message { from: self.config.id, to, term: self.hard_state.term, body };
         effects.push(Effect::Send(message));
     }
 
-    /// Tells of a leader that is new, or in a new term, or lost: once per step, of what is left
-    /// at its end.
+    /// Emits `LeaderChanged` if the leader is new, is in a new term, or was lost. Runs once per
+    /// step and reports only the step's final state.
     fn note_leader(&mut self, effects: &mut Vec<Effect>) {
         let (term, leader) = (self.hard_state.term, self.leader());
         let (noted_term, noted) = self.noted_leader;
@@ -349,13 +352,13 @@ impl Raft {
         }
     }
 
-    /// When the host should step [`Input::Wake`]: [`Time::NEVER`] for a replica that has nothing
-    /// to wait for. It changes with every step.
+    /// Returns the time at which the host should step [`Input::Wake`], or [`Time::NEVER`] if no
+    /// timer is running. Any step may change the deadline.
     pub fn deadline(&self) -> Time {
         self.due
     }
 
-    /// The same, computed.
+    /// Computes the next deadline.
     pub(crate) fn next_due(&self) -> Time {
         self.role_deadline().min(self.search_deadline())
     }
@@ -368,17 +371,17 @@ impl Raft {
         }
     }
 
-    /// This replica.
+    /// The id of this replica.
     pub fn id(&self) -> ReplicaId {
         self.config.id
     }
 
-    /// The present term.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.hard_state.term
     }
 
-    /// The leader of the present term, as far as this replica knows; itself if it leads.
+    /// The leader of the current term, if known. A leader returns its own id.
     pub fn leader(&self) -> Option<ReplicaId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -392,13 +395,13 @@ impl Raft {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Whether the configuration in force gives this replica a vote.
+    /// Whether this replica is a voter in the current configuration.
     pub fn is_voter(&self) -> bool {
         self.configuration().is_voter(self.config.id)
     }
 
-    /// Whether this replica votes, or may still be needed: its removal is in its log but not known
-    /// to be committed, and it may be the only one that has it [Thesis §4.2.2].
+    /// Whether this replica is a voter, or is a former voter whose removal is not known to be
+    /// committed. Such a replica may hold the only copy of the removal entry [Thesis §4.2.2].
     pub(crate) fn may_campaign(&self) -> bool {
         let mut known = self.configurations.since(self.commit_index);
         known.any(|known| known.is_voter(self.config.id))
@@ -409,43 +412,44 @@ impl Raft {
         self.configuration().is_sole_voter(self.config.id)
     }
 
-    /// The last entry of the log, durable or not.
+    /// The index of the last entry in the log, durable or not.
     pub fn last_index(&self) -> Index {
         self.log.last_index()
     }
 
-    /// Everything up to here is committed.
+    /// The highest index known to be committed.
     pub fn commit_index(&self) -> Index {
         self.commit_index
     }
 
-    /// The configuration in force.
+    /// The current configuration: the last one in the log, committed or not.
     pub fn configuration(&self) -> &Configuration {
         self.configurations.current()
     }
 
-    /// Whether the configuration in force is known to be committed: else another leader may take
-    /// it back.
+    /// Whether the current configuration is known to be committed. Another leader may roll back an
+    /// uncommitted one.
     pub fn is_configuration_committed(&self) -> bool {
         self.configurations.current_index() <= self.commit_index
     }
 
-    /// The bytes of the log since the host's last snapshot, payloads and a fixed cost per entry;
-    /// without those that left memory ([`Config::max_window_bytes`]).
+    /// The size of the log since the host's last snapshot, in bytes: the payloads plus a fixed cost
+    /// per entry. Excludes entries evicted from memory ([`Config::max_window_bytes`]).
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes_above(self.log.snapshot().index.max(self.held_index().unwrap_or_default()))
     }
 
-    /// Bytes of the committed entries above the last snapshot: what the host's next snapshots free,
-    /// whatever becomes of the group.
+    /// The size of the committed entries above the last snapshot, in bytes. The host's next
+    /// snapshots can free this much even if the group commits nothing more.
     pub fn committed_log_bytes(&self) -> u64 {
         let snapshot = self.log.snapshot().index;
         self.log.bytes_between(snapshot, self.commit_index.max(snapshot))
     }
 
-    /// What a snapshot of the state after applying `applied` stands for.
+    /// Returns the metadata for a snapshot of the state at index `applied`.
     ///
-    /// Panics if `applied` is above what was handed out, or below the present snapshot.
+    /// Panics if `applied` is above the last index emitted for applying, or below the current
+    /// snapshot.
     pub fn snapshot_meta(&self, applied: Index) -> SnapshotMeta {
         assert!(applied <= self.emitted_index, "a snapshot is of applied entries");
         assert!(applied >= self.log.snapshot().index, "a snapshot is not older than the last");

@@ -1,22 +1,23 @@
 //! Linearizable reads without a clock: ReadIndex in numbered rounds [Raft §8, Thesis §6.4].
 //!
-//! A round begins when the leader takes its number, its read index is the commit index of that
-//! moment, and it ends when a quorum has answered an append that carried the number, or a later
-//! one, in this term. A read is served by a round that began after the read was registered. One
-//! round of reads is open at a time; who comes meanwhile shares the next one. Heartbeats repeat the
-//! newest number, so a lost answer only costs time.
+//! A round begins when the leader takes the next round number. The round's read index is the commit
+//! index at that moment. The round ends when a quorum has answered, in this term, an append that
+//! carried this number or a later one. A read is served by a round that began after the read was
+//! registered. One round of reads is open at a time, and reads that arrive meanwhile share the next
+//! round. Heartbeats repeat the newest number, so a lost reply only costs time.
 //!
-//! A follower asks its leader for an index and serves the read itself. Its requests are numbered
-//! too, one at a time, and named by a nonce of this start, so that an answer to its life before a
-//! crash is not taken for one to this life.
+//! A follower asks its leader for a read index and serves the read itself. The follower has one
+//! request outstanding at a time. Each request carries a number and a nonce of the current run, so
+//! a reply to a request from before a crash is not mistaken for a current one.
 //!
-//! **Who asks confirms.** A read that comes from a follower brings its word that it was in the
-//! leader's term when it already had the read. So if the two are a quorum, nobody had been elected
-//! in a later term by then, nothing later was committed, and no round is needed.
+//! **A follower's request confirms the leader.** The request shows that the follower was still in
+//! the leader's term after it received the read. If the leader and that follower form a quorum, no
+//! leader of a later term had been elected or had committed anything by then. So no round is
+//! needed.
 //!
 //! Invariants: no round begins before an entry of the term is committed; reads that wait for rounds
-//! are answered in the order they came; every read is answered or refused, at the latest when the
-//! role ends.
+//! are answered in arrival order; every read is answered or refused, at the latest when the role
+//! ends.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -33,7 +34,7 @@ pub(crate) struct Reads {
     /// The newest round; 0 before the first.
     round: u64,
     open: Option<OpenRound>,
-    /// Registered since the open round began, or before the first may begin.
+    /// The reads registered since the open round began, or before the first round may begin.
     waiting: Vec<Reader>,
     pub(crate) lease: Lease,
 }
@@ -46,7 +47,7 @@ struct OpenRound {
     readers: Vec<Reader>,
 }
 
-/// Who wants an index.
+/// The requester of a read index.
 #[derive(Clone, Hash)]
 enum Reader {
     /// The leader's own host.
@@ -77,13 +78,13 @@ impl Reads {
         self.round
     }
 
-    /// Takes the next number.
+    /// Takes the next round number.
     pub(crate) fn next_round(&mut self) -> u64 {
         self.round += 1;
         self.round
     }
 
-    /// How many reads are not answered.
+    /// The number of unanswered reads.
     pub(crate) fn pending(&self) -> usize {
         self.waiting.len() + self.open.as_ref().map_or(0, |open| open.readers.len())
     }
@@ -103,14 +104,14 @@ impl Reads {
         self.lease.check(self.round);
     }
 
-    /// Feeds what decides which reads are served when.
+    /// Hashes the state that determines which reads are served when.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { round, open, waiting, lease } = self;
         (round, open, waiting).hash(hasher);
         lease.digest(ages, hasher);
     }
 
-    /// The leader steps down: none of its reads will be served. Followers notice by themselves.
+    /// Refuses the leader's own reads when it steps down. Followers detect the change themselves.
     pub(crate) fn refuse_all(self, effects: &mut Vec<Effect>) {
         let open = self.open.map(|open| open.readers).unwrap_or_default();
         for reader in open.into_iter().chain(self.waiting) {
@@ -122,12 +123,12 @@ impl Reads {
 }
 
 impl FollowerReads {
-    /// How many reads are not answered.
+    /// The number of unanswered reads.
     pub(crate) fn pending(&self) -> usize {
         self.waiting.len() + self.asked.as_ref().map_or(0, |asked| asked.reads.len())
     }
 
-    /// Feeds what decides which reads are served when.
+    /// Hashes the state that determines which reads are served when.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { asked, waiting } = self;
         waiting.hash(hasher);
@@ -137,7 +138,7 @@ impl FollowerReads {
         asked.is_some().hash(hasher);
     }
 
-    /// The leader they were asked of is none any more.
+    /// Refuses all reads, because the follower has lost the leader that it asked.
     pub(crate) fn refuse_all(self, effects: &mut Vec<Effect>) {
         let asked = self.asked.map(|asked| asked.reads).unwrap_or_default();
         for id in asked.into_iter().chain(self.waiting) {
@@ -167,9 +168,9 @@ impl Raft {
         }
     }
 
-    /// For reads that the host of the replica `from` sent here, and had when `from` was in `term`:
-    /// the index at which they may be served without a round. `None` if they need one
-    /// ([`crate::Input::Read`]).
+    /// Returns the index at which reads forwarded by the host of replica `from` may be served
+    /// without a round. That host must already have had the reads while `from` was in `term`.
+    /// Returns `None` if the reads need a round ([`crate::Input::Read`]).
     pub fn confirmed_by(&self, from: ReplicaId, term: Term) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         let sure = term == self.hard_state.term
@@ -180,7 +181,7 @@ impl Raft {
         (sure && quorum::has_quorum(configuration, quorum)).then_some(self.commit_index)
     }
 
-    /// Asks the leader for an index for all reads that wait, unless a request is open.
+    /// Asks the leader for a read index for all waiting reads, unless a request is outstanding.
     fn ask_for_index(&mut self, effects: &mut Vec<Effect>) {
         let Role::Follower(follower) = &mut self.role else { return };
         let reads = &mut follower.reads;
@@ -201,7 +202,7 @@ impl Raft {
         }
     }
 
-    /// The leader lives: asks once more for what it may not have heard.
+    /// Resends an overdue ReadIndex request after hearing from the leader, in case it was lost.
     pub(crate) fn repeat_read_index(&mut self, effects: &mut Vec<Effect>) {
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(asked) = &mut follower.reads.asked else { return };
@@ -211,8 +212,8 @@ impl Raft {
         }
     }
 
-    /// A follower wants an index. A leader's lease can't serve it: nobody could look at the clock
-    /// after the read.
+    /// Handles a follower's ReadIndex request. The leader's lease cannot serve it, because the
+    /// leader could not check its clock after the follower's read.
     pub(crate) fn on_read_index(
         &mut self,
         from: ReplicaId,
@@ -225,7 +226,7 @@ impl Raft {
         if leader.progress_mut(from).is_none() {
             return;
         }
-        // A follower has one request open, so a newer one stands in for those before.
+        // A follower has one request outstanding, so a newer request replaces earlier ones.
         let other =
             |reader: &Reader| !matches!(reader, Reader::Follower { from: f, .. } if *f == from);
         leader.reads.waiting.retain(other);
@@ -236,7 +237,8 @@ impl Raft {
         self.start_round(effects);
     }
 
-    /// The leader's commit index after the request was sent, confirmed by a quorum.
+    /// Handles the leader's reply. `index` is the leader's commit index from after the request was
+    /// sent, confirmed by a quorum.
     pub(crate) fn on_read_index_reply(
         &mut self,
         nonce: u64,
@@ -257,8 +259,8 @@ impl Raft {
         self.ask_for_index(effects);
     }
 
-    /// Begins a round for the reads that wait, unless one is open or it is too early in the term:
-    /// before the first entry of its term is committed, a leader does not know what is.
+    /// Begins a round for the waiting reads, unless a round is open or the term's first entry is
+    /// uncommitted. Until that entry commits, the leader does not know the true commit index.
     pub(crate) fn start_round(&mut self, effects: &mut Vec<Effect>) {
         let index = self.commit_index;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -277,7 +279,7 @@ impl Raft {
         self.broadcast_round(effects);
     }
 
-    /// Ends the open round if a quorum has answered it; then the next may begin.
+    /// Ends the open round if a quorum has answered it, and then starts the next one.
     pub(crate) fn finish_round(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.reads.open.is_none() {

@@ -1,29 +1,30 @@
-//! Entries whose payload was damaged on disk while their identity (index and term) was not
-//! [Protocol-Aware Recovery, FAST'18].
+//! Repair of *holes*: entries whose payload is damaged on disk while their index and term are
+//! intact [Protocol-Aware Recovery, FAST'18].
 //!
-//! Such a replica keeps its vote and answers appends by identity, since it can still get the
-//! payload: from any replica that has that entry whole, leader or not. It applies nothing past a
-//! hole, sends nothing past it, and opens no term over it: a leader with holes first asks around.
+//! A replica with holes keeps voting and acknowledges appends by index and term. It can still fetch
+//! each payload from any replica with an intact copy, leader or not. It neither applies nor sends
+//! entries past a hole. A leader with holes repairs them before it appends its term's no-op.
 //!
-//! | who is asked | answers |
+//! | the replica that is asked | replies with |
 //! |---|---|
-//! | has the entry whole | with it, from memory or from disk |
-//! | has it damaged as well | nothing about it |
-//! | has it under a snapshot | with the snapshot |
+//! | has the entry intact | the entry, from memory or from disk |
+//! | has the entry damaged as well | nothing about that entry |
+//! | has compacted the entry into a snapshot | the snapshot |
 //! | has another entry there, or none | "missing", once its term is durable |
 //!
-//! A leader gives an entry up once so many voters lack it, answering in its own term, that no
-//! quorum can have it, in no configuration that may have been in force: they can't get it any more
-//! from leaders of older terms, so it is not committed. It truncates there and campaigns anew,
-//! which voids every answer that named what it truncated; so leaders stay append-only.
+//! A leader discards a damaged entry once so many voters report it missing, in the leader's term,
+//! that no quorum can have it in any configuration that may have been in effect. Those voters can
+//! no longer get the entry from leaders of older terms, so the entry is not committed. The leader
+//! truncates its log there and campaigns again. The new term invalidates every reply that covered
+//! the truncated entries, so leaders stay append-only.
 //!
-//! Who may not know its configuration, since that is in a hole, can't campaign. If it would win by
-//! the configurations it knows, it inquires: it enters a term without asking for votes, only to
-//! find out in that term whether its hole can be given up. What hangs on the hole is at most one
-//! step away from what it knows, so the quorums of both meet.
+//! A replica whose configuration may be in a hole cannot campaign. If it would win under the
+//! configurations that it knows, it starts an *inquiry*: it enters a new term without requesting
+//! votes, only to learn in that term whether it can discard the hole. The configuration in the hole
+//! is at most one step away from a known one, so their quorums intersect.
 //!
-//! Invariants: nothing past a hole is handed out; a hole is filled by an entry of its very index
-//! and term only; nobody leads who may not know its configuration.
+//! Invariants: no entry past a hole is emitted; only an entry with the same index and term fills a
+//! hole; a replica whose configuration may be in a hole never leads.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -36,14 +37,14 @@ use crate::{
     Body, Configuration, Effect, Entry, EntryKind, Index, ReplicaId, SnapshotMeta, Term, Time,
 };
 
-/// Marks the term of whoever sends a snapshot that repairs: it is of committed entries, whoever
-/// that is, but what is committed may be beyond what a leader of an older term knows of. So it is
-/// taken in the sender's term at least.
+/// The flag in the sender's term that marks a repair snapshot. Such a snapshot covers only
+/// committed entries, whichever replica sends it. But a leader of an older term may not know of
+/// those entries, so the receiver first advances to at least the sender's term.
 const REPAIRS: u64 = 1 << 63;
 
 impl Term {
-    /// Whether this is the term in [`Effect::SendSnapshot`] of a snapshot that repairs, which
-    /// anybody sends and which takes no leadership for granted.
+    /// Whether this term, from [`Effect::SendSnapshot`], marks a repair snapshot. Any replica may
+    /// send a repair snapshot, so it does not imply that the sender leads.
     pub fn is_of_repair(self) -> bool {
         self.0 & REPAIRS != 0
     }
@@ -57,30 +58,32 @@ impl Term {
     }
 }
 
-/// So many entries are asked for in one message.
+/// The maximum number of entries requested in one message.
 const PLACES_MAX: usize = 64;
 
-/// How the search for whole entries goes.
+/// The state of the search for intact entries and snapshots.
 #[derive(Clone, Default)]
 pub(crate) struct Search {
-    /// When to ask again.
+    /// The time of the next request.
     at: Time,
-    /// Whom to ask next, counted over all members.
+    /// The round-robin counter that selects the next member to ask.
     turn: usize,
-    /// Who waits for an entry that is on disk only.
+    /// The replicas waiting for an entry to be loaded from disk.
     serving: Vec<(Index, ReplicaId)>,
-    /// To whom a snapshot is on its way that repairs.
+    /// The replicas to which a repair snapshot is being sent.
     sending: Vec<ReplicaId>,
-    /// Who is there beside the members that are known: the one that has it may be named in a hole.
+    /// Reachable replicas to ask besides the known members. The replica with an intact copy may be
+    /// named only in a damaged configuration.
     peers: Vec<ReplicaId>,
-    /// Who lacks which damaged entry, by what was said in the term beside.
+    /// The replicas that reported each damaged entry missing, and the term of those reports.
     missing: (Term, Vec<(Index, ReplicaId)>),
-    /// The state is lost and another one did not come yet.
+    /// Whether the state is lost and has not been replaced yet.
     pub(crate) state_lost: bool,
 }
 
 impl Search {
-    /// Feeds what decides who is asked and given what; `holes` tells whether payloads are lost.
+    /// Hashes the state that determines repair requests and replies. `holes` is whether any payload
+    /// is damaged.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, holes: bool, hasher: &mut H) {
         let Self { at, turn, serving, sending, peers, missing, state_lost } = self;
         (serving, sending, holes, state_lost).hash(hasher);
@@ -91,7 +94,7 @@ impl Search {
 }
 
 impl Raft {
-    /// When to look for whole entries again.
+    /// The time of the next repair request.
     pub(crate) fn search_deadline(&self) -> Time {
         if self.is_whole() { Time::NEVER } else { self.search.at }
     }
@@ -101,19 +104,19 @@ impl Raft {
         self.log.holes().is_empty() && !self.search.state_lost
     }
 
-    /// How many entries of the log lack their payload.
+    /// The number of log entries whose payload is damaged.
     pub fn damaged(&self) -> usize {
         self.log.holes().len()
     }
 
-    /// A replica of the group can be reached.
+    /// Records a reachable replica as a possible source of repairs.
     pub(crate) fn on_peer_found(&mut self, peer: ReplicaId) {
         if !self.is_whole() && !self.search.peers.contains(&peer) {
             self.search.peers.push(peer);
         }
     }
 
-    /// Asks the next member for what is damaged here.
+    /// Asks the next member for the damaged entries or the lost state.
     pub(crate) fn search(&mut self, effects: &mut Vec<Effect>) {
         self.search.at = self.now + self.config.heartbeat_interval;
         let mut others = self.configuration().members();
@@ -133,7 +136,7 @@ impl Raft {
         }
     }
 
-    /// Asks `to` for what is damaged here.
+    /// Asks `to` for the damaged entries.
     fn fetch_from(&self, to: ReplicaId, effects: &mut Vec<Effect>) {
         let place = |&index: &Index| {
             let term = self.log.term_at(index).expect("a hole is an entry of the log");
@@ -143,7 +146,7 @@ impl Raft {
         self.send(to, Body::FetchEntries { places }, effects);
     }
 
-    /// Somebody lacks the payloads of these entries.
+    /// Handles a request from a replica that lacks the payloads of these entries.
     pub(crate) fn on_fetch(
         &mut self,
         from: ReplicaId,
@@ -165,7 +168,8 @@ impl Raft {
                 entries.push(entry.clone());
             }
         }
-        // A crash must not take it back to a term in which it could still get them.
+        // A crash must not return this replica to a term in which it could still receive the
+        // entries.
         if !self.log.writes().holds_term(self.hard_state.term) {
             missing.clear();
         }
@@ -178,7 +182,7 @@ impl Raft {
         }
     }
 
-    /// Sends a snapshot that repairs, unless one is on its way.
+    /// Sends a repair snapshot, unless one is already in flight.
     pub(crate) fn send_repair(
         &mut self,
         to: ReplicaId,
@@ -192,12 +196,12 @@ impl Raft {
         }
     }
 
-    /// A snapshot arrived, or not: another may follow.
+    /// Records that a snapshot transfer succeeded or failed, so another may start.
     pub(crate) fn on_repair_sent(&mut self, to: ReplicaId) {
         self.search.sending.retain(|&id| id != to);
     }
 
-    /// A snapshot that repairs has come, from somebody in that term.
+    /// Handles a repair snapshot from a replica in `term`.
     pub(crate) fn on_repair_received(
         &mut self,
         term: Term,
@@ -214,9 +218,9 @@ impl Raft {
         self.repair_by_snapshot(meta, effects);
     }
 
-    /// A snapshot of entries that this log has too, some of them damaged: it stands in for them.
-    /// What the log has behind it stays, since it may have been acknowledged. One that goes beyond
-    /// the log stands in for all of it, whoever it comes from.
+    /// Restores a snapshot in place of the damaged entries or the lost state that it covers. The
+    /// entries after the snapshot stay, since they may have been acknowledged. A snapshot beyond
+    /// the end of the log replaces the entire log, whichever replica sent it.
     pub(crate) fn repair_by_snapshot(&mut self, meta: &SnapshotMeta, effects: &mut Vec<Effect>) {
         let index = meta.index;
         if self.is_beyond_what_lacks(meta) {
@@ -247,7 +251,7 @@ impl Raft {
         effects.push(Effect::Load { from, bytes: self.config.max_message_bytes });
     }
 
-    /// Gives what was read from disk to those who asked for it because theirs is damaged.
+    /// Sends entries loaded from disk to the replicas that requested them for repair.
     pub(crate) fn serve_loaded(
         &mut self,
         from: Index,
@@ -265,7 +269,7 @@ impl Raft {
         self.search.serving = serving;
     }
 
-    /// What was asked for, as far as `from` has it.
+    /// Handles the reply of `from` to a repair request.
     pub(crate) fn on_fetched(
         &mut self,
         from: ReplicaId,
@@ -275,7 +279,7 @@ impl Raft {
     ) {
         let holes = self.log.holes().len();
         self.fill(entries, true, effects);
-        // Who had some may have more, which did not fit into one answer.
+        // A replica that had some entries may have more that did not fit into one reply.
         if (1..holes).contains(&self.log.holes().len()) {
             self.fetch_from(from, effects);
         }
@@ -299,12 +303,12 @@ impl Raft {
         }
     }
 
-    /// The host has read payloads after all, or got them by other means.
+    /// Accepts payloads that the host could read after all, or obtained by other means.
     pub(crate) fn on_repaired(&mut self, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
         self.fill(entries, false, effects);
     }
 
-    /// The disk is damaged under a living replica: what memory still has is written anew.
+    /// Handles disk damage in a running replica: rewrites the entries that are still in memory.
     pub(crate) fn on_damaged(&self, indexes: &[Index], effects: &mut Vec<Effect>) {
         let whole = |&index: &Index| self.log.whole_entry(index).cloned();
         let entries: Vec<Entry> = indexes.iter().filter_map(whole).collect();
@@ -313,7 +317,8 @@ impl Raft {
         }
     }
 
-    /// Puts whole entries where holes of their identity are; says so to the host if `repairs`.
+    /// Fills holes with intact entries of the same index and term. If `repairs` is set, also asks
+    /// the host to write them.
     pub(crate) fn fill(&mut self, entries: Vec<Entry>, repairs: bool, effects: &mut Vec<Effect>) {
         let mut filled = Vec::new();
         for entry in entries {
@@ -337,7 +342,7 @@ impl Raft {
         }
     }
 
-    /// Whether the configuration in force may be in a hole.
+    /// Whether the current configuration may be in a hole.
     pub(crate) fn is_configuration_unknown(&self) -> bool {
         let is_configuration = |&index: &Index| {
             self.log.entry(index).is_some_and(|entry| entry.kind == EntryKind::Configuration)
@@ -345,7 +350,7 @@ impl Raft {
         self.log.holes().iter().any(is_configuration)
     }
 
-    /// Enters a term only to ask what can be given up.
+    /// Enters a new term only to learn which holes can be discarded.
     pub(crate) fn inquire(&mut self, effects: &mut Vec<Effect>) {
         self.become_candidate(false, effects);
         if let Role::Candidate(candidate) = &mut self.role {
@@ -353,22 +358,23 @@ impl Raft {
         }
     }
 
-    /// Whether so many voters lack `hole` that it is not committed, whichever of the
-    /// configurations since was in force.
+    /// Whether so many voters lack `hole` that it cannot be committed under any configuration from
+    /// that index on.
     fn nobody_can_have(&self, hole: Index) -> bool {
         let (term, known) = &self.search.missing;
         let lacks = |id: &ReplicaId| known.contains(&(hole, *id));
         let blocked = |voters: &[ReplicaId]| {
-            // A quorum is more than half, so half of them, rounded up, leave none.
+            // A quorum is more than half, so none remains if half, rounded up, lack the entry.
             voters.iter().filter(|id| lacks(id)).count() >= voters.len().div_ceil(2)
         };
-        // What is committed in a joint configuration is on a quorum of both halves, and what comes
-        // after it is the new half alone: without a quorum of that it is committed in neither.
+        // An entry committed under a joint configuration is on a quorum of both halves, and the
+        // next configuration is the new half alone. Without a quorum of the new half, the entry is
+        // committed under neither.
         let mut configurations = self.configurations.since(hole);
         *term == self.hard_state.term && configurations.all(|known| blocked(&known.voters))
     }
 
-    /// Truncates what can't be committed, and campaigns anew.
+    /// Truncates the log at a hole that cannot be committed, and campaigns again.
     fn give_up(&mut self, hole: Index, effects: &mut Vec<Effect>) {
         assert!(hole > self.commit_index, "what is committed is never given up");
         let led = self.is_leader();
@@ -376,7 +382,8 @@ impl Raft {
         self.log.truncate_from(hole);
         self.configurations.truncate_from(hole);
         if led {
-            // Until now it led, so nobody else has to be heard first.
+            // This replica was the leader until now, so it skips the pre-vote and overrides
+            // stickiness.
             self.become_candidate(true, effects);
         } else {
             self.become_pre_candidate(effects);

@@ -1,12 +1,11 @@
 //! Log replication [Raft §5.3]: proposals, appends and their answers, heartbeats, CheckQuorum
 //! [Thesis §6.2].
 //!
-//! Invariants: an answer claims durable entries only, in a durable term; a log is truncated only
-//! where a leader's entry conflicts, never at or below the commit index; an answer counts only in
-//! the term it was made in; a leader that no quorum answered for an election timeout steps down.
+//! Invariants: a reply acknowledges only durable entries, in a durable term; a log is truncated
+//! only where a leader's entry conflicts, never at or below the commit index; a reply counts only
+//! in its own term; a leader steps down if no quorum has replied for an election timeout.
 //!
-//! A heartbeat is an append without entries at the place where sending has come to, so it also
-//! finds out what was lost.
+//! A heartbeat is an empty append at the follower's `next` index, so it also detects lost appends.
 
 use alloc::vec::Vec;
 
@@ -21,7 +20,7 @@ use crate::{
     Time, quorum,
 };
 
-/// Who has said nothing for so many election timeouts has stopped, whatever its host sends.
+/// A core that is silent for this many election timeouts has stopped, even if its host still sends.
 const SILENT_TIMEOUTS: u64 = 10;
 
 impl Raft {
@@ -37,7 +36,7 @@ impl Raft {
         }
     }
 
-    /// Appends what there is room for, if this replica leads.
+    /// Appends as many payloads as the limits allow, if this replica leads.
     pub(crate) fn on_propose_batch(
         &mut self,
         proposals: Vec<(RequestId, Payload)>,
@@ -52,7 +51,8 @@ impl Raft {
         }
     }
 
-    /// Appends the payload and says where, or refuses it. Whether it was appended.
+    /// Appends the payload and reports its position, or refuses it. Returns whether it was
+    /// appended.
     fn accept(&mut self, id: RequestId, payload: Payload, effects: &mut Vec<Effect>) -> bool {
         if let Some(reason) = self.reason_to_refuse(payload.len()) {
             Self::refuse(id, reason, effects);
@@ -70,8 +70,8 @@ impl Raft {
         (!admits).then_some(Refusal::Busy)
     }
 
-    /// Whether the limits on what is uncommitted and what is not durable admit another entry. The
-    /// first is always admitted, whatever its size.
+    /// Whether the limits on uncommitted and non-durable bytes admit another entry. The first entry
+    /// is always admitted, whatever its size.
     fn has_room_for(&self, payload_bytes: usize) -> bool {
         let fits =
             |open: u64, max: usize| open == 0 || open + entry_bytes(payload_bytes) <= max as u64;
@@ -79,8 +79,8 @@ impl Raft {
             && fits(self.log.bytes_above(self.log.durable_index()), self.config.max_undurable_bytes)
     }
 
-    /// The leader of the present term appends, or says that it lives [Raft Figure 2,
-    /// AppendEntries RPC].
+    /// Handles an append or heartbeat from the current term's leader
+    /// [Raft Figure 2, AppendEntries RPC].
     pub(crate) fn on_append_entries(
         &mut self,
         from: ReplicaId,
@@ -96,13 +96,13 @@ impl Raft {
         self.follow(from, effects);
         self.on_leader_heard(from, effects);
         if let Some(outcome) = self.conflict_at(prev) {
-            // The read round is answered by any answer.
+            // Any reply, even a rejection, acknowledges the read round.
             return self.send(from, Body::AppendReply { round, outcome }, effects);
         }
         let is_heartbeat = entries.is_empty();
         let last = Index(prev.index.0 + entries.len() as u64);
         self.append_new(entries, effects);
-        // A mode that has just come counts at once, since the answer says that it is known.
+        // A lease setting in these entries applies immediately, since the reply acknowledges it.
         self.promise(from);
         let Role::Follower(follower) = &mut self.role else {
             unreachable!("who heard its leader follows it")
@@ -113,14 +113,14 @@ impl Raft {
         follower.round = follower.round.max(round);
         let agreed = follower.agreed;
         self.commit_to(commit.min(agreed), effects);
-        // Entries are answered once they are durable; a heartbeat or a read round does not wait
-        // for a disk.
+        // Entries are acknowledged once they are durable. A heartbeat or a read round does not wait
+        // for the disk.
         if is_heartbeat || round_is_news || last <= self.log.durable_index() {
             self.send_owed_ack(effects);
         }
     }
 
-    /// Follows `leader`. Panics if the present term has another one.
+    /// Follows `leader`. Panics if the current term has another leader.
     pub(crate) fn follow(&mut self, leader: ReplicaId, effects: &mut Vec<Effect>) {
         assert!(self.leader().is_none_or(|known| known == leader), "a term has at most one leader");
         match &mut self.role {
@@ -145,9 +145,9 @@ impl Raft {
         self.repeat_read_index(effects);
     }
 
-    /// Why entries behind `prev` can't be appended, if they can't.
+    /// Returns the conflict that prevents appending after `prev`, if there is one.
     fn conflict_at(&self, prev: Position) -> Option<AppendOutcome> {
-        // What is committed agrees with every later leader's log [Raft §5.4.3].
+        // Committed entries match every later leader's log [Raft §5.4.3].
         if prev.index <= self.commit_index {
             let known = self.log.term_at(prev.index);
             assert!(
@@ -172,8 +172,8 @@ impl Raft {
         })
     }
 
-    /// Appends what the log lacks of these entries. Only an entry that conflicts truncates: an
-    /// old or repeated append must not remove what came after it.
+    /// Appends those entries that the log lacks. Only a conflicting entry truncates the log: an old
+    /// or duplicate append must not remove later entries.
     fn append_new(&mut self, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
         let mut whole = Vec::new();
         for entry in entries {
@@ -196,7 +196,8 @@ impl Raft {
         self.fill(whole, true, effects);
     }
 
-    /// Answers the leader, if it waits: with what is durable, in a durable term.
+    /// Sends the pending reply to the leader once the term is durable. The reply acknowledges only
+    /// durable entries.
     pub(crate) fn send_owed_ack(&mut self, effects: &mut Vec<Effect>) {
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
@@ -211,10 +212,11 @@ impl Raft {
         self.send(leader, Body::AppendReply { round, outcome }, effects);
     }
 
-    /// A message of `peer` is long, and has arrived in part. No heartbeat can overtake it, and the
-    /// answers to those before it are all that a leader hears meanwhile: the last one is repeated.
+    /// Counts a partly received long message from `peer` as contact. No heartbeat can overtake that
+    /// message, so the leader would get no new replies meanwhile. A follower therefore repeats its
+    /// last reply.
     ///
-    /// That is not for ever: a host lives on without a core that has stopped.
+    /// Such contact counts only for a limited time, because a host can outlive a stopped core.
     pub(crate) fn on_arriving(&mut self, peer: ReplicaId, effects: &mut Vec<Effect>) {
         let (now, silence) = (self.now, SILENT_TIMEOUTS * self.config.election_timeout);
         match &mut self.role {
@@ -240,7 +242,7 @@ impl Raft {
         self.on_contact(peer, self.now);
     }
 
-    /// A follower answered in the present term.
+    /// Handles a follower's reply in the current term.
     pub(crate) fn on_append_reply(
         &mut self,
         from: ReplicaId,
@@ -275,7 +277,7 @@ impl Raft {
         self.send_appends(from, effects);
     }
 
-    /// Says that this leader lives, unless no quorum says that it does.
+    /// Sends heartbeats, or steps down if the leader has lost contact with a quorum.
     pub(crate) fn on_heartbeat_due(&mut self, effects: &mut Vec<Effect>) {
         if !self.is_heard_by_quorum() {
             return self.become_follower(None, effects);
@@ -302,7 +304,7 @@ impl Raft {
         self.check_transfer(effects);
     }
 
-    /// Lets entries leave memory that were applied and are durable, beyond the limit.
+    /// Evicts applied, durable entries from memory beyond the limit.
     pub(crate) fn shrink_window(&mut self) {
         let limit = self.applied_index.min(self.log.durable_index());
         self.log.evict(limit, self.config.max_window_bytes);
@@ -312,7 +314,8 @@ impl Raft {
         self.now.since(self.quorum_heard_at()) < self.config.election_timeout
     }
 
-    /// A leader that was silent has something to say again.
+    /// Schedules an earlier heartbeat when a leader that relied on coalesced heartbeats has to send
+    /// its own again.
     pub(crate) fn hasten_heartbeat(&mut self) {
         if self.config.shares_heartbeats && self.is_leader() {
             let next = self.next_heartbeat();
@@ -321,7 +324,7 @@ impl Raft {
         }
     }
 
-    /// When a quorum was last heard, this replica included.
+    /// The last time that a quorum, including this replica, was heard from.
     pub(crate) fn quorum_heard_at(&self) -> Time {
         let Role::Leader(leader) = &self.role else { return Time(0) };
         let heard_at = quorum::reached(self.configuration(), |id| {

@@ -1,25 +1,25 @@
-//! Whom a leader speaks to later: the followers that a quorum can do without.
+//! Deferred replication to followers outside the fastest quorum.
 //!
-//! A leader commits with the first quorum that answers. Everybody else costs as much, a packet, a
-//! wake-up, a write and an answer for each batch, on links, cores and disks that the quorum needs
-//! too. So they are in *reserve*: they are sent entries only in turns, every
-//! [`reserve_period`](crate::Config::reserve_period), and then all that there are. The turns of all
-//! groups of a host come at the same moments, so that one packet and one write of the reserve's do
-//! for all of them.
+//! A leader commits as soon as the first quorum replies. Every other follower still costs a packet,
+//! a wake-up, a write and a reply per batch, on links, cores and disks that the quorum also needs.
+//! The leader therefore keeps those followers in *reserve*: it sends them all pending entries once
+//! per [`reserve_period`](crate::Config::reserve_period). All groups of a host do so at the same
+//! instants, so they share one packet and one write on the follower's host.
 //!
-//! Who is needed is who answers fastest. Of followers that are much alike it is the next after the
-//! leader, so that a host's groups need the same ones. If one of those lags, or takes [`PATIENCE`]
-//! times as long as usual, or the leader's own disk does, the reserve hears of everything at once,
-//! and nobody is held back until that is over.
+//! The *needed* followers, which form the quorum, are those that reply fastest. Among followers of
+//! similar latency, the leader prefers the next id after its own, so the groups of a host choose
+//! the same followers. If a needed follower lags, or if that follower or the leader's own disk
+//! takes [`PATIENCE`] times as long as usual, the leader sends the reserve all entries immediately.
+//! It defers nothing until the delay is over.
 //!
-//! Heartbeats and read rounds go to everybody: they need no disk, and the first answer counts.
+//! Heartbeats and read rounds go to all followers: they need no disk, and the first reply counts.
 //!
-//! `Differs:` [Raft §5.3] sends each entry to everybody in parallel. Nothing rests on that, since
-//! messages may be late or lost anyway.
+//! `Differs:` [Raft §5.3] sends each entry to all followers in parallel. Safety does not depend on
+//! that, since messages may be delayed or lost anyway.
 //!
-//! Invariants: who is not in reserve is a quorum, with the leader, of each half of the
-//! configuration; only a follower that had everything when it was last told is held back, and never
-//! for longer than a period.
+//! Invariants: the leader and the followers not in reserve form a quorum of each half of the
+//! configuration. The leader defers entries only for a follower whose last send reached the end of
+//! the log, and never for longer than one period.
 
 use alloc::vec::Vec;
 
@@ -29,26 +29,26 @@ use crate::raft::Raft;
 use crate::role::{Leader, Role};
 use crate::{Config, Configuration, Effect, ReplicaId, Time, quorum};
 
-/// A follower is late after so many times what it takes as a rule.
+/// A follower is late after this multiple of its usual latency.
 const PATIENCE: u64 = 4;
-/// Who answers within this is as fast as anybody, µs.
+/// All latencies below this count as equally fast, µs.
 const PACE_MIN: u64 = 250;
 
-/// Who is in reserve at one moment.
+/// Decides which followers are in reserve at one moment.
 pub(crate) struct Reserve {
     me: ReplicaId,
     period: u64,
-    /// What the fastest voter takes to answer, µs.
+    /// The latency of the fastest voter, µs.
     fastest: u64,
     /// A follower with less merit is not needed.
     least_merit: u64,
-    /// When somebody who is needed is late, and nobody is held back any more.
+    /// The time at which a needed replica becomes late and deferral stops.
     steps_in_at: Time,
     now: Time,
 }
 
 impl Reserve {
-    /// The reserve of this leader, by how its followers have answered.
+    /// Computes this leader's reserve from its followers' latencies.
     pub(crate) fn of(
         config: &Config,
         configuration: &Configuration,
@@ -75,7 +75,7 @@ impl Reserve {
         reserve
     }
 
-    /// Whether this follower is told later.
+    /// Whether the leader defers entries for this follower.
     pub(crate) fn holds_back(&self, progress: &Progress) -> bool {
         self.now < self.steps_in_at
             && matches!(progress.flow, Flow::Replicate { .. })
@@ -87,7 +87,7 @@ impl Reserve {
         self.merit(progress) >= self.least_merit
     }
 
-    /// When this follower is told what it is owed.
+    /// The time at which this follower is sent its deferred entries.
     fn due_at(&self, progress: &Progress) -> Time {
         match progress.owed_at {
             None => Time::NEVER,
@@ -96,13 +96,13 @@ impl Reserve {
         }
     }
 
-    /// When all that are held back are told.
+    /// The next time at which all deferred entries are sent.
     pub(crate) fn next_turn(&self) -> Time {
         self.now.next_turn(self.period)
     }
 
-    /// Less with each doubling of what a follower takes. Of two that are alike it is greater for
-    /// who comes next after the leader.
+    /// Ranks a follower for the quorum. The rank drops with each doubling of latency. Ties go to
+    /// the follower whose id comes next after the leader's.
     fn merit(&self, progress: &Progress) -> u64 {
         let Flow::Replicate { .. } = progress.flow else { return 0 };
         let times = progress.pace.max(self.fastest) / self.fastest;
@@ -111,10 +111,10 @@ impl Reserve {
     }
 }
 
-/// So much of an id is looked at.
+/// The bits of an id that break ties.
 const LOW_BITS: u64 = 0xffff;
 
-/// When this follower, which is needed, is late with an answer.
+/// The time at which this needed follower's reply becomes late.
 fn late_at(progress: &Progress) -> Time {
     match &progress.flow {
         Flow::Replicate { in_flight, .. } if progress.had_all => in_flight
@@ -125,7 +125,7 @@ fn late_at(progress: &Progress) -> Time {
 }
 
 impl Raft {
-    /// Tells the followers in reserve what they are owed, if it is time.
+    /// Sends the deferred entries to the followers in reserve, if they are due.
     pub(crate) fn tell_reserve(&mut self, effects: &mut Vec<Effect>) {
         if self.now < self.reserve_deadline() {
             return;
@@ -137,7 +137,7 @@ impl Raft {
         }
     }
 
-    /// When it is.
+    /// The time at which deferred entries are next due.
     pub(crate) fn reserve_deadline(&self) -> Time {
         let Role::Leader(leader) = &self.role else { return Time::NEVER };
         if leader.progress.iter().all(|known| known.owed_at.is_none()) {
@@ -145,11 +145,11 @@ impl Raft {
         }
         let reserve = self.reserve(leader);
         let due = leader.progress.iter().map(|known| reserve.due_at(known)).min();
-        // What is due at once is due now: a host tells by its deadlines how late it is.
+        // Never return a past time: a host measures its own lag against its deadlines.
         due.unwrap_or(Time::NEVER).max(self.now)
     }
 
-    /// This leader's.
+    /// Computes this leader's current reserve.
     pub(crate) fn reserve(&self, leader: &Leader) -> Reserve {
         let configuration = self.configurations.current();
         Reserve::of(&self.config, configuration, leader, &self.log, self.now)

@@ -1,6 +1,6 @@
-//! The four roles, each with the data that only it has [Raft Figure 4, Thesis §9.6].
+//! The four roles and the state specific to each [Raft Figure 4, Thesis §9.6].
 //!
-//! A learner is a follower that the configuration gives no vote: it never campaigns.
+//! A learner is a follower without a vote in the configuration. A learner never campaigns.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::snapshot::Held;
 use crate::transfer::Transfer;
 use crate::{Index, ReplicaId, RoleName, Time};
 
-/// What a replica is in its term.
+/// A replica's role in its current term.
 #[expect(clippy::large_enum_variant, reason = "a replica has one role, and a leader's is busy")]
 #[derive(Clone)]
 pub(crate) enum Role {
@@ -25,21 +25,21 @@ pub(crate) enum Role {
 #[derive(Clone, Default)]
 pub(crate) struct Follower {
     pub(crate) leader: Option<ReplicaId>,
-    /// When the leader was last heard; `None` also once its link broke.
+    /// The time of the last contact with the leader. Reset to `None` when the leader's link breaks.
     pub(crate) heard_at: Option<Time>,
-    /// When it last said something itself.
+    /// The time of the last message from the leader's core, as opposed to its host.
     pub(crate) spoke_at: Time,
-    /// When its link last broke.
+    /// The last time that the leader's link broke.
     pub(crate) broke_at: Time,
-    /// The log agrees with the leader's up to here, durably or not.
+    /// The log matches the leader's up to this index, durable or not.
     pub(crate) agreed: Index,
     /// The newest read round of the leader.
     pub(crate) round: u64,
-    /// An append waits for its answer until more is durable.
+    /// The reply to an append is waiting for more of the log to become durable.
     pub(crate) ack_owed: bool,
-    /// The vote given in this term was not sent yet, since it is not durable.
+    /// The vote granted in this term is not yet durable, so the reply has not been sent.
     pub(crate) vote_owed: bool,
-    /// Somebody wants to lead who lacks entries that are here.
+    /// A replica that lacks some of this follower's entries has asked for a pre-vote.
     pub(crate) is_needed: bool,
     pub(crate) reads: FollowerReads,
 }
@@ -47,44 +47,45 @@ pub(crate) struct Follower {
 /// Asks whether an election could be won, without raising its term.
 #[derive(Clone, Hash)]
 pub(crate) struct PreCandidate {
-    /// Who would vote for it, itself included.
+    /// The replicas that granted a pre-vote, including this one.
     pub(crate) votes: Vec<ReplicaId>,
 }
 
 /// Asks for votes.
 #[derive(Clone, Hash)]
 pub(crate) struct Candidate {
-    /// Who voted for it.
+    /// The replicas that granted their vote.
     pub(crate) votes: Vec<ReplicaId>,
-    /// Whether its own vote is durable, and so the others were asked.
+    /// Whether the candidate's own vote is durable and the vote requests have been sent.
     pub(crate) asked: bool,
     /// The leader asked for this campaign.
     pub(crate) transfer: bool,
-    /// It asks nobody for a vote, since it may not know its configuration.
+    /// Whether this is an inquiry: the candidate requests no votes, because its configuration may
+    /// be in a damaged entry.
     pub(crate) inquires: bool,
 }
 
 /// Leads its term.
 #[derive(Clone)]
 pub(crate) struct Leader {
-    /// Everybody else, ascending by id.
+    /// The progress of all other members, ascending by id.
     pub(crate) progress: Vec<Progress>,
-    /// The no-op that opened the term.
+    /// The index of the no-op that opens the term.
     pub(crate) first_index: Index,
     pub(crate) heartbeat_deadline: Time,
     pub(crate) reads: Reads,
-    /// Who was or is being replaced since it forgot what it promised.
+    /// The replicas that were or are being replaced because they lost their durable state.
     pub(crate) dead: Vec<ReplicaId>,
-    /// Where the loads asked for begin.
+    /// The first index of each pending load.
     pub(crate) loads: Vec<Index>,
-    /// A compaction that waits.
+    /// A deferred log compaction.
     pub(crate) held: Option<Held>,
     pub(crate) change: Option<Change>,
     pub(crate) transfer: Option<Transfer>,
 }
 
 impl Role {
-    /// Which of the four.
+    /// The name of the role.
     pub(crate) fn name(&self) -> RoleName {
         match self {
             Self::Follower(_) => RoleName::Follower,
@@ -101,7 +102,7 @@ impl Leader {
         self.progress.iter_mut().find(|progress| progress.id == id)
     }
 
-    /// What `value` says of `id`'s progress; 0 for who is no member.
+    /// Applies `value` to the progress of `id`. Returns 0 for a non-member.
     pub(crate) fn value_of(&self, id: ReplicaId, value: impl Fn(&Progress) -> u64) -> u64 {
         self.progress.iter().find(|progress| progress.id == id).map_or(0, value)
     }

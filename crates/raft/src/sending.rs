@@ -1,8 +1,9 @@
-//! What a leader sends to each follower: appends within its window, heartbeats, and what is needed
-//! when the log in memory does not suffice [Raft §5.3, §7].
+//! The leader's messages to each follower: appends within the window, heartbeats, and the loads and
+//! snapshots needed when the log in memory does not suffice [Raft §5.3, §7].
 //!
-//! Invariants: nothing is sent past a hole; an append leaves only if its place in the log is known;
-//! each gap is loaded once, however many followers need it, and each snapshot asked for once.
+//! Invariants: no entry past a hole is sent; an append is sent only if the term of its previous
+//! entry is known; each gap is loaded once, however many followers need it; each snapshot is
+//! requested once.
 
 use alloc::vec::Vec;
 
@@ -14,7 +15,7 @@ use crate::role::{Leader, Role};
 use crate::{Body, Config, Configuration, Effect, Entry, Index, Message, ReplicaId, Term, Time};
 
 impl Raft {
-    /// Sends `to` what it lacks, within its window.
+    /// Sends `to` the entries that it lacks, within its window.
     pub(crate) fn send_appends(&mut self, to: ReplicaId, effects: &mut Vec<Effect>) {
         let last = self.log.last_index();
         if let Role::Leader(leader) = &mut self.role
@@ -29,7 +30,7 @@ impl Raft {
         }
     }
 
-    /// Sends everybody what they lack.
+    /// Sends every follower the entries that it lacks.
     pub(crate) fn broadcast_appends(&mut self, effects: &mut Vec<Effect>) {
         let Some((sender, leader)) = self.sender() else { return };
         for progress in &mut leader.progress {
@@ -37,7 +38,8 @@ impl Raft {
         }
     }
 
-    /// The host has read entries from its disk, or none if it has not got them any more.
+    /// Handles entries that the host loaded from disk. `entries` is empty if the disk no longer has
+    /// them.
     pub(crate) fn on_loaded(
         &mut self,
         from: Index,
@@ -47,7 +49,7 @@ impl Raft {
         self.serve_loaded(from, &entries, effects);
         let Some((sender, leader)) = self.sender() else { return };
         leader.loads.retain(|&asked| asked != from);
-        // What was read may have been replaced since; an entry is what its index and term say.
+        // The loaded entries may have been replaced meanwhile. Index and term identify an entry.
         let expected = (from.0..).map(Index);
         let fitting = entries.iter().zip(expected).take_while(|(entry, index)| {
             entry.index == *index && sender.log.term_at(*index) == Some(entry.term)
@@ -78,7 +80,7 @@ impl Raft {
         }
     }
 
-    /// What sending needs, beside the leader's progress.
+    /// Borrows the state needed for sending, separately from the leader's progress.
     pub(crate) fn sender(&mut self) -> Option<(Sender<'_>, &mut Leader)> {
         let held = self.held_index().unwrap_or_default();
         let Role::Leader(leader) = &self.role else { return None };
@@ -99,7 +101,7 @@ impl Raft {
     }
 }
 
-/// Below this index, no follower that is alive needs an entry that the snapshot covers.
+/// The index below which no live follower needs an entry that the snapshot covers.
 pub(crate) fn trailing_floor(
     leader: &Leader,
     snapshot: Index,
@@ -121,27 +123,27 @@ pub(crate) struct Sender<'a> {
     term: Term,
     commit: Index,
     round: u64,
-    /// What the host would send, at least.
+    /// A lower bound on the index of the snapshot that the host would send.
     newest_snapshot: Index,
     reserve: Reserve,
     now: Time,
 }
 
 impl Sender<'_> {
-    /// The configuration in force.
+    /// The current configuration.
     pub(crate) fn configuration(&self) -> &Configuration {
         self.configuration
     }
 
-    /// Sends entries until there is nothing more, or the window is full; to who is in reserve,
-    /// later.
+    /// Sends entries until none is left or the window is full. Defers them for a follower in
+    /// reserve.
     pub(crate) fn send_appends(
         &self,
         progress: &mut Progress,
         loads: &mut Vec<Index>,
         effects: &mut Vec<Effect>,
     ) {
-        // Who is being removed hears of it before it is forgotten.
+        // A member being removed must receive its removal before the leader stops tracking it.
         let stays = self.configuration.is_member(progress.id);
         let lacks = progress.next <= self.log.last_index();
         if lacks && stays && self.reserve.holds_back(progress) {
@@ -151,7 +153,7 @@ impl Sender<'_> {
         }
     }
 
-    /// The same to somebody whose turn it is.
+    /// Sends entries until none is left or the window is full, even to a follower in reserve.
     pub(crate) fn send_appends_now(
         &self,
         progress: &mut Progress,
@@ -165,7 +167,8 @@ impl Sender<'_> {
             if matches!(progress.flow, Flow::Snapshot { .. }) {
                 return;
             }
-            // Before the window: what is in flight can't fill a gap that the log has no more.
+            // Check this before the window: appends in flight cannot fill a gap that was compacted
+            // away.
             let prev_index = progress.next.previous();
             let Some(prev_term) = self.log.term_at(prev_index) else {
                 return self.ask_for_snapshot(progress, self.log.start().index, effects);
@@ -181,13 +184,13 @@ impl Sender<'_> {
             let prev = Position { index: prev_index, term: prev_term };
             let entries = self.log.batch(progress.next, self.config.max_message_bytes);
             if entries.is_empty() {
-                // A hole is next, which it may have whole.
+                // The next entry is a hole. The follower may have an intact copy.
                 break;
             }
             self.send_entries(progress, prev, entries, effects);
         }
         progress.had_all = progress.next > last;
-        // A probe is worth sending without entries too: it may find that all is well.
+        // Even an empty probe is useful: it may find that the logs match.
         if matches!(progress.flow, Flow::Probe { paused: false }) {
             self.send_heartbeat(progress, effects);
             progress.on_sent(progress.next.previous(), 0, self.now);
@@ -219,7 +222,8 @@ impl Sender<'_> {
         }
     }
 
-    /// The disk has not got what this follower needs: only a snapshot helps.
+    /// Falls back to a snapshot, because the disk no longer has the entries that this follower
+    /// needs.
     fn send_unloadable(&self, progress: &mut Progress, from: Index, effects: &mut Vec<Effect>) {
         if from <= self.log.base() && !matches!(progress.flow, Flow::Snapshot { .. }) {
             self.ask_for_snapshot(progress, from, effects);
@@ -234,8 +238,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Says that the leader lives. The empty prefix, which all logs share, stands in for a place
-    /// that the log has no more.
+    /// Sends a heartbeat. If the log no longer has the follower's previous entry, the heartbeat
+    /// names the empty prefix, which all logs share.
     pub(crate) fn send_heartbeat(&self, progress: &Progress, effects: &mut Vec<Effect>) {
         let index = progress.next.previous();
         let known = match progress.flow {
@@ -249,7 +253,7 @@ impl Sender<'_> {
         self.send(progress.id, prev, Vec::new(), effects);
     }
 
-    /// Asks the host for a snapshot, once, if the follower is there to receive it.
+    /// Asks the host once to send a snapshot, if the follower is responsive.
     fn ask_for_snapshot(
         &self,
         progress: &mut Progress,

@@ -1,13 +1,14 @@
-//! Snapshots: compaction of the own log, and what replaces a log that lags too far [Raft §7].
+//! Snapshots: log compaction, and the replacement of a log that lags too far behind [Raft §7].
 //!
-//! Invariants: a snapshot never moves the commit index down; an older one never replaces a newer
-//! one; a log that contains a snapshot's entry is kept; a received snapshot is acknowledged only
-//! after the write that names it is durable.
+//! Invariants: a snapshot never lowers the commit index; an older snapshot never replaces a newer
+//! one; a log that contains a snapshot's last entry is kept; a received snapshot is acknowledged
+//! only after the write that names it is durable.
 //!
-//! A leader's own compaction waits for those who need the log that would go: while a snapshot is on
-//! its way the log goes on, and who installs it needs that log next; if it were gone by then, it
-//! would be sent a snapshot for ever. [`Config::max_held_bytes`] ends the wait: one that can't keep
-//! up must not fill the disks of those who can.
+//! A leader defers its own compaction while followers need the entries that it would discard. The
+//! log grows during a snapshot transfer, and the follower needs those entries next. If they were
+//! already compacted, the follower would be sent one snapshot after another forever.
+//! [`Config::max_held_bytes`] limits the deferral: a follower that cannot keep up must not fill the
+//! other replicas' disks.
 //!
 //! [`Config::max_held_bytes`]: crate::Config::max_held_bytes
 
@@ -22,16 +23,17 @@ use crate::role::{Leader, Role};
 use crate::sending::trailing_floor;
 use crate::{Effect, Index, ReplicaId, SnapshotMeta, Term, Time};
 
-/// A compaction that waits, since somebody needs the log that would go.
+/// A compaction that is deferred because a follower needs the entries that it would discard.
 #[derive(Clone)]
 pub(crate) struct Held {
     pub(crate) meta: SnapshotMeta,
-    /// The bytes ever appended when it began to wait.
+    /// The total bytes appended when the deferral began.
     appended: u64,
 }
 
 impl Held {
-    /// Feeds what decides how long it waits, given the bytes ever appended.
+    /// Hashes the state that determines how long the deferral lasts, given the total bytes
+    /// appended.
     pub(crate) fn digest<H: Hasher>(&self, now_appended: u64, hasher: &mut H) {
         let Self { meta, appended } = self;
         (meta, now_appended - appended).hash(hasher);
@@ -39,9 +41,9 @@ impl Held {
 }
 
 impl Raft {
-    /// Changes [`crate::Config::max_held_bytes`], for groups that share one budget. A compaction
-    /// that has waited for more than that happens with the next heartbeat. With `usize::MAX`, the
-    /// log also waits for a follower that is silent for up to ten election timeouts.
+    /// Changes [`crate::Config::max_held_bytes`], for groups that share one budget. A deferred
+    /// compaction that exceeds the new limit runs at the next heartbeat. With `usize::MAX`, the
+    /// leader also keeps the log for a follower that is silent for up to ten election timeouts.
     pub fn set_max_held_bytes(&mut self, bytes: usize) {
         self.config.max_held_bytes = bytes;
     }
@@ -52,7 +54,7 @@ impl Raft {
         timeouts * self.config.election_timeout
     }
 
-    /// The bytes of the log, with the part that is kept under a newer snapshot.
+    /// The size of the log in bytes, including the part that a deferred compaction would discard.
     pub fn kept_log_bytes(&self) -> u64 {
         self.log.bytes_above(self.log.snapshot().index)
     }
@@ -62,9 +64,9 @@ impl Raft {
         self.log.appended_bytes()
     }
 
-    /// The host has made a durable snapshot of its own.
+    /// Handles a durable snapshot that the host has taken.
     pub(crate) fn on_compact(&mut self, meta: SnapshotMeta) {
-        // It was begun before a leader's snapshot came, or is told twice.
+        // The snapshot was started before a leader's snapshot arrived, or is reported twice.
         if meta.index <= self.log.snapshot().index || Some(meta.index) <= self.held_index() {
             return;
         }
@@ -76,7 +78,7 @@ impl Raft {
         self.compact_if_free();
     }
 
-    /// Lets a compaction that waits happen once nobody needs the log, or it has waited for long.
+    /// Runs a deferred compaction once no follower needs the log, or the byte limit is reached.
     pub(crate) fn compact_if_free(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(held) = &leader.held else { return };
@@ -91,8 +93,8 @@ impl Raft {
         }
     }
 
-    /// Whether somebody needs more of the log up to `index` than would stay in memory: because a
-    /// snapshot is on its way there, behind which the log goes on, or because it is catching up.
+    /// Whether a follower needs more of the log up to `index` than would stay in memory. Such a
+    /// follower is catching up, or is receiving a snapshot and needs the entries after it.
     fn is_log_needed(&self, leader: &Leader, index: Index) -> bool {
         let needs = |progress: &&Progress| match progress.flow {
             Flow::Snapshot { retry_at: Time::NEVER, .. } => true,
@@ -107,13 +109,13 @@ impl Raft {
             && (floor < self.log.base() || self.log.bytes_between(floor, index) > trailing)
     }
 
-    /// The snapshot of a compaction that waits.
+    /// The snapshot index of the deferred compaction, if there is one.
     pub(crate) fn held_index(&self) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.held.as_ref().map(|held| held.meta.index)
     }
 
-    /// The log begins at a newer snapshot: a compaction to an older one has nothing left to do.
+    /// Drops the deferred compaction if the log already starts at or after its snapshot.
     pub(crate) fn drop_held(&mut self) {
         let start = self.log.snapshot().index;
         if let Role::Leader(leader) = &mut self.role {
@@ -121,9 +123,9 @@ impl Raft {
         }
     }
 
-    /// The log begins at `meta` from now on, but for what trails in memory.
+    /// Moves the start of the log to `meta`. Trailing entries for followers may stay in memory.
     pub(crate) fn compact(&mut self, meta: SnapshotMeta) {
-        // A leader's snapshot that repairs may have come meanwhile.
+        // A leader may have received a repair snapshot meanwhile.
         if meta.index <= self.log.snapshot().index {
             return;
         }
@@ -137,7 +139,7 @@ impl Raft {
         self.log.release(floor, self.config.max_trailing_bytes);
     }
 
-    /// A leader's snapshot is durable here [Raft Figure 13].
+    /// Handles a received snapshot that is durable on this replica [Raft Figure 13].
     pub(crate) fn on_snapshot_received(
         &mut self,
         from: ReplicaId,
@@ -162,7 +164,7 @@ impl Raft {
         if term > self.hard_state.term {
             self.enter_term(term, effects);
         }
-        // It may have travelled for long, so it does not reset the timer.
+        // The transfer may have taken long, so the snapshot does not reset the election timer.
         self.follow(from, effects);
         let (index, known) = (meta.index, self.log.term_at(meta.index));
         if index > self.commit_index {
@@ -185,7 +187,7 @@ impl Raft {
     pub(crate) fn restore(&mut self, meta: SnapshotMeta, effects: &mut Vec<Effect>) {
         let index = meta.index;
         self.search.state_lost = false;
-        // What was committed here is part of the snapshot; of the rest, nothing is known to be.
+        // The snapshot includes the locally committed entries. The rest of the log may differ.
         self.log.restore(meta.clone(), self.commit_index);
         self.configurations = ConfigurationHistory::new(index, meta.configuration.clone());
         self.commit_index = index;

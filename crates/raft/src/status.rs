@@ -1,4 +1,4 @@
-//! What an operator may look at.
+//! A replica's status, for operators and monitoring.
 
 use alloc::vec::Vec;
 
@@ -7,24 +7,25 @@ use crate::raft::Raft;
 use crate::role::Role;
 use crate::{Index, ReplicaId, Term};
 
-/// A replica at one moment.
+/// The status of a replica at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Which replica.
+    /// The replica's id.
     pub id: ReplicaId,
-    /// What it is in its term.
+    /// The role in the current term.
     pub role: RoleName,
-    /// Whether it votes; else it is a learner, or not in its own configuration.
+    /// Whether the replica is a voter. If not, it is a learner or absent from its own
+    /// configuration.
     pub voter: bool,
-    /// The present term.
+    /// The current term.
     pub term: Term,
-    /// Who got its vote in this term.
+    /// The candidate that the replica voted for in this term.
     pub voted_for: Option<ReplicaId>,
-    /// The leader it knows in this term.
+    /// The leader of this term, if known.
     pub leader: Option<ReplicaId>,
-    /// Everything up to here is committed.
+    /// The commit index.
     pub commit: Index,
-    /// Everything up to here was applied, says the host.
+    /// The last index that the host reported as applied.
     pub applied: Index,
     /// The last entry of the log.
     pub last_index: Index,
@@ -32,16 +33,16 @@ pub struct Status {
     pub durable_index: Index,
     /// The first entry in memory.
     pub first_index: Index,
-    /// Where a recovered log would begin, less one.
+    /// The index of the snapshot at which a recovered log would start.
     pub snapshot_index: Index,
-    /// A newer snapshot, under which the log stays for those who need it
+    /// The index of a newer snapshot whose log compaction is deferred for lagging followers
     /// ([`crate::Config::max_held_bytes`]).
     pub held_index: Option<Index>,
     /// Bytes of entries that are not committed.
     pub uncommitted_bytes: u64,
-    /// Writes asked for and not yet durable.
+    /// The number of writes requested and not yet durable.
     pub writes_in_flight: usize,
-    /// Reads that wait for a round.
+    /// The number of reads waiting for a read round.
     pub pending_reads: usize,
     /// On a leader: every other member, ascending by id; else empty.
     pub followers: Vec<FollowerStatus>,
@@ -50,39 +51,39 @@ pub struct Status {
 /// The role's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RoleName {
-    /// Listens.
+    /// Follows a leader, or waits for one.
     Follower,
     /// Asks for pre-votes.
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Leads the current term.
     Leader,
 }
 
-/// What a leader knows of one follower.
+/// A leader's view of one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerStatus {
-    /// Which replica.
+    /// The follower's id.
     pub id: ReplicaId,
-    /// Its log agrees with the leader's, durably, up to here.
+    /// The follower's durable log matches the leader's up to this index.
     pub matched: Index,
-    /// The next entry to send to it.
+    /// The index of the next entry to send.
     pub next: Index,
-    /// How entries flow to it.
+    /// The replication state.
     pub state: FollowerState,
-    /// Microseconds since it last answered; `None` if it never did in this term.
+    /// Microseconds since the follower's last reply; `None` if it has not replied in this term.
     pub silence: Option<u64>,
 }
 
-/// How entries flow to a follower.
+/// The state of replication to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerState {
-    /// One append at a time, to find where the logs agree.
+    /// The leader sends one append at a time to find where the logs match.
     Probe,
-    /// Without waiting, within the window.
+    /// The leader pipelines appends, within the in-flight window.
     Replicate,
-    /// It lags behind the log and gets a snapshot.
+    /// The follower needs entries that the log no longer has, and gets a snapshot.
     Snapshot,
 }
 
@@ -93,7 +94,7 @@ impl core::fmt::Debug for Raft {
 }
 
 impl Raft {
-    /// The replica at this moment.
+    /// Returns the replica's current status.
     pub fn status(&self) -> Status {
         let pending_reads = match &self.role {
             Role::Follower(follower) => follower.reads.pending(),

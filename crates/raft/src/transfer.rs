@@ -1,11 +1,12 @@
-//! Handing over the leadership: because somebody asks, because this leader is removed, or because
-//! its own host stalls [Thesis §3.10].
+//! Leadership transfer: on request, when the leader is removed, or when the leader's host stalls
+//! [Thesis §3.10].
 //!
-//! The leader stops taking proposals, lets the receiver catch up, and asks it to campaign at once.
-//! If it does not within an election timeout, the leader goes on; one that stalls steps down.
+//! The leader stops accepting proposals, lets the target catch up, and tells it to campaign
+//! immediately. If the target does not campaign within an election timeout, the leader resumes. A
+//! stalled leader steps down instead.
 //!
-//! Invariants: only a voter with the whole log is asked; no transfer outlives its deadline by more
-//! than a heartbeat interval, or the receiver's vote.
+//! Invariants: TimeoutNow goes only to a voter that has the entire log; a transfer ends at most one
+//! heartbeat interval after its deadline, or as soon as the target stops being a voter.
 
 use alloc::vec::Vec;
 
@@ -17,19 +18,19 @@ use crate::raft::Raft;
 use crate::role::{Leader, Role};
 use crate::{Body, Configuration, Effect, Note, Refusal, ReplicaId, RequestId, Stall, Time};
 
-/// A transfer under way.
+/// A leadership transfer in progress.
 #[derive(Clone)]
 pub(crate) struct Transfer {
-    /// Who asked for it; `None` for a leader that stalls.
+    /// The id of the request; `None` if a stalled leader started the transfer itself.
     pub(crate) id: Option<RequestId>,
     pub(crate) to: ReplicaId,
     deadline: Time,
-    /// Whether the receiver was told to campaign.
+    /// Whether the target was told to campaign.
     pub(crate) asked: bool,
 }
 
 impl Transfer {
-    /// Feeds what decides how it goes on.
+    /// Hashes the state that determines how the transfer proceeds.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { id, to, deadline, asked } = self;
         (id, to, ages.until(*deadline), asked).hash(hasher);
@@ -72,9 +73,9 @@ impl Raft {
         Self::refuse(id, reason, effects);
     }
 
-    /// Whether a follower can have the whole log of this leader within an election timeout.
+    /// Whether a follower can receive this leader's entire log within an election timeout.
     fn keeps_up(&self, id: ReplicaId) -> bool {
-        // Under load a window is always on its way, and the next one waits: both get there in time.
+        // Under load, one window is always in flight and the next is waiting. Both arrive in time.
         let lag_max = 2 * self.config.max_inflight_bytes as u64;
         let Role::Leader(leader) = &self.role else { return false };
         leader.progress.iter().any(|known| {
@@ -85,7 +86,7 @@ impl Raft {
         })
     }
 
-    /// Asks the receiver to campaign once it has the whole log.
+    /// Tells the target to campaign once it has the entire log.
     pub(crate) fn advance_transfer(&mut self, effects: &mut Vec<Effect>) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -98,7 +99,7 @@ impl Raft {
         }
     }
 
-    /// A heartbeat later: asks once more, since messages get lost, or ends what takes too long.
+    /// Runs at each heartbeat: resends TimeoutNow in case it was lost, or ends an overdue transfer.
     pub(crate) fn check_transfer(&mut self, effects: &mut Vec<Effect>) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -115,7 +116,7 @@ impl Raft {
         }
     }
 
-    /// The configuration may have taken the receiver's vote.
+    /// Aborts the transfer if a new configuration has taken away the target's vote.
     pub(crate) fn check_receiver(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(Leader { transfer: Some(transfer), .. }) = &self.role else { return };
         let keeps_vote = match transfer.id {
@@ -134,8 +135,8 @@ impl Raft {
         }
     }
 
-    /// A later term was seen: if the receiver was asked, the transfer has done its work, whoever
-    /// wins.
+    /// Completes the transfer when a later term is seen, if the target was told to campaign. The
+    /// winner of that election does not matter.
     pub(crate) fn finish_transfer(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(Transfer { id: Some(id), .. }) = leader.transfer.take_if(|known| known.asked) {
@@ -145,20 +146,22 @@ impl Raft {
 
     /// Tells `to` to campaign at once.
     pub(crate) fn ask_to_take_over(&mut self, to: ReplicaId, effects: &mut Vec<Effect>) {
-        // The votes it will ask for break promises, and nobody knows when it hears of this.
+        // The target's vote requests override lease promises, and this message may arrive at any
+        // later time.
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.lease.forgo();
         }
         self.send(to, Body::TimeoutNow, effects);
     }
 
-    /// Of a leader: the other voter that is heard and has most of the log; of several, one that
-    /// will stay a voter, and the lowest id.
+    /// Returns the best target for a leadership transfer: the responsive voter with the most of the
+    /// log. Ties go to a replica that will remain a voter, then to the lowest id. Returns `None` if
+    /// this replica does not lead.
     pub fn best_successor(&self) -> Option<ReplicaId> {
         self.best_successor_of(|_| true)
     }
 
-    /// The same, of those that the host thinks `fit` to lead.
+    /// Returns the best target for a leadership transfer among the replicas that `fit` accepts.
     pub fn best_successor_of(&self, fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
         let Role::Leader(leader) = &self.role else { return None };
         let current = self.configuration();
@@ -171,8 +174,8 @@ impl Raft {
         leader.progress.iter().rev().filter(fits).max_by_key(worth).map(|known| known.id)
     }
 
-    /// Hands over if the own host stalls and somebody else could do better. Who only applies late
-    /// brings that one up to date first.
+    /// Starts a transfer if the host is stalled and a successor is available. A leader that only
+    /// lags in applying brings the successor up to date first.
     pub(crate) fn check_stall(&mut self, effects: &mut Vec<Effect>) {
         let Some(what) = self.stall() else { return };
         let Some(to) = self.best_successor() else { return };
@@ -195,8 +198,8 @@ impl Raft {
         self.applied_at = self.applied_at.max(now);
     }
 
-    /// What this replica has waited for in vain for longer than the limit: no write ended, or
-    /// nothing was applied, while some should have been. Without a state nothing can be.
+    /// The part of the host that has had pending work but made no progress for longer than the
+    /// stall timeout: the log or the state machine. A lost state counts as a stalled state machine.
     pub(crate) fn stall(&self) -> Option<Stall> {
         let limit = self.config.stall_timeout;
         let late = |since: Option<Time>| since.is_some_and(|since| self.now.since(since) > limit);

@@ -1,4 +1,4 @@
-//! The log and a follower's progress against slow twins that can hardly be wrong.
+//! Property tests of the log and a follower's progress against simple reference models.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -14,8 +14,8 @@ fn entry(index: u64, term: u64, bytes: usize) -> Entry {
     Entry { index: Index(index), term: Term(term), kind: EntryKind::Normal, payload }
 }
 
-/// All entries ever appended and not truncated, by index; what may be known of them is above
-/// `start`, what can be had above `base`.
+/// All entries ever appended and not truncated, by index. Terms are available above `start`, and
+/// entries above `base`.
 struct LogTwin {
     entries: BTreeMap<u64, Entry>,
     snapshot: (u64, u64),
@@ -40,7 +40,7 @@ impl LogTwin {
         (0..=limit.min(self.last())).rev().find(fits)
     }
 
-    /// Below the snapshot, what is above the floor stays, as far as it is within so many bytes.
+    /// Drops the entries below the snapshot, but keeps those above `floor`, up to `bytes_max`.
     fn release(&mut self, floor: u64, bytes_max: u64) {
         let size = |index: u64| entry_bytes(self.entries[&index].payload.len());
         let bytes = |base: u64| (base + 1..=self.snapshot.0).map(size).sum::<u64>();
@@ -133,7 +133,7 @@ fn a_log_is_what_was_appended_and_not_truncated() {
     }
 }
 
-/// What a leader may send and what it knows, from the history of all that was sent and answered.
+/// Compares the leader's window and match index with the full history of sends and replies.
 #[test]
 fn a_window_is_what_was_sent_and_not_answered() {
     for seed in 0..200 {

@@ -1,4 +1,4 @@
-//! The words of the protocol: numbers, entries, configurations, and what is on disk.
+//! The basic types of the protocol: numbers, entries, configurations and persistent state.
 //!
 //! Every number that could be mistaken for another has a type of its own.
 
@@ -36,11 +36,12 @@ number! {
     ReplicaId
 }
 number! {
-    /// Numbers the writes that one core asks its host for, from 1, without gaps.
+    /// The sequence number of a write that a core requests from its host. Starts at 1 and has no
+    /// gaps.
     WriteSeq
 }
 number! {
-    /// The host's name for a proposal or a read; the core only hands it back.
+    /// The host's id for a proposal or a read. The core only returns it in the answer.
     RequestId
 }
 number! {
@@ -83,8 +84,8 @@ impl Time {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The next multiple of `period`, µs: all groups of a host have these moments in common, so
-    /// that one packet does for all of them.
+    /// Returns the next multiple of `period` µs. All groups of a host share these instants, so one
+    /// packet can carry the messages of all of them.
     pub(crate) fn next_turn(self, period: u64) -> Self {
         Self((self.0 / period + 1) * period)
     }
@@ -93,13 +94,13 @@ impl Time {
 impl Add<u64> for Time {
     type Output = Self;
 
-    /// `self` and `micros` more.
+    /// Adds `micros` microseconds, saturating.
     fn add(self, micros: u64) -> Self {
         Self(self.0.saturating_add(micros))
     }
 }
 
-/// A view into a shared block of bytes: what an entry carries, opaque to Raft.
+/// The content of an entry: a view into a shared block of bytes, opaque to Raft.
 #[derive(Clone, Default)]
 pub struct Payload {
     block: Arc<Vec<u8>>,
@@ -108,13 +109,13 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// The whole of `bytes`. Panics above 4 GiB.
+    /// Creates a payload of all of `bytes`. Panics above 4 GiB.
     pub fn new(bytes: Vec<u8>) -> Self {
         let end = u32::try_from(bytes.len()).expect("a payload is below 4 GiB");
         Self { block: Arc::new(bytes), start: 0, end }
     }
 
-    /// The bytes `range` of `block`, without a copy. Panics if the range is outside.
+    /// Creates a view of `range` in `block`, without copying. Panics if the range is out of bounds.
     pub fn view(block: &Arc<Vec<u8>>, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= block.len(), "a view is inside its block");
         let bound = |n: usize| u32::try_from(n).expect("a block is below 4 GiB");
@@ -157,12 +158,12 @@ impl fmt::Debug for Payload {
     }
 }
 
-/// What an entry is for.
+/// The kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// The no-op that opens a leader's term [Raft §8].
     Empty,
-    /// A payload of the host's.
+    /// A payload proposed by the host.
     Normal,
     /// A [`Configuration`], encoded by [`Configuration::encode`].
     Configuration,
@@ -171,18 +172,18 @@ pub enum EntryKind {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Its position.
+    /// The position in the log.
     pub index: Index,
     /// The term of the leader that created it.
     pub term: Term,
-    /// What it is for.
+    /// The kind of the entry.
     pub kind: EntryKind,
-    /// Its content.
+    /// The content.
     pub payload: Payload,
 }
 
-/// Who votes and who only listens. `outgoing` is the old half of a joint configuration, empty
-/// otherwise [Raft §6].
+/// The voters and learners of a group. `outgoing` is the old half of a joint configuration, and
+/// empty otherwise [Raft §6].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Configuration {
     /// The voters, ascending.
@@ -191,26 +192,28 @@ pub struct Configuration {
     pub outgoing: Vec<ReplicaId>,
     /// Replicas that receive the log without a vote, ascending.
     pub learners: Vec<ReplicaId>,
-    /// The highest id that was a member once and is no more; 0 if there is none. So an id that
-    /// was used is known for ever, also where a snapshot has swallowed its story.
+    /// The highest id of any former member; 0 if there is none. This detects the reuse of an id
+    /// even after a snapshot has replaced the entries that named it.
     pub retired: ReplicaId,
-    /// For how long a voter promises its vote to a leader it has heard, µs; 0 without leases.
+    /// The lease duration, µs; 0 if leases are off. After hearing from a leader, a voter promises
+    /// not to vote for another replica for this long.
     pub lease: u64,
 }
 
-/// What must be on disk before a promise is made [Raft Figure 2, persistent state].
+/// The state that must be durable before a replica votes or acknowledges
+/// [Raft Figure 2, persistent state].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term seen.
     pub term: Term,
-    /// Who got this replica's vote in that term.
+    /// The candidate that this replica voted for in that term.
     pub voted_for: Option<ReplicaId>,
 }
 
-/// What a snapshot stands for: the state after applying `index`.
+/// The metadata of a snapshot, which holds the state after applying `index`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
-    /// The last entry it covers.
+    /// The index of the last entry that the snapshot covers.
     pub index: Index,
     /// The term of that entry.
     pub term: Term,
@@ -218,31 +221,33 @@ pub struct SnapshotMeta {
     pub configuration: Configuration,
 }
 
-/// What a host found on disk for one replica.
+/// The state of one replica that the host recovered from disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Recovered {
     /// The last durable term and vote.
     pub hard_state: HardState,
-    /// The snapshot the log begins at; index 0 with the founding configuration for a new replica.
+    /// The snapshot at the start of the log. A new replica has index 0 and the group's initial
+    /// configuration.
     pub snapshot: SnapshotMeta,
     /// The entries from `snapshot.index + 1` on, without gaps.
     pub entries: Vec<Entry>,
-    /// The indexes of those entries whose payload can't be read. Their index and term are right,
-    /// and their kind; where it is not known, it is [`EntryKind::Configuration`].
+    /// The indexes of the entries whose payload is unreadable. Their index, term and kind must be
+    /// correct. If the kind is unknown, use [`EntryKind::Configuration`].
     pub damaged: Vec<Index>,
 }
 
-/// What the core wants on disk, in this order: `hard_state`, then `snapshot`, then `entries`.
+/// Data that the host must persist, in this order: `hard_state`, `snapshot`, `entries`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
-    /// Reported back with [`crate::Input::Written`]. Writes are made in order.
+    /// The number to report with [`crate::Input::Written`]. The host performs writes in order.
     pub seq: WriteSeq,
-    /// Term and vote after this write. Always given: each frame on disk names them.
+    /// The term and vote after this write. Always present, because each frame on disk records them.
     pub hard_state: HardState,
-    /// The log now starts at this snapshot, whose file is durable already. Entries up to its
-    /// index go; later ones stay if the log has an entry of that index and term, else all go.
+    /// The log now starts at this snapshot, whose file is already durable. Discard the entries up
+    /// to its index. Keep the later entries only if the log has an entry with the snapshot's index
+    /// and term.
     pub snapshot: Option<Box<SnapshotMeta>>,
-    /// Replace everything from `entries[0].index` on. Contiguous; may be empty.
+    /// Entries that replace the log from `entries[0].index` on. Contiguous; may be empty.
     pub entries: Vec<Entry>,
 }
 

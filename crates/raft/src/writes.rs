@@ -1,11 +1,12 @@
-//! What was asked of the disk, and what of it is durable.
+//! Tracks the writes requested from the host, and which of them are durable.
 //!
-//! A promise counts from the moment its write is durable, never from the moment it was asked for.
-//! Each write in flight remembers the last index it covers. A truncation lowers these and the
-//! durable index, so that a write which ends late can't vouch for entries that replaced its own.
+//! A vote or an entry counts only once its write is durable, never when the write is requested.
+//! Each write in flight records the last index that it covers. A truncation lowers these indexes
+//! and the durable index, so a write that completes late cannot mark the replacements of its
+//! entries as durable.
 //!
-//! Invariants: `durable_index ≤ in_flight[0].last ≤ in_flight[1].last ≤ … ≤ last index of the
-//! log`; the sequence numbers in flight are consecutive and end at the last one asked for.
+//! Invariants: `durable_index ≤ in_flight[0].last ≤ in_flight[1].last ≤ … ≤ last index of the log`;
+//! the sequence numbers in flight are consecutive and end at the last one requested.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -22,7 +23,7 @@ pub(crate) struct Writes {
     durable_index: Index,
     durable_hard_state: HardState,
     asked_hard_state: HardState,
-    /// When a write last ended.
+    /// The time at which the last write completed.
     written_at: Time,
     /// The first entry that the next write must hold.
     unasked_from: Option<Index>,
@@ -30,17 +31,17 @@ pub(crate) struct Writes {
     unasked_snapshot: Option<Box<SnapshotMeta>>,
 }
 
-/// A write whose end was not reported yet.
+/// A write whose completion the host has not reported yet.
 #[derive(Clone)]
 struct InFlight {
     seq: WriteSeq,
     asked_at: Time,
-    /// With this write, and those before it, the log is durable up to here.
+    /// The durable index once this write and all earlier ones complete.
     last: Index,
     hard_state: HardState,
 }
 
-/// What the next write holds.
+/// The contents of the next write.
 pub(crate) struct NextWrite {
     pub(crate) seq: WriteSeq,
     pub(crate) entries_from: Option<Index>,
@@ -48,7 +49,7 @@ pub(crate) struct NextWrite {
 }
 
 impl Writes {
-    /// Everything recovered is durable.
+    /// Starts with all recovered state durable.
     pub(crate) fn new(hard_state: HardState, last_index: Index) -> Self {
         Self {
             last_seq: WriteSeq(0),
@@ -62,14 +63,15 @@ impl Writes {
         }
     }
 
-    /// The entry at `index` is new.
+    /// Records that the entry at `index` was appended and must be written.
     pub(crate) fn appended(&mut self, index: Index) {
         if self.unasked_from.is_none() {
             self.unasked_from = Some(index);
         }
     }
 
-    /// Entries above `last` are gone; what vouched for them vouches for `last` at most.
+    /// Records a truncation above `last`. Caps the durable index and all writes in flight at
+    /// `last`.
     pub(crate) fn truncated_to(&mut self, last: Index) {
         self.durable_index = self.durable_index.min(last);
         for write in &mut self.in_flight {
@@ -80,13 +82,13 @@ impl Writes {
         }
     }
 
-    /// The log begins at this snapshot from now on.
+    /// Records that the log now starts at this snapshot.
     pub(crate) fn snapshotted(&mut self, meta: SnapshotMeta) {
         self.unasked_snapshot = Some(Box::new(meta));
     }
 
-    /// Takes what must be written, if anything; then the log up to `last` and `hard_state` are
-    /// asked for.
+    /// Returns the next write, if anything has changed. The log up to `last` and `hard_state` then
+    /// count as requested.
     pub(crate) fn ask(
         &mut self,
         hard_state: HardState,
@@ -108,7 +110,7 @@ impl Writes {
         })
     }
 
-    /// The write `seq` and all before it are durable. Panics if it was never asked for.
+    /// Marks the write `seq` and all earlier ones as durable. Panics if `seq` was never requested.
     pub(crate) fn written(&mut self, seq: WriteSeq, now: Time) {
         assert!(seq <= self.last_seq, "only a write that was asked for becomes durable");
         self.written_at = now;
@@ -124,7 +126,7 @@ impl Writes {
         self.durable_index
     }
 
-    /// What was asked for last, durable or not.
+    /// The last term and vote requested, durable or not.
     pub(crate) fn asked_hard_state(&self) -> HardState {
         self.asked_hard_state
     }
@@ -139,17 +141,19 @@ impl Writes {
         self.durable_hard_state == hard_state
     }
 
-    /// Since when a write was open and none ended; `None` if none is open.
+    /// The time since which a write has been pending and none has completed; `None` if none is
+    /// pending.
     pub(crate) fn waiting_since(&self) -> Option<Time> {
         self.in_flight.front().map(|write| write.asked_at.max(self.written_at))
     }
 
-    /// The writes asked for and not yet durable.
+    /// The number of writes requested and not yet durable.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// Feeds what decides what becomes of these writes, but for their numbers, which only count.
+    /// Hashes the state that determines the outcome of these writes. Omits the sequence numbers,
+    /// which are only counters.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self {
             last_seq: _,
@@ -200,7 +204,7 @@ mod tests {
 
     const FIRST: HardState = HardState { term: Term(1), voted_for: None };
 
-    /// What the next write of a log that ends at 4, grows to 6 and is cut to `last` begins with.
+    /// The first index of the next write after a log grows from 4 to 6 and is truncated to `last`.
     fn asked_after_a_cut(last: u64) -> Option<Index> {
         let mut writes = Writes::new(FIRST, Index(4));
         writes.appended(Index(5));

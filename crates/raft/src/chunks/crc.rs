@@ -1,11 +1,11 @@
 //! CRC-32C, the checksum of chunks [Castagnoli 1993, RFC 3720 §12.1].
 //!
-//! Eight tables take eight bytes at a time. It finds what rots and what a network flips; it is no
-//! protection against who means harm.
+//! The implementation is slicing-by-8: eight tables process eight bytes at a time. A CRC detects
+//! bit rot and network corruption, but does not protect against an attacker.
 
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// `TABLES[k][b]`: what the byte b does to the CRC once k more bytes have followed.
+/// `TABLES[k][b]` is the contribution of byte b to the CRC after k more bytes have followed.
 static TABLES: [[u32; 256]; 8] = tables();
 
 const fn tables() -> [[u32; 256]; 8] {
@@ -47,7 +47,7 @@ impl Crc {
     }
 }
 
-/// A CRC of bytes that come piece by piece.
+/// An incrementally computed CRC.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Running(u32);
 
@@ -58,7 +58,7 @@ impl Default for Running {
 }
 
 impl Running {
-    /// The next bytes.
+    /// Adds the next bytes.
     pub(super) fn take(&mut self, bytes: &[u8]) {
         let (eights, rest) = bytes.as_chunks::<8>();
         for eight in eights {
@@ -71,7 +71,7 @@ impl Running {
         }
     }
 
-    /// The CRC of all bytes taken.
+    /// The CRC of all bytes added.
     pub(super) fn crc(self) -> Crc {
         Crc(!self.0)
     }

@@ -1,4 +1,4 @@
-//! Where a snapshot file is cut: what its sender knows of it.
+//! The division of a snapshot file into chunks, as its sender records it.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -7,7 +7,8 @@ use super::crc::Running;
 use super::{ChunkNumber, Crc, Manifest};
 use crate::SnapshotMeta;
 
-/// A snapshot file as its sender knows it: 4 bytes per chunk, and no bytes of the file.
+/// The sender's description of a snapshot file: the manifest and a 4-byte CRC per chunk, without
+/// the file's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outline {
     manifest: Manifest,
@@ -15,7 +16,7 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// What is offered.
+    /// The manifest to offer.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -25,32 +26,32 @@ impl Outline {
         self.crcs.get(number.0 as usize).copied()
     }
 
-    /// Which bytes of the file a chunk is. Panics if there is no such chunk.
+    /// The byte range of a chunk in the file. Panics if there is no such chunk.
     pub(super) fn range(&self, number: ChunkNumber) -> Range<u64> {
         self.manifest.range(number).expect("only chunks of the file are sent")
     }
 }
 
-/// Sees the bytes of a snapshot file go by while it is written, or read again after a restart.
+/// Computes the outline of a snapshot file while the file is written, or reread after a restart.
 #[derive(Debug)]
 pub struct Cutter {
     chunk_bytes: u32,
     crcs: Vec<Crc>,
     running: Running,
-    /// How many bytes of the last chunk were seen.
+    /// The bytes seen so far of the last chunk.
     filled: u32,
     bytes: u64,
 }
 
 impl Cutter {
-    /// Cuts into chunks of so many bytes. Panics if that is 0.
+    /// Creates a cutter for chunks of `chunk_bytes`. Panics if `chunk_bytes` is 0.
     pub fn new(chunk_bytes: u32) -> Self {
         assert!(chunk_bytes > 0, "a chunk has bytes");
         let (crcs, running) = (Vec::new(), Running::default());
         Self { chunk_bytes, crcs, running, filled: 0, bytes: 0 }
     }
 
-    /// The next bytes of the file, in pieces of any size.
+    /// Adds the next bytes of the file, in pieces of any size.
     pub fn take(&mut self, mut bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -70,7 +71,7 @@ impl Cutter {
         self.filled = 0;
     }
 
-    /// That was all; the file stands for `meta`.
+    /// Ends the file and returns its outline. `meta` is the snapshot's metadata.
     pub fn finish(mut self, meta: SnapshotMeta) -> Outline {
         if self.filled > 0 {
             self.end_chunk();

@@ -1,8 +1,9 @@
-//! The receiver of snapshot files: puts each chunk in its place, whoever sends it and when.
+//! The receiver of snapshot files. It stores each chunk at its offset, from any sender and in any
+//! order.
 //!
-//! Invariants: a chunk is stored at most once in a session, and only with its CRC; a file is
-//! finished only with its digest; one file is on its way at a time, and what repairs takes no
-//! other's place while that one goes on arriving.
+//! Invariants: a chunk is stored at most once per session, and only if its CRC matches; a file is
+//! finished only if its digest matches; one file is received at a time; a repair snapshot never
+//! replaces a transfer that is making progress.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -11,18 +12,20 @@ use alloc::vec::Vec;
 use super::{ChunkMessage, ChunkNumber, Crc, Manifest, NAMED_ABOVE, Session, SnapshotName};
 use crate::{Index, Payload, ReplicaId, SnapshotMeta, Term, Time};
 
-/// So many hosts are told that a file is durable; others hear it when they offer it.
+/// The maximum number of senders notified when a file is durable. Others learn it when they repeat
+/// their offer.
 const SENDERS_MAX: usize = 8;
 
 /// The limits of a [`Receiver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReceiverConfig {
-    /// A file of more chunks is refused; each costs some bytes of memory.
+    /// The maximum number of chunks in a file; larger files are refused. Each chunk costs a few
+    /// bytes of memory.
     pub max_chunks: u32,
-    /// So many chunks may be on their way to the disk; what comes beyond is dropped, and comes
-    /// again.
+    /// The maximum number of chunks being written to disk. Further chunks are dropped, and the
+    /// sender resends them.
     pub max_open: usize,
-    /// A file of which nothing came for so long gives way to any other, µs.
+    /// The time without progress after which any other file may replace a transfer, µs.
     pub idle: u64,
 }
 
@@ -33,39 +36,40 @@ impl Default for ReceiverConfig {
     }
 }
 
-/// What a [`Receiver`] wants done, in this order.
+/// An action that a [`Receiver`] asks its host to carry out. The host must preserve their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiverTask {
-    /// Send this to the host of that replica.
+    /// Send a message to the host of a replica.
     Send {
-        /// To whom.
+        /// The destination replica.
         to: ReplicaId,
-        /// What.
+        /// The message.
         message: ChunkMessage,
     },
-    /// Remove what was stored of files that are not durable: this one begins, from nothing.
+    /// Start this file from scratch, and delete the stored chunks of files that are not durable.
     Begin(Manifest),
-    /// Put these bytes there, and report [`Receiver::on_stored`]. They need not be durable yet.
+    /// Write a chunk to the file, and report [`Receiver::on_stored`]. The chunk need not be durable
+    /// yet.
     Store {
-        /// In which file.
+        /// The file.
         name: SnapshotName,
-        /// Which chunk they are.
+        /// The chunk's position in the file.
         number: ChunkNumber,
-        /// From which byte of the file on.
+        /// The byte offset at which to write.
         offset: u64,
-        /// Those bytes.
+        /// The chunk's data.
         bytes: Payload,
     },
-    /// The file is whole: make it durable, and report [`Receiver::on_finished`].
+    /// The file is complete: make it durable, and report [`Receiver::on_finished`].
     Finish(SnapshotName),
     /// The file is durable: step the core with
     /// [`Input::SnapshotReceived`](crate::Input::SnapshotReceived).
     Received {
-        /// Who sent it; of several, a leader of the latest term, if any of them leads.
+        /// The sender. If there were several, the leader with the latest term takes precedence.
         from: ReplicaId,
-        /// In which term.
+        /// The term in that sender's offer.
         term: Term,
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
     },
 }
@@ -77,23 +81,23 @@ enum Stage {
     Durable,
 }
 
-/// The file that is on its way, or was last.
+/// The file being received, or the last one received.
 #[derive(Debug)]
 struct Receiving {
     manifest: Manifest,
     stage: Stage,
     /// The CRCs of the chunks that are stored.
     crcs: Vec<Option<Crc>>,
-    /// The chunks that are being stored, and who sent them.
+    /// The chunks being stored, with their CRCs and senders.
     open: BTreeMap<u32, (Crc, ReplicaId)>,
     first_missing: u32,
     missing: u32,
-    /// Who offered it, in which term; the highest in rank last.
+    /// The replicas that offered the file and their terms, in ascending order of rank.
     senders: Vec<(ReplicaId, Term)>,
     heard_at: Time,
 }
 
-/// What one replica receives of snapshots.
+/// Receives the snapshots for one replica.
 #[derive(Debug)]
 pub struct Receiver {
     config: ReceiverConfig,
@@ -102,13 +106,14 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// A receiver that has nothing. `session` is above all that this replica's host ever used.
+    /// Creates an empty receiver. `session` must be higher than any that this replica's host has
+    /// used.
     pub fn new(config: ReceiverConfig, session: Session) -> Self {
         Self { config, session, current: None }
     }
 
-    /// A receiver that goes on after a restart: `stored` is what its host noted of the file, after
-    /// those chunks were durable. `session` is above all that were used.
+    /// Creates a receiver that resumes a transfer after a restart. `stored` lists the chunks that
+    /// the host recorded after they were durable. `session` must be higher than any used before.
     pub fn resume(
         config: ReceiverConfig,
         session: Session,
@@ -126,8 +131,8 @@ impl Receiver {
         Self { config, session, current: Some(receiving) }
     }
 
-    /// A message of the host of `from` came. `applied` is what this replica has applied: up to
-    /// there it needs no snapshot.
+    /// Handles a message from the host of `from`. `applied` is this replica's applied index. The
+    /// replica needs no snapshot at or below that index.
     pub fn on_message(
         &mut self,
         from: ReplicaId,
@@ -183,13 +188,13 @@ impl Receiver {
         known.heard_at = now;
         match known.stage {
             Stage::Durable => known.tell_durable(&[sender], tasks),
-            // It was whole when it was resumed.
+            // The file was already complete when the transfer was resumed.
             Stage::Storing if known.missing == 0 => self.complete(tasks),
             Stage::Storing | Stage::Finishing => tasks.push(send(known.have(self.session))),
         }
     }
 
-    /// Begins the present file, from nothing.
+    /// Starts the current file from scratch.
     fn begin(&mut self, tasks: &mut Vec<ReceiverTask>) {
         let Some(current) = &self.current else { return };
         self.session = Session(self.session.0 + 1);
@@ -231,7 +236,7 @@ impl Receiver {
         }
     }
 
-    /// What [`ReceiverTask::Store`] asked for is done.
+    /// Reports that a [`ReceiverTask::Store`] has completed.
     pub fn on_stored(
         &mut self,
         name: SnapshotName,
@@ -242,7 +247,7 @@ impl Receiver {
         else {
             return;
         };
-        // What was asked for in an earlier session is gone.
+        // A store requested in an earlier session no longer counts.
         let Some((crc, to)) = current.open.remove(&number.0) else { return };
         current.note(number, crc);
         tasks.push(ReceiverTask::Send { to, message: current.have(self.session) });
@@ -251,7 +256,7 @@ impl Receiver {
         }
     }
 
-    /// All chunks are there: is it the file that was offered?
+    /// Verifies the digest once all chunks are stored, and finishes or rejects the file.
     fn complete(&mut self, tasks: &mut Vec<ReceiverTask>) {
         let Some(current) = &mut self.current else { return };
         let digest = current.manifest.digest_of(current.crcs.iter().flatten().copied());
@@ -260,14 +265,14 @@ impl Receiver {
             current.stage = Stage::Finishing;
             return tasks.push(ReceiverTask::Finish(name));
         }
-        // Each chunk was right by itself, so nobody can tell which of them is of another file.
+        // Each chunk matched its own CRC, so the chunk from another file cannot be identified.
         let senders = core::mem::take(&mut current.senders);
         self.current = None;
         let refused = |(to, _)| ReceiverTask::Send { to, message: ChunkMessage::Refused { name } };
         tasks.extend(senders.into_iter().map(refused));
     }
 
-    /// What [`ReceiverTask::Finish`] asked for is done.
+    /// Reports that a [`ReceiverTask::Finish`] has completed.
     pub fn on_finished(&mut self, name: SnapshotName, tasks: &mut Vec<ReceiverTask>) {
         let Some(current) = self.current.as_mut().filter(|known| known.manifest.name() == name)
         else {
@@ -280,12 +285,13 @@ impl Receiver {
         }
     }
 
-    /// The host can't store the file, or has lost it: it is forgotten, and may be offered again.
+    /// Forgets the current file because the host cannot store it or has lost it. A sender may offer
+    /// the file again.
     pub fn abandon(&mut self) {
         self.current = None;
     }
 
-    /// The file that is on its way, or was last; with how many of its chunks are stored.
+    /// The file being received, or the last one received, and the number of its stored chunks.
     pub fn progress(&self) -> Option<(&Manifest, u32)> {
         let current = self.current.as_ref()?;
         Some((&current.manifest, current.manifest.chunks() - current.missing))
@@ -306,7 +312,7 @@ impl Receiver {
     }
 }
 
-/// Whose offer counts for more: a leader's than one that repairs, then that of the later term.
+/// Ranks an offer: a leader's snapshot outranks a repair snapshot, then the later term wins.
 fn rank(term: Term) -> (bool, Term) {
     (!term.is_of_repair(), term)
 }
@@ -326,7 +332,7 @@ impl Receiving {
         }
     }
 
-    /// The chunk is stored.
+    /// Records that the chunk is stored.
     fn note(&mut self, number: ChunkNumber, crc: Crc) {
         let Some(place) = self.crcs.get_mut(number.0 as usize) else { return };
         if place.replace(crc).is_none() {
@@ -337,7 +343,8 @@ impl Receiving {
         }
     }
 
-    /// Somebody offers it. Whoever leads may repair with the same file, and leads all the same.
+    /// Records an offer of this file. A leader that also offers the file as a repair keeps its rank
+    /// as a leader.
     fn join(&mut self, (from, term): (ReplicaId, Term)) {
         let outranks = |&(known, of): &(ReplicaId, Term)| known == from && rank(of) > rank(term);
         if self.senders.iter().any(outranks) {
@@ -351,15 +358,16 @@ impl Receiving {
         }
     }
 
-    /// Whether another file, offered in `term`, may take its place. One that repairs waits: any
-    /// member may send such a one, each of another index, and if they took turns none would arrive.
+    /// Whether another file, offered in `term`, may replace this one. A repair snapshot must wait:
+    /// several members may each send one with a different index, and none would complete if they
+    /// kept replacing each other.
     fn gives_way_to(&self, term: Term, other: &Manifest, now: Time, idle: u64) -> bool {
         let own = self.senders.last().map_or(Term(0), |(_, term)| *term);
         let newer = !term.is_of_repair()
             && (rank(term), other.meta.index) > (rank(own), self.manifest.meta.index);
         match self.stage {
             Stage::Storing => newer || now.since(self.heard_at) >= idle,
-            // It is about to be there; then there is room.
+            // The file is about to become durable. The next transfer can start then.
             Stage::Finishing => false,
             Stage::Durable => true,
         }
@@ -378,7 +386,8 @@ impl Receiving {
         }
     }
 
-    /// Tells these senders, and the core of the last of them.
+    /// Tells these senders that the file is durable, and reports it to the core as sent by the last
+    /// of them.
     fn tell_durable(&self, senders: &[(ReplicaId, Term)], tasks: &mut Vec<ReceiverTask>) {
         let Self { manifest, .. } = self;
         if let Some(&(from, term)) = senders.last() {

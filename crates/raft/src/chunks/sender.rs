@@ -1,8 +1,9 @@
-//! The sender of a snapshot file: offers it, keeps a window of chunks under way, and goes on where
-//! the receiver is.
+//! The sender of a snapshot file. It offers the file, keeps a window of chunks in flight, and
+//! resumes from the receiver's progress.
 //!
-//! Invariants: a chunk is sent only with the CRC that it had when the file was made; what the
-//! receiver has in its present session is not sent again; what it had in an earlier one is.
+//! Invariants: a chunk is sent only if it still has the CRC from when the file was made; chunks
+//! acknowledged in the receiver's current session are not resent; chunks acknowledged only in an
+//! earlier session are.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Range;
@@ -10,70 +11,70 @@ use core::ops::Range;
 use super::{ChunkMessage, ChunkNumber, Crc, NAMED_ABOVE, Outline, Session};
 use crate::{Index, Payload, Term, Time};
 
-/// How fast a [`Sender`] is, and how patient.
+/// The window and timeouts of a [`Sender`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SenderConfig {
-    /// So many chunks may be read or under way at once: 1 to [`NAMED_ABOVE`].
+    /// The maximum number of chunks being read or in flight: 1 to [`NAMED_ABOVE`].
     pub window: u32,
-    /// What was not answered for so long is sent again, µs; not 0.
+    /// The time after which an unanswered message is resent, µs; not 0.
     pub retry: u64,
-    /// A receiver that was silent for so long is given up, µs.
+    /// The time after which the sender gives up on a silent receiver, µs.
     pub patience: u64,
 }
 
 impl Default for SenderConfig {
-    /// For chunks of some 256 KiB in one data centre.
+    /// Suits chunks of about 256 KiB within one data centre.
     fn default() -> Self {
         Self { window: 16, retry: 500_000, patience: 10_000_000 }
     }
 }
 
-/// What a [`Sender`] wants done.
+/// An action that a [`Sender`] asks its host to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SenderTask {
-    /// Send this.
+    /// Send this message.
     Send(ChunkMessage),
     /// Read these bytes of the file, and give them to [`Sender::on_read`].
     Read {
-        /// Which chunk they are.
+        /// The chunk to read.
         number: ChunkNumber,
-        /// Where they are.
+        /// The chunk's byte range in the file.
         range: Range<u64>,
     },
 }
 
-/// How it ended.
+/// The result of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The receiver has it on its disk: tell the core that it is
+    /// The receiver has the snapshot on disk. Report it to the core as
     /// [`delivered`](crate::Input::SnapshotSent).
     Delivered(Index),
-    /// The receiver does not take it now.
+    /// The receiver rejects the snapshot for now.
     Refused,
     /// The receiver was silent for too long.
     GaveUp,
-    /// The file is not any more what it was: this chunk can't be read, or is another.
+    /// The file is damaged: this chunk is unreadable or has changed.
     Damaged(ChunkNumber),
 }
 
-/// A chunk that the receiver was not heard to have.
+/// The state of a chunk that the receiver has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flight {
     Reading,
     Sent(Time),
 }
 
-/// One snapshot on its way to one replica.
+/// The transfer of one snapshot to one replica.
 #[derive(Debug)]
 pub struct Sender {
     config: SenderConfig,
     term: Term,
     outline: Outline,
-    /// What the receiver said last; `None` before it answered.
+    /// The session of the receiver's last reply; `None` before the first reply.
     session: Option<Session>,
-    /// It has every chunk before this one.
+    /// The receiver has every chunk before this one.
     first_missing: u32,
-    /// And these, all above `first_missing`.
+    /// The chunks above `first_missing` that the receiver also has.
     above: BTreeSet<u32>,
     in_flight: BTreeMap<u32, Flight>,
     offered_at: Option<Time>,
@@ -82,7 +83,8 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Begins to send a file in the `term` of the core's wish. Panics if `config` makes no sense.
+    /// Starts a transfer. `term` is the term from the core's request. Panics if `config` is
+    /// invalid.
     pub fn new(config: SenderConfig, outline: Outline, term: Term, now: Time) -> Self {
         assert!((1..=NAMED_ABOVE).contains(&config.window), "a window is what an answer can name");
         assert!(config.retry > 0, "a retry takes time");
@@ -100,7 +102,7 @@ impl Sender {
         }
     }
 
-    /// The next thing to do, if there is one now.
+    /// Returns the next task, if one is due.
     pub fn poll(&mut self, now: Time) -> Option<SenderTask> {
         if self.outcome.is_none() && now >= self.heard_at + self.config.patience {
             self.outcome = Some(Outcome::GaveUp);
@@ -118,8 +120,8 @@ impl Sender {
         Some(SenderTask::Read { number, range: self.outline.range(number) })
     }
 
-    /// When to offer, perhaps again: the offer or its answer may be lost, or the receiver may have
-    /// forgotten all.
+    /// The time of the next offer. Offers are repeated because the offer or its reply may be lost,
+    /// or the receiver may have lost its state.
     fn offer_at(&self) -> Time {
         let Some(offered_at) = self.offered_at else { return Time(0) };
         let quiet_since = match self.session {
@@ -140,7 +142,7 @@ impl Sender {
         if self.in_flight.len() >= self.config.window as usize {
             return None;
         }
-        // Beyond that, an answer could not say that a chunk arrived.
+        // A reply could not acknowledge chunks beyond this one.
         let end = self.first_missing.saturating_add(NAMED_ABOVE + 1);
         let end = end.min(self.outline.manifest().chunks());
         let open =
@@ -148,15 +150,15 @@ impl Sender {
         (self.first_missing..end).find(open).map(ChunkNumber)
     }
 
-    /// What was read for [`SenderTask::Read`]; anything else than the chunk's bytes, for instance
-    /// none, if it can't be read. Returns what to send.
+    /// Takes the bytes read for [`SenderTask::Read`] and returns the message to send. If the chunk
+    /// is unreadable, pass any other bytes, such as an empty payload.
     pub fn on_read(
         &mut self,
         number: ChunkNumber,
         bytes: Payload,
         now: Time,
     ) -> Option<ChunkMessage> {
-        // It may be there already, by way of an earlier attempt.
+        // The receiver may already have the chunk from an earlier attempt.
         let flight =
             self.in_flight.get_mut(&number.0).filter(|known| **known == Flight::Reading)?;
         *flight = Flight::Sent(now);
@@ -168,7 +170,7 @@ impl Sender {
         self.outcome.is_none().then_some(ChunkMessage::Chunk { name, number, crc, bytes })
     }
 
-    /// An answer came.
+    /// Handles a reply from the receiver.
     pub fn on_message(&mut self, message: &ChunkMessage, now: Time) {
         let own = self.outline.manifest().name();
         match message {
@@ -192,7 +194,7 @@ impl Sender {
         }
         self.heard_at = self.heard_at.max(now);
         if self.session != Some(session) {
-            // What it had before is gone, and what is on its way may find nobody.
+            // The receiver has lost its earlier chunks, and may have missed those in flight.
             self.session = Some(session);
             (self.first_missing, self.above) = (0, BTreeSet::new());
             self.in_flight.retain(|_, flight| *flight == Flight::Reading);
@@ -209,13 +211,13 @@ impl Sender {
         self.in_flight.retain(|number, _| *number >= first_missing && !above.contains(number));
     }
 
-    /// The link to the receiver is new: what was under way is lost, and it may know nothing.
+    /// Handles a reconnect. Chunks in flight are lost, and the receiver may have lost its state.
     pub fn on_link_restored(&mut self) {
         self.offered_at = None;
         self.in_flight.retain(|_, flight| *flight == Flight::Reading);
     }
 
-    /// When to call [`Sender::poll`] although nothing came.
+    /// The time at which to call [`Sender::poll`] even if no input has arrived.
     pub fn deadline(&self) -> Time {
         if self.outcome.is_some() {
             return Time::NEVER;
@@ -228,17 +230,17 @@ impl Sender {
         next.min(self.heard_at + self.config.patience)
     }
 
-    /// How it ended, if it has.
+    /// The result of the transfer, if it has ended.
     pub fn outcome(&self) -> Option<Outcome> {
         self.outcome
     }
 
-    /// The file.
+    /// The outline of the file.
     pub fn outline(&self) -> &Outline {
         &self.outline
     }
 
-    /// How many chunks are read or under way.
+    /// The number of chunks being read or in flight.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
