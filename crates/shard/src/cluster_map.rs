@@ -1,13 +1,13 @@
-//! The cluster map: what all nodes of a cluster agree on besides its data.
+//! The cluster map: the metadata that all nodes of a cluster agree on.
 //!
-//! Meta, shard 0, replicates it; every node knows and stores the newest committed one. The founding
-//! record implies the first, so a map is written down only once something has changed.
+//! The meta shard (shard 0) replicates the map, and every node stores the newest committed version.
+//! The founding record implies the first version, so a map is written only after a change.
 //!
-//! Its *feature level* says which forms of entries, snapshots and node state may be written, and
-//! which commands there are. A program writes the forms of the cluster's level and reads those of
-//! the next one too, so that programs of neighbouring levels work together.
+//! The map's *feature level* determines the available commands and the formats in which entries,
+//! snapshots and node state may be written. A node writes the formats of the cluster's level and
+//! also reads those of the next level, so releases of adjacent levels work together.
 //!
-//! Invariants: the version rises by one with each change; the level never goes down.
+//! Invariants: the version increases by one with each change; the level never decreases.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +15,9 @@ use crate::{FoundingRecord, Membership};
 
 /// The highest feature level that this code knows. The code also knows all lower levels.
 ///
-/// | level | brings |
+/// | level | adds |
 /// |--:|---|
-/// | 0 | what there was before levels |
+/// | 0 | the base feature set |
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 pub const FEATURE_LEVEL: u8 = LEVEL_2;
@@ -25,53 +25,53 @@ pub const FEATURE_LEVEL: u8 = LEVEL_2;
 /// Feature level 2. Every rule that begins at this level compares with this constant.
 pub const LEVEL_2: u8 = 2;
 
-/// What all nodes of a cluster agree on. Fields may only be added with a higher level.
+/// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterMap {
-    /// Rises by one with each committed change; 1 at the founding.
+    /// Increases by one with each committed change; 1 in a new cluster.
     pub version: u64,
     /// The feature level that all nodes use.
     pub level: u8,
-    /// Nodes, placements and settings; `None` while they are those of the founding.
+    /// Nodes, placements and settings; `None` while they are as in the founding record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Membership>,
 }
 
 impl ClusterMap {
-    /// The map that a cluster begins with.
+    /// Returns the initial map of a cluster.
     pub fn founded(record: &FoundingRecord) -> Self {
         Self { version: 1, level: record.level(), membership: None }
     }
 
-    /// The next map, in which the level is one higher.
+    /// Returns the next version of the map, with the feature level raised by one.
     #[must_use]
     pub fn raised(&self) -> Self {
         Self { version: self.version + 1, level: self.level + 1, ..self.clone() }
     }
 
-    /// The next map, with another membership.
+    /// Returns the next version of the map, with this membership.
     #[must_use]
     pub fn with(&self, membership: Membership) -> Self {
         Self { version: self.version + 1, level: self.level, membership: Some(membership) }
     }
 
-    /// The one encoding of the map: JSON without white space.
+    /// Returns the canonical encoding of the map: JSON without white space.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a map has only strings, numbers and lists")
     }
 
-    /// Reads a map.
+    /// Decodes a map.
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterMapError> {
         serde_json::from_slice(bytes).map_err(|error| ClusterMapError { reason: error.to_string() })
     }
 }
 
-/// Why bytes are not a cluster map that this code knows.
+/// The bytes are not a cluster map that this version can read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster map can't be read: {reason}")]
 pub struct ClusterMapError {
-    /// What the JSON reader says.
+    /// The JSON parser's error message.
     pub reason: String,
 }
 

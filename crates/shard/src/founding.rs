@@ -1,9 +1,11 @@
-//! The founding record: everything a cluster starts from, the same on every node.
+//! The founding record: the initial state of a cluster, identical on every node.
 //!
-//! It is a pure function of the layout and the nodes' storage ids, made once and logged; what it
-//! says is never computed again, since a later version may compute something else (rule P1).
+//! The record is a pure function of the layout and the nodes' storage ids. It is built once and
+//! logged. Its content is never recomputed, since a later version may compute something else (rule
+//! P1).
 //!
-//! Meta has a replica on every node: the first five vote, the others are learners from the start.
+//! The meta shard has a replica on every node. The first five are voters, and the others start as
+//! learners.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +17,10 @@ use crate::{ClusterId, Layout, LayoutError, META, NodeId, ShardId, SlotMap, Stor
 /// The version of the record's format that this code writes and reads.
 pub const FOUNDING_FORMAT_VERSION: u32 = 1;
 
-/// How many nodes, the first of the layout, vote in meta.
+/// The number of voters in the meta shard. The first nodes of the layout hold them.
 pub const META_VOTERS: usize = 5;
 
-/// What a cluster was founded with.
+/// The initial state of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub struct FoundingRecord {
@@ -29,11 +31,11 @@ pub struct FoundingRecord {
     pub layout: Layout,
     /// The storage id of each node, in the layout's order.
     pub storage_ids: Vec<StorageId>,
-    /// The first map.
+    /// The initial slot map.
     pub map: SlotMap,
     /// Seeds the hash tables of every replica, so that their order is the same everywhere.
     pub hash_seed: u64,
-    /// The first configuration of each shard, at the position of its id: meta's is the first.
+    /// The initial configuration of each shard, indexed by shard id. The meta shard comes first.
     pub replicas: Vec<Vec<FoundingReplica>>,
 }
 
@@ -41,7 +43,7 @@ pub struct FoundingRecord {
 /// would break programs that construct records.
 const LEVEL_SHIFT: u32 = 24;
 
-/// A record as it is encoded.
+/// The serialized form of a record.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -83,15 +85,15 @@ fn is_zero(level: &u8) -> bool {
 pub struct FoundingReplica {
     /// The replica's id; unique in the whole cluster and never used again.
     pub id: u64,
-    /// Where it lives.
+    /// The node that hosts the replica.
     pub node: NodeId,
-    /// Whether it votes; otherwise it is a learner.
+    /// Whether the replica is a voter rather than a learner.
     pub voter: bool,
 }
 
 impl FoundingRecord {
-    /// The record of a cluster with this layout on disks with these ids, in the layout's order, at
-    /// feature level 0.
+    /// Builds the record of a cluster at feature level 0. `storage_ids` lists the nodes' storage
+    /// ids in the layout's order.
     ///
     /// Panics if the layout is not valid or the ids are not one per node.
     pub fn build(layout: Layout, storage_ids: Vec<StorageId>) -> Self {
@@ -108,7 +110,7 @@ impl FoundingRecord {
         }
     }
 
-    /// The same at another feature level.
+    /// Returns this record with another feature level.
     #[must_use]
     pub fn at_level(self, level: u8) -> Self {
         let version = self.format_version % (1 << LEVEL_SHIFT);
@@ -120,12 +122,12 @@ impl FoundingRecord {
         (self.format_version >> LEVEL_SHIFT) as u8
     }
 
-    /// The one encoding of the record: JSON without white space.
+    /// Returns the canonical encoding of the record: JSON without white space.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a record has only strings, numbers and flags")
     }
 
-    /// Reads a record and checks that its parts fit together.
+    /// Decodes a record and checks that its parts are consistent.
     pub fn decode(bytes: &[u8]) -> Result<Self, FoundingError> {
         let version: Version = serde_json::from_slice(bytes)
             .map_err(|error| FoundingError::Malformed { reason: error.to_string() })?;
@@ -182,19 +184,19 @@ impl FoundingRecord {
         Ok(())
     }
 
-    /// The cluster's name: the first 16 bytes of SHA-256 of [`FoundingRecord::encode`].
+    /// The cluster's id: the first 16 bytes of the SHA-256 of [`FoundingRecord::encode`].
     pub fn cluster_id(&self) -> ClusterId {
         let digest: [u8; 32] = Sha256::digest(self.encode()).into();
         ClusterId(first_bytes(&digest))
     }
 
-    /// The first configuration of `shard`, the preferred first leader first; empty if there is no
-    /// such shard.
+    /// The initial configuration of `shard`, starting with its preferred initial leader. Empty if
+    /// there is no such shard.
     pub fn replicas_of(&self, shard: ShardId) -> &[FoundingReplica] {
         self.replicas.get(shard.0 as usize).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether nobody but one node has `shard`, so that nobody can repair or replace it there.
+    /// Whether only one node has `shard`, so that no other node can repair or replace that replica.
     pub fn has_one_replica(&self, shard: ShardId) -> bool {
         self.replicas_of(shard).len() == 1
     }
@@ -217,19 +219,19 @@ impl FoundingRecord {
         self.storage_ids.get(node.position()?).copied()
     }
 
-    /// The node whose disk had `id` at the founding.
+    /// The node whose disk had `id` when the cluster was created.
     pub fn node_of(&self, id: StorageId) -> Option<NodeId> {
         self.storage_ids.iter().position(|&known| known == id).map(NodeId::at)
     }
 }
 
-/// Why bytes are not a founding record.
+/// The reason why bytes are not a valid founding record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FoundingError {
     /// The bytes are not the JSON of a record.
     #[error("the founding record can't be read: {reason}")]
     Malformed {
-        /// What the JSON reader says.
+        /// The JSON parser's error message.
         reason: String,
     },
     /// A version this code does not know.
@@ -241,10 +243,10 @@ pub enum FoundingError {
         /// The version found.
         found: u32,
     },
-    /// The layout in it is not valid.
+    /// The record's layout is invalid.
     #[error("the founding record's layout is wrong: {0}")]
     Layout(#[from] LayoutError),
-    /// Its parts contradict each other.
+    /// The record's parts contradict each other.
     #[error("the founding record contradicts itself: {reason}")]
     Inconsistent {
         /// The contradiction.
@@ -252,13 +254,14 @@ pub enum FoundingError {
     },
 }
 
-/// What every version of the record begins with; the rest is passed over.
+/// The field common to all versions of the record. Other fields are ignored.
 #[derive(Deserialize)]
 struct Version {
     format_version: u32,
 }
 
-/// Meta first, then the data shards; ids count up from 1.
+/// Builds the initial configurations: the meta shard, then the data shards. Replica ids count up
+/// from 1.
 fn first_configurations(layout: &Layout) -> Vec<Vec<FoundingReplica>> {
     let meta: Vec<NodeId> = layout.node_ids().collect();
     let mut ids = 1..;
@@ -275,7 +278,7 @@ fn first_configurations(layout: &Layout) -> Vec<Vec<FoundingReplica>> {
     all
 }
 
-/// A number that depends on every storage id, and that nobody outside can guess.
+/// Derives a seed from all storage ids, so that outsiders cannot guess it.
 fn hash_seed(storage_ids: &[StorageId]) -> u64 {
     let mut hasher = Sha256::new();
     hasher.update(b"flotilla hash seed");

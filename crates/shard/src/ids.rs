@@ -1,4 +1,4 @@
-//! The names of shards, nodes, disks and clusters.
+//! The ids of shards, nodes, disks and clusters.
 
 use core::fmt;
 use core::str::FromStr;
@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 #[serde(transparent)]
 pub struct ShardId(pub u32);
 
-/// The shard whose state is the map. It owns no slot.
+/// The meta shard, whose state is the cluster map. It owns no slot.
 pub const META: ShardId = ShardId(0);
 
 impl fmt::Display for ShardId {
@@ -47,12 +47,13 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The random number a node logs at its first boot. Who loses the log loses the id.
+/// A random id that a node logs at its first boot. A node that loses its log loses the id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StorageId(pub [u8; 16]);
 
 impl StorageId {
-    /// The node's name in `CLUSTER NODES`: 40 hex digits, a digest of the id, the same for ever.
+    /// The node's name in `CLUSTER NODES`: a digest of the id in 40 hex digits. The name never
+    /// changes.
     pub fn node_name(&self) -> String {
         let digest: [u8; 32] = Sha256::digest(self.0).into();
         let mut name = hex(&digest);
@@ -61,7 +62,7 @@ impl StorageId {
     }
 }
 
-/// The name of a cluster: the digest of its founding record.
+/// The id of a cluster: the digest of its founding record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 

@@ -1,4 +1,4 @@
-//! Who is where at the start: the nodes' addresses and which of them hold which data shard.
+//! The initial layout of a cluster: the nodes' addresses, and the nodes that hold each data shard.
 //!
 //! Invariants of a valid layout, checked by [`Layout::validate`]: at least one node and one shard;
 //! no address twice; every shard has at least one replica, no node twice, and only nodes that
@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{NodeId, ShardId};
 
-/// How many data shards there may be: as many as there is room for their tokens on the slots.
+/// The maximum number of data shards: as many as have room for their ring tokens on the slots.
 pub const MAX_SHARDS: usize = 1024;
 
 /// The nodes and shards a cluster is founded with.
@@ -20,13 +20,14 @@ pub const MAX_SHARDS: usize = 1024;
 pub struct Layout {
     /// The address `ip:port` of each node, in the order of [`NodeId`]s.
     pub nodes: Vec<String>,
-    /// The replicas of data shards 1, 2, … in order; a shard's first is its preferred first leader.
+    /// The replicas of data shards 1, 2, … in order. A shard's first replica is its preferred
+    /// initial leader.
     pub shards: Vec<Vec<NodeId>>,
 }
 
 impl Layout {
-    /// `shards` shards with `replicas` replicas each on the nodes at `addresses`: replicas and
-    /// preferred leaders are spread evenly.
+    /// Places `shards` shards with `replicas` replicas each on the nodes at `addresses`. Replicas
+    /// and preferred leaders are spread evenly.
     pub fn local(
         addresses: &[String],
         shards: usize,
@@ -35,9 +36,9 @@ impl Layout {
         Self::in_processes(addresses, 1, shards, replicas)
     }
 
-    /// The same where each process runs `lanes` of the nodes, which take turns: one of three
-    /// processes runs nodes 1, 4, 7 and so on. A shard's replicas are in different processes, at
-    /// the same place in each.
+    /// Places shards on nodes that share processes, with `lanes` nodes per process. Nodes are
+    /// assigned round-robin: the first of three processes runs nodes 1, 4, 7 and so on. A shard's
+    /// replicas are in different processes, and in the same lane of each.
     pub fn in_processes(
         addresses: &[String],
         lanes: usize,
@@ -65,15 +66,17 @@ impl Layout {
         Ok(layout)
     }
 
-    /// The same replicas, with the first node of each shard as its preferred leader: few nodes lead
-    /// everything. That is for nodes that share one machine, where each leader costs all of them
-    /// packets, wake-ups and writes, and spreading them gives nothing.
+    /// Makes each shard's lowest-numbered node its preferred leader, so that a few nodes lead all
+    /// shards. The replicas stay where they are. Meant for nodes that share one machine: each
+    /// leading node costs all nodes packets, wake-ups and writes, and spreading the leaders gains
+    /// nothing.
     pub fn with_leaders_together(mut self) -> Self {
         self.shards.iter_mut().for_each(|replicas| replicas.sort_unstable());
         self
     }
 
-    /// One shard per inner list, on the addresses in it; nodes count in the order of the lists.
+    /// Creates one shard per inner list, on that list's addresses. Nodes are numbered in list
+    /// order.
     pub fn from_lists(lists: &[Vec<String>]) -> Result<Self, LayoutError> {
         let mut nodes = Vec::new();
         let mut shards = Vec::new();
@@ -86,7 +89,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Whether the invariants of a layout hold; the error names the first that does not.
+    /// Checks the invariants of a layout. The error names the first violation.
     pub fn validate(&self) -> Result<(), LayoutError> {
         if self.nodes.is_empty() {
             return Err(LayoutError::NoNodes);
@@ -141,14 +144,14 @@ impl Layout {
         (1..=self.shards.len() as u32).map(ShardId)
     }
 
-    /// The nodes with a replica of data shard `shard`, the preferred first leader first; none for
-    /// META and for shards that don't exist.
+    /// The nodes with a replica of data shard `shard`, starting with the preferred initial leader.
+    /// Empty for META and for shards that don't exist.
     pub fn replicas(&self, shard: ShardId) -> &[NodeId] {
         let position = (shard.0 as usize).wrapping_sub(1);
         self.shards.get(position).map_or(&[], Vec::as_slice)
     }
 
-    /// The one encoding of this layout: JSON without white space.
+    /// Returns the canonical encoding of this layout: JSON without white space.
     pub fn canonical_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a layout has only strings and numbers")
     }
@@ -159,7 +162,7 @@ impl Layout {
     }
 }
 
-/// What is wrong with a layout.
+/// The reason why a layout is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// No address.
@@ -171,38 +174,38 @@ pub enum LayoutError {
     /// More than [`MAX_SHARDS`] data shards.
     #[error("{shards} shards are too many: the limit is {MAX_SHARDS}")]
     TooManyShards {
-        /// How many were asked for.
+        /// The number of shards requested.
         shards: usize,
     },
     /// A number of replicas that the nodes can't hold.
     #[error("{replicas} replicas on {nodes} nodes: a shard has between 1 and {nodes}")]
     Replicas {
-        /// How many were asked for.
+        /// The number of replicas requested.
         replicas: usize,
-        /// How many nodes there are.
+        /// The number of nodes.
         nodes: usize,
     },
-    /// Nodes that can't be dealt out to the processes evenly.
+    /// The nodes cannot be divided evenly among the processes.
     #[error("{nodes} nodes can't be in processes with {lanes} in each")]
     Lanes {
-        /// How many nodes a process runs.
+        /// The number of nodes per process.
         lanes: usize,
-        /// How many nodes there are.
+        /// The number of nodes.
         nodes: usize,
     },
-    /// Two nodes with one address.
+    /// Two nodes have the same address.
     #[error("{address} is listed twice")]
     AddressTwice {
         /// The address.
         address: String,
     },
-    /// A shard on no node.
+    /// A shard has no replica.
     #[error("shard {shard} has no replica")]
     NoReplicas {
         /// The shard.
         shard: ShardId,
     },
-    /// A shard on a node that is not listed.
+    /// A shard has a replica on a node that is not listed.
     #[error("shard {shard} names node {node}, which does not exist")]
     UnknownNode {
         /// The shard.
@@ -210,7 +213,7 @@ pub enum LayoutError {
         /// The node.
         node: NodeId,
     },
-    /// A shard twice on a node.
+    /// A shard has two replicas on one node.
     #[error("shard {shard} has two replicas on node {node}")]
     NodeTwice {
         /// The shard.
@@ -220,9 +223,9 @@ pub enum LayoutError {
     },
 }
 
-/// Where the replicas of the data shard at position `shard` are among so many nodes, or processes:
-/// the leader is the next in turn, and the followers come after it, each round of leaders with
-/// other followers than the round before.
+/// The positions of a data shard's replicas among `nodes` nodes or processes. `shard` is the
+/// shard's position. Leaders are assigned round-robin, and the followers come after the leader.
+/// Each round of leaders gets different followers than the round before.
 fn spread(shard: usize, nodes: usize, replicas: usize) -> impl Iterator<Item = usize> {
     let leader = shard % nodes;
     let round = shard / nodes;

@@ -1,15 +1,15 @@
-//! Where keys live: hash slots, the consistent-hash ring, the map of slots to shards, and the
-//! record a cluster is founded with.
+//! Key placement: hash slots, the consistent-hash ring, the map of slots to shards, and the
+//! founding record that a cluster is created from.
 //!
-//! A key is hashed to a slot ([`slot_of`]); a [`Ring`] proposes a shard for every slot; [`plan`]
-//! turns the proposal into a [`SlotMap`] with exact shares; a [`Layout`] says which nodes hold
-//! which shard, and a [`FoundingRecord`] binds all of it to the disks that the cluster starts on.
-//! What all nodes agree on later is in the [`ClusterMap`]. [`partitions`] reads the list of lists
-//! that `flotilla run` is given.
+//! A key is hashed to a slot ([`slot_of`]). A [`Ring`] proposes a shard for every slot, and
+//! [`plan`] turns the proposal into a [`SlotMap`] with exact shares. A [`Layout`] lists the nodes
+//! that hold each shard. A [`FoundingRecord`] binds the map and the layout to the disks that the
+//! cluster starts on. The [`ClusterMap`] holds the state that all nodes agree on later.
+//! [`partitions`] parses the list of lists passed to `flotilla run`.
 //!
-//! Everything here is pure: the same arguments give the same result on every node and in every
-//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. Left
-//! out: slots that move between shards.
+//! Every function here is pure: the same arguments give the same result on every node and in every
+//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. Moving
+//! slots between shards is out of scope.
 
 pub mod partitions;
 

@@ -1,8 +1,8 @@
-//! The map: which shard owns which slot, in few ranges.
+//! The slot map: the shard that owns each slot, stored as a few ranges.
 //!
-//! Invariants: ranges ascend and don't overlap; neighbours with one owner are one range; META owns
-//! nothing. So equal maps have equal ranges and one encoding. A map may leave slots without an
-//! owner.
+//! Invariants: ranges ascend and don't overlap; adjacent ranges with the same owner are merged;
+//! META owns nothing. Equal maps therefore have equal ranges and the same encoding. A map may leave
+//! slots without an owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{META, SLOTS, ShardId, Slot};
 
-/// Who owns which slot, at one epoch. Only the epoch and the ranges are serialised.
+/// The owner of each slot at one epoch. Only the epoch and the ranges are serialised.
 ///
 /// ```
 /// use flotilla_shard::{ShardId, Slot, SlotMap};
@@ -26,12 +26,12 @@ use crate::{META, SLOTS, ShardId, Slot};
 pub struct SlotMap {
     epoch: u64,
     ranges: Vec<(Slot, Slot, ShardId)>,
-    /// The owner of each slot; META, which owns none, stands for "nobody".
+    /// The owner of each slot. META, which owns no slot, marks a slot without an owner.
     owners: Arc<[ShardId]>,
 }
 
 impl SlotMap {
-    /// The map with these ranges, both ends included.
+    /// Creates a map from these inclusive ranges.
     pub fn new(epoch: u64, ranges: Vec<(Slot, Slot, ShardId)>) -> Result<Self, SlotMapError> {
         let mut owners: Arc<[ShardId]> = std::iter::repeat_n(META, usize::from(SLOTS)).collect();
         let table = Arc::get_mut(&mut owners).expect("nobody else has a new table");
@@ -57,7 +57,7 @@ impl SlotMap {
         Ok(Self { epoch, ranges: merged, owners })
     }
 
-    /// The map in which `owner` names each slot's owner. Panics if that is META.
+    /// Creates a map by calling `owner` for each slot. Panics if `owner` returns META.
     pub fn from_owners(epoch: u64, mut owner: impl FnMut(Slot) -> Option<ShardId>) -> Self {
         let named = |slot| {
             let shard = owner(slot);
@@ -78,7 +78,7 @@ impl SlotMap {
         Self { epoch, ranges, owners: owners.into() }
     }
 
-    /// Rises with every change of the map.
+    /// The epoch, which increases with every change of the map.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -88,7 +88,8 @@ impl SlotMap {
         &self.ranges
     }
 
-    /// The shard that owns `slot`, by one look into a table; `None` for nobody and above 16383.
+    /// The shard that owns `slot`, by one table lookup. Returns `None` for a slot without an owner
+    /// or above 16383.
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(usize::from(slot.0)).copied().filter(|&shard| shard != META)
     }
@@ -99,7 +100,7 @@ impl SlotMap {
         own.map(|&(first, last, _)| (first, last)).collect()
     }
 
-    /// How many slots each shard owns, of those that own any.
+    /// The number of slots per shard, for the shards that own any.
     pub fn slot_counts(&self) -> BTreeMap<ShardId, u16> {
         let mut counts = BTreeMap::new();
         for &(first, last, shard) in &self.ranges {
@@ -113,7 +114,7 @@ impl SlotMap {
         self.owners.iter().all(|&shard| shard != META)
     }
 
-    /// What has to move to get from this map to `next`: ranges with owner before and after.
+    /// Returns the ranges whose owner differs between this map and `next`, with both owners.
     pub fn changes(&self, next: &Self) -> Vec<SlotChange> {
         let mut changes: Vec<SlotChange> = Vec::new();
         for slot in Slot::all() {
@@ -145,49 +146,49 @@ pub struct SlotChange {
     pub first: Slot,
     /// The last slot of the run.
     pub last: Slot,
-    /// Who owned the run, if anybody.
+    /// The previous owner, if any.
     pub from: Option<ShardId>,
-    /// Who will own it, if anybody.
+    /// The next owner, if any.
     pub to: Option<ShardId>,
 }
 
 impl SlotChange {
-    /// How many slots the run has.
+    /// The number of slots in the run.
     pub fn slots(&self) -> u16 {
         self.last.0 - self.first.0 + 1
     }
 }
 
-/// What is wrong with a list of ranges.
+/// The reason why a list of ranges is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SlotMapError {
     /// The range is empty or ends above the last slot.
     #[error("slots {first} to {last} are not a range within 0 to 16383")]
     Bounds {
-        /// Its first slot.
+        /// The range's first slot.
         first: Slot,
-        /// Its last slot.
+        /// The range's last slot.
         last: Slot,
     },
-    /// The range begins before the one in front of it ended.
+    /// The range begins before the previous range ends.
     #[error("slots {first} to {last} overlap or precede the range before")]
     Order {
-        /// Its first slot.
+        /// The range's first slot.
         first: Slot,
-        /// Its last slot.
+        /// The range's last slot.
         last: Slot,
     },
     /// The range is given to META.
     #[error("slots {first} to {last} are given to shard 0, which owns none")]
     MetaOwns {
-        /// Its first slot.
+        /// The range's first slot.
         first: Slot,
-        /// Its last slot.
+        /// The range's last slot.
         last: Slot,
     },
 }
 
-/// What of a map is written down.
+/// The serialized form of a map.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Encoded {

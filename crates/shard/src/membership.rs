@@ -1,8 +1,9 @@
 //! The nodes of a cluster, the placement of its replicas, and the operator's settings.
 //!
-//! A placement is a directory and a goal. A shard's own log decides which replicas vote; the
-//! placement repeats the last report of that shard's leader, and names the voters that the planner
-//! wants instead. Meta has a replica on every node, since users and functions live there.
+//! A placement records a shard's current voters and, optionally, a goal. The shard's own log
+//! decides which replicas vote. The placement repeats the last report of the shard's leader, and
+//! its goal names the voters that the planner wants instead. The meta shard has a replica on every
+//! node, since it stores users and functions.
 //!
 //! Invariants: a node's number is its position plus one and is never used again; a node that has
 //! left is in no placement.
@@ -33,7 +34,7 @@ pub struct Membership {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// Voters of each data shard; `None` keeps the numbers of the founding.
+    /// The number of voters of each data shard; `None` keeps the numbers of the founding record.
     pub replicas: Option<u8>,
     /// The planner replaces the replicas of a node that was silent for this long, milliseconds.
     pub replace_after_ms: u64,
@@ -53,17 +54,17 @@ pub struct Member {
     pub address: String,
     /// The disk with which the node joined.
     pub storage_id: StorageId,
-    /// Whether the node stays.
+    /// Whether the node is active, leaving or gone.
     pub state: MemberState,
-    /// Where the node runs.
+    /// The node's failure domains.
     pub site: Site,
 }
 
-/// Whether a node stays.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// The node has its share of replicas, or gets it.
+    /// The node has or will receive its share of replicas.
     #[default]
     Active,
     /// The node's replicas move to other nodes.
@@ -84,15 +85,16 @@ pub struct Site {
     pub process: String,
 }
 
-/// Where a shard's voters are, and where they are to be.
+/// The current voters of a shard, and the planned ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Placement {
     /// The nodes with a voter, the preferred leader first.
     pub voters: Vec<NodeId>,
-    /// The ids of these voters, ascending. A leader follows the goal only while they are its own.
+    /// The replica ids of these voters, ascending. A leader pursues the goal only while these ids
+    /// match its own configuration.
     pub replicas: Vec<u64>,
-    /// The shard's commit index when its leader reported them.
+    /// The shard's commit index when its leader reported these voters.
     pub index: u64,
     /// The change that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,17 +107,17 @@ pub struct Placement {
 pub struct Goal {
     /// The nodes that are to vote, the preferred leader first.
     pub voters: Vec<NodeId>,
-    /// Why.
+    /// The reason for the change.
     pub reason: Reason,
 }
 
-/// Why a shard's voters change.
+/// The reason why a shard's voters change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reason {
     /// A voter's node is down.
     Down,
-    /// A voter's node leaves.
+    /// A voter's node is leaving.
     Leave,
     /// The number of voters changes.
     Replicas,
@@ -126,7 +128,7 @@ pub enum Reason {
 }
 
 impl Membership {
-    /// The membership that a founding record implies; the planner moves nothing in it.
+    /// The membership that a founding record implies. Replica moves are disabled in it.
     pub fn founded(record: &FoundingRecord) -> Self {
         let member = |(address, id): (&String, &StorageId)| Member {
             address: address.clone(),
@@ -148,7 +150,7 @@ impl Membership {
         }
     }
 
-    /// The node with this number, also if it has left.
+    /// The node with this number, even if it has left.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.nodes.get(node.position()?)
     }
@@ -190,7 +192,7 @@ impl Membership {
         votes.map(|(shard, _)| shard)
     }
 
-    /// Whether a node is to have a replica of a shard once the shard has reached its goal.
+    /// Whether a node should have a replica of a shard once the shard has reached its goal.
     pub fn wants(&self, shard: ShardId, node: NodeId) -> bool {
         if shard == META {
             return self.state_of(node) != MemberState::Left;
@@ -198,13 +200,13 @@ impl Membership {
         self.placement(shard).is_some_and(|placement| placement.wanted().contains(&node))
     }
 
-    /// Whether a single node has a shard, so that no other node can repair or replace it.
+    /// Whether only one node has a shard, so that no other node can repair or replace that replica.
     pub fn has_one_replica(&self, shard: ShardId) -> bool {
         let is_single = |it: &Placement| it.voters.len() == 1 && it.goal.is_none();
         self.placement(shard).is_some_and(is_single)
     }
 
-    /// Whether any shard has a goal, or any node leaves.
+    /// Whether any shard has a goal, or any node is leaving.
     pub fn is_changing(&self) -> bool {
         self.shards.iter().any(|placement| placement.goal.is_some())
             || self.nodes.iter().any(|member| member.state == MemberState::Leaving)

@@ -1,17 +1,16 @@
 //! The argument `<partitions>` of `flotilla run`: a list of lists of `'host:port'`.
 //!
-//! The quoting is Python's or JSON's, white space and line breaks may stand anywhere, and a comma
-//! may follow the last element of a list. Each inner list names one shard's replicas. Addresses
-//! come out in one spelling (`[0:0:0:0:0:0:0:1]:05001` as `[::1]:5001`), so that equal lists are
-//! equal texts.
+//! Strings are quoted as in Python or JSON. White space and line breaks may appear anywhere, and a
+//! list may end with a comma. Each inner list names one shard's replicas. Addresses are normalized
+//! (`[0:0:0:0:0:0:0:1]:05001` becomes `[::1]:5001`), so equal lists compare equal as text.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// How the argument looks when it is right; errors end with it.
+/// An example of a valid argument, appended to error messages.
 const RIGHT: &str = "the right form is [['127.0.0.1:5001', '127.0.0.1:5002'], ['127.0.0.1:5003']]";
 
-/// The addresses in `text`, a list per shard.
+/// Parses `text` into one list of addresses per shard.
 ///
 /// ```
 /// use flotilla_shard::partitions::parse;
@@ -42,7 +41,8 @@ pub fn parse(text: &str) -> Result<Vec<Vec<String>>, PartitionsError> {
     Ok(lists)
 }
 
-/// The position of the list that node `ip:port` is in, which must be `index` if that is given.
+/// Returns the position of the list that contains node `ip:port`. If `index` is given, the position
+/// must equal it.
 pub fn place(
     lists: &[Vec<String>],
     ip: &str,
@@ -66,7 +66,7 @@ pub fn place(
     }
 }
 
-/// The one spelling of the address of a host, which is an IP address or a name, and a port.
+/// Returns the normalized address of a host and a port. The host is an IP address or a name.
 pub fn join(host: &str, port: u16) -> Result<String, PartitionsError> {
     match host.parse::<IpAddr>() {
         Ok(ip) => Ok(SocketAddr::new(ip, port).to_string()),
@@ -75,17 +75,17 @@ pub fn join(host: &str, port: u16) -> Result<String, PartitionsError> {
     }
 }
 
-/// What is wrong with the lists, or with a node's place in them.
+/// An error in the lists, or in a node's position in them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PartitionsError {
     /// The text is not a list of lists of strings.
     #[error("character {at}: found {found}, expected {expected}; {RIGHT}")]
     Syntax {
-        /// Which character of the text, counted from 1.
+        /// The character position in the text, from 1.
         at: usize,
-        /// What stands there.
+        /// The text found there.
         found: String,
-        /// What should.
+        /// The text expected there.
         expected: &'static str,
     },
     /// There is no inner list.
@@ -96,9 +96,9 @@ pub enum PartitionsError {
         "character {at}: list {list} is empty: a partition needs at least one address; {RIGHT}"
     )]
     EmptyList {
-        /// Which character of the text, counted from 1.
+        /// The character position in the text, from 1.
         at: usize,
-        /// Which list, counted from 0.
+        /// The list's index, from 0.
         list: usize,
     },
     /// A string is not an address.
@@ -107,43 +107,43 @@ pub enum PartitionsError {
          127.0.0.1:5001 or [::1]:5001"
     )]
     Address {
-        /// Which character of the text, counted from 1.
+        /// The character position in the text, from 1.
         at: usize,
-        /// Which list, counted from 0.
+        /// The list's index, from 0.
         list: usize,
         /// The string.
         text: String,
-        /// What is wrong with it.
+        /// The reason why the string is invalid.
         reason: &'static str,
     },
-    /// An address stands twice in one list.
+    /// An address appears twice in one list.
     #[error("character {at}: {address} is in list {list} twice; a node has one replica of a shard")]
     TwiceInList {
-        /// Which character of the text, counted from 1.
+        /// The character position in the text, from 1.
         at: usize,
         /// The address.
         address: String,
-        /// Which list, counted from 0.
+        /// The list's index, from 0.
         list: usize,
     },
-    /// An address stands in two lists.
+    /// An address appears in two lists.
     #[error(
         "character {at}: {address} is in list {first} and in list {second}; a node is in one list"
     )]
     InTwoLists {
-        /// Which character of the text, counted from 1.
+        /// The character position in the text, from 1.
         at: usize,
         /// The address.
         address: String,
-        /// The first list it is in, counted from 0.
+        /// The index of the first list, from 0.
         first: usize,
-        /// The second.
+        /// The index of the second list.
         second: usize,
     },
     /// The node's own host is neither an IP address nor a host name.
     #[error("'{ip}' is neither an IP address, like 127.0.0.1 or ::1, nor a host name")]
     NotAnIp {
-        /// What was given.
+        /// The host given.
         ip: String,
     },
     /// The node is not listed.
@@ -151,7 +151,7 @@ pub enum PartitionsError {
     InNoList {
         /// The node's address.
         address: String,
-        /// What is in the lists.
+        /// A description of the lists' contents.
         lists: String,
     },
     /// The index is above the last list.
@@ -159,21 +159,21 @@ pub enum PartitionsError {
     NoSuchList {
         /// The index given.
         index: usize,
-        /// Which lists there are.
+        /// A description of the valid indexes.
         known: String,
         /// The node's address.
         address: String,
-        /// The list it is in.
+        /// The list that contains the node.
         list: usize,
     },
-    /// The node is in another list than the index says.
+    /// The node is not in the list that the index names.
     #[error("index {index}: {address} is in list {list}, not in list {index}")]
     OtherList {
         /// The index given.
         index: usize,
         /// The node's address.
         address: String,
-        /// The list it is in.
+        /// The list that contains the node.
         list: usize,
     },
 }
@@ -184,7 +184,7 @@ fn describe(lists: &[Vec<String>]) -> String {
     lists.iter().enumerate().map(list).collect::<Vec<_>>().join("; ")
 }
 
-/// Where the reading of the text is.
+/// The parser's position in the text.
 struct Reader<'a> {
     text: &'a str,
     /// In bytes, always between two characters.
@@ -192,7 +192,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads inner list number `list`; `seen` has the list of every address so far.
+    /// Reads inner list number `list`. `seen` maps every address read so far to its list.
     fn inner_list(
         &mut self,
         list: usize,
@@ -245,7 +245,7 @@ impl Reader<'_> {
         Ok(self.text[start..start + length].to_owned())
     }
 
-    /// Takes the comma between two elements; none is needed before a closing bracket.
+    /// Consumes the comma between two elements. No comma is needed before a closing bracket.
     fn comma_unless_closed(&mut self) -> Result<(), PartitionsError> {
         match self.peek() {
             Some(']') => Ok(()),
@@ -269,14 +269,14 @@ impl Reader<'_> {
         found
     }
 
-    /// The next character that is not white space; the reading stops before it.
+    /// Skips white space and returns the next character without consuming it.
     fn peek(&mut self) -> Option<char> {
         let rest = &self.text[self.position..];
         self.position += rest.len() - rest.trim_start().len();
         rest.trim_start().chars().next()
     }
 
-    /// Which character comes next, counted from 1.
+    /// The position of the next character, from 1.
     fn at(&self) -> usize {
         self.text[..self.position].chars().count() + 1
     }
@@ -287,8 +287,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a text has the form of a host name [RFC 1123 §2.1]. Its last label is no number, so that
-/// a mistyped IP address is none.
+/// Whether a text has the form of a host name [RFC 1123 §2.1]. The last label must not be numeric,
+/// so that a mistyped IP address is rejected.
 fn is_host_name(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -300,7 +300,7 @@ fn is_host_name(text: &str) -> bool {
         && labels.next().is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// The one spelling of `host:port`, or what is wrong with it.
+/// Normalizes `host:port`, or returns the reason why it is invalid.
 pub fn address(text: &str) -> Result<String, &'static str> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return match address.port() {

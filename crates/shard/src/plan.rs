@@ -1,19 +1,19 @@
-//! The planner: from what the ring proposes to a map with exact shares.
+//! The slot planner: turns the ring's proposal into a map with exact shares.
 //!
-//! A bare ring is uneven: with 16 tokens a member, the largest of 3 has 1.1 times its share, and
-//! the largest of 64 twice. The first map takes the ring's proposal and then shifts the fewest
-//! slots that give every shard its share. A later map starts from the one before it in the same
-//! way. A slot moves at most once, and only from a shard with too many to one with too few, so the
-//! number of moved slots is the least possible; which ones move is chosen so that the map stays in
-//! few ranges.
+//! A bare ring is uneven: with 16 tokens per member, the largest of 3 members has 1.1 times its
+//! share, and the largest of 64 has twice its share. The first map starts from the ring's proposal
+//! and moves the fewest slots that give every shard its share. A later map starts from the previous
+//! map in the same way. A slot moves at most once, and only from a shard with too many slots to one
+//! with too few, so the number of moved slots is minimal. The planner picks the slots so that the
+//! map keeps few ranges.
 //!
-//! Invariants: a shard of weight `w` among `W` owns `16384 × w / W` slots, rounded up or down. The
-//! result depends on the arguments alone, and golden tests pin it: a cluster's first map must be
-//! the same on every node.
+//! Invariants: a shard with weight `w` of a total `W` owns `16384 × w / W` slots, rounded up or
+//! down. The result depends only on the arguments, and golden tests pin it, because a cluster's
+//! first map must be the same on every node.
 //!
-//! Differs: a later map does not ask the ring again. It would move as many slots, but cut the map
-//! into more and more pieces: after growing to 64 shards and shrinking again it had 593 ranges at
-//! 16 shards, against 335.
+//! Differs: a later map does not consult the ring again. The ring would move as many slots but
+//! fragment the map: after growing to 64 shards and shrinking to 16, it gives 593 ranges instead of
+//! 335.
 
 use core::cmp::Reverse;
 use core::iter::repeat_n;
@@ -21,12 +21,12 @@ use std::collections::BTreeMap;
 
 use crate::{MAX_WEIGHT, META, Ring, SLOTS, ShardId, Slot, SlotMap};
 
-/// The map in which each shard owns its share by weight, as near to `previous` as can be.
+/// Returns the map closest to `previous` in which each shard owns its share by weight.
 ///
-/// A shard of weight 0 owns nothing; shards of `previous` that are not listed lose all they have.
-/// The epoch is one above that of `previous` if any slot moves, and 1 without `previous`. Without
-/// any weight at all nobody owns a slot. Panics if META is listed, or a shard twice or above
-/// [`MAX_WEIGHT`].
+/// A shard of weight 0 owns nothing. Shards of `previous` that are not listed lose all their slots.
+/// The epoch is one above that of `previous` if any slot moves, and 1 without `previous`. If all
+/// weights are 0, no slot has an owner. Panics if META is listed, a shard is listed twice, or a
+/// weight is above [`MAX_WEIGHT`].
 ///
 /// ```
 /// use flotilla_shard::{ShardId, plan};
@@ -62,9 +62,9 @@ fn next_map(previous: Option<&SlotMap>, owners: &[Option<ShardId>]) -> SlotMap {
     }
 }
 
-/// What the ring of these shards says for each slot.
+/// The owner of each slot on a ring of these shards.
 fn proposal(weights: &BTreeMap<ShardId, u32>) -> Vec<Option<ShardId>> {
-    // Weights 10 and 20 say the same as 1 and 2, in a tenth of the ranges.
+    // Weights 10 and 20 give the same shares as 1 and 2, which need a tenth of the ranges.
     let divisor = common_divisor(weights);
     let mut ring = Ring::new();
     let names: BTreeMap<String, ShardId> =
@@ -92,17 +92,17 @@ fn common_divisor(weights: &BTreeMap<ShardId, u32>) -> u32 {
     weights.values().copied().fold(0, gcd).max(1)
 }
 
-/// A map in the making: runs of slots, and how many slots each owner has too many.
+/// A map under construction: runs of slots, and each owner's surplus of slots.
 struct Draft {
-    /// All owners before and after, in order; `None` owns the slots without an owner.
+    /// All old and new owners, sorted. `None` stands for the owner of unassigned slots.
     owners: Vec<Option<ShardId>>,
-    /// How many slots each owner has above its share: positive ones must give, negative ones get.
+    /// The number of slots that each owner has above its share; negative if it has too few.
     surplus: Vec<i32>,
-    /// Neighbours have different owners; together they cover all slots.
+    /// Adjacent runs have different owners. Together the runs cover all slots.
     runs: Vec<Run>,
 }
 
-/// Slots in a row with one owner, who is named by the position in [`Draft::owners`].
+/// Consecutive slots with one owner. `owner` is an index into [`Draft::owners`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     owner: usize,
@@ -115,7 +115,7 @@ struct Step {
     run: usize,
     to: usize,
     length: usize,
-    /// Whether the slots are the last of the run and not its first.
+    /// Whether the slots come from the end of the run rather than its start.
     at_end: bool,
 }
 
@@ -151,7 +151,7 @@ impl Draft {
         assert!(self.surplus.iter().all(|&surplus| surplus == 0), "every share is met");
     }
 
-    /// The step of the highest rank, the first of equals; `None` when every share is met.
+    /// The highest-ranked step, or the first of several equal ones; `None` when every share is met.
     fn best_step(&self) -> Option<Step> {
         let owners = 0..self.owners.len();
         let lacking = owners.min_by_key(|&owner| self.surplus[owner])?;
@@ -197,23 +197,24 @@ impl Draft {
         });
     }
 
-    /// How many slots may go from `from` to `to`, so that neither has to move any back.
+    /// The number of slots that may move from `from` to `to` without either having to move any
+    /// back.
     fn room(&self, from: usize, to: usize) -> usize {
         self.surplus[from].min(-self.surplus[to]).max(0) as usize
     }
 }
 
-/// How much a step helps to keep the runs few; the greatest is the best.
+/// Ranks a step by how well it keeps the number of runs low. Greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Cuts a piece out of a run, the longer the better: one run more.
+    /// Splits a piece off a run, which adds a run. Longer is better.
     Cuts { length: usize },
-    /// Hands on a whole run, the longer the better: as many runs as before.
+    /// Reassigns a whole run, which keeps the number of runs. Longer is better.
     HandsOn { length: usize },
-    /// Shifts a border, the further the better: as many runs as before.
+    /// Shifts a boundary, which keeps the number of runs. Further is better.
     Shifts { length: usize },
-    /// Joins a run to one or two neighbours: so many runs fewer. The shorter the better, since the
-    /// slots that may move are few.
+    /// Merges a run with one or two neighbours, which removes `runs` runs. Shorter is better, since
+    /// only a few slots may move.
     Joins { runs: u8, length: Reverse<usize> },
 }
 
@@ -229,11 +230,11 @@ impl Rank {
     }
 }
 
-/// How many slots each shard is to own.
+/// The number of slots that each shard should own.
 ///
-/// Shares are rounded down, and what remains goes, one slot each, first to those that hold more
-/// than their share already, so that nothing moves for the sake of rounding; then by the size of
-/// the part cut off, then by id.
+/// Shares are rounded down, and the remaining slots are handed out one per shard. Shards that
+/// already hold more than their share come first, so that rounding moves no slot. Ties go to the
+/// largest fractional part, then to the lowest id.
 fn shares(
     weights: &BTreeMap<ShardId, u32>,
     held: &BTreeMap<Option<ShardId>, i32>,

@@ -3,16 +3,16 @@
 //! | priority | situation | goal |
 //! |--:|---|---|
 //! | 1 | a leader reports other voters | the placement follows; a goal that is reached ends |
-//! | 2 | a goal's target is unusable, or its reason is gone | the goal is cancelled |
-//! | 3 | a voter is on a node that is down or leaves | a live voter takes its place |
-//! | 4 | a shard has another number of voters than the settings say | one joint change |
+//! | 2 | a goal's target is unusable, or its reason no longer applies | the goal is cancelled |
+//! | 3 | a voter is on a node that is down or leaving | a voter on a live node replaces it |
+//! | 4 | a shard's number of voters differs from the settings | one joint change |
 //! | 5 | two voters share a failure domain and could be apart | one of them moves |
 //! | 6 | a node has two replicas more than another node | one replica moves |
 //! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers |
 //!
 //! Invariants: a shard has one goal at a time; a voter is replaced, never just dropped, unless the
-//! number of voters changes; a target is active, up, and has room; no two voters of a shard come
-//! into one process.
+//! number of voters changes; a target is active, up, and has room; no move puts two voters of a
+//! shard into one process.
 
 mod leaders;
 mod requests;
@@ -26,46 +26,47 @@ use crate::{Goal, META, META_VOTERS, MemberState, Membership, NodeId, Reason, Sh
 
 pub use requests::{Applicant, Request, Setting, grant};
 
-/// A node is the target of at most this many moves at a time. It receives one snapshot after the
-/// other; the further moves hide the time between two of them.
+/// A node is the target of at most this many moves at a time. The node receives one snapshot at a
+/// time, and the queued moves fill the gaps between snapshots.
 const INCOMING_MAX: usize = 4;
 
 /// The planner's knowledge of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The nodes; a missing one counts as silent.
+    /// The facts about each node. A missing node counts as silent.
     pub nodes: BTreeMap<NodeId, NodeFacts>,
-    /// The shards whose leaders have reported lately; the others get no goal.
+    /// The shards whose leaders have reported recently. Other shards get no goal.
     pub shards: BTreeMap<ShardId, ShardFacts>,
 }
 
 /// The facts about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeFacts {
-    /// Whether other nodes hear the node.
+    /// Whether other nodes can reach the node.
     pub life: Life,
-    /// The data that the node can take in addition, bytes.
+    /// The node's free capacity for more data, bytes.
     pub room_bytes: u64,
-    /// Whether the node is unfit as a target for now: it stops, or a copy to it has stalled.
+    /// Whether the node is temporarily unfit as a target: it is stopping, or a copy to it has
+    /// stalled.
     pub is_unfit: bool,
-    /// Whether the node leaves and has answered its last client.
+    /// Whether the node is leaving and has answered its last client.
     pub is_drained: bool,
     /// Whether a shard's leader may have made the node a voter, or still may, although no placement
     /// says so: a leader finishes a move whose goal was cancelled too late.
     pub may_become_voter: bool,
-    /// Where the node runs, if it has reported that.
+    /// The node's failure domains, if it has reported them.
     pub site: Option<Site>,
 }
 
-/// Whether other nodes hear a node.
+/// A node's liveness, as other nodes see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Life {
-    /// They do.
+    /// Other nodes hear from the node.
     Up,
-    /// They have not for some seconds.
+    /// Other nodes have not heard from the node for a few seconds.
     #[default]
     Silent,
-    /// They have not for [`crate::Settings::replace_after_ms`].
+    /// Other nodes have not heard from the node for [`crate::Settings::replace_after_ms`].
     Down,
 }
 
@@ -80,7 +81,8 @@ pub struct ShardFacts {
     pub bytes: u64,
 }
 
-/// The membership with the next steps; equal to `members` if there is nothing to do.
+/// Returns the membership with the next steps planned; equal to `members` if there is nothing to
+/// do.
 pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
     let mut planner = Planner::new(members.clone(), survey);
     planner.follow_reports();
@@ -99,9 +101,10 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
     planner.members
 }
 
-/// Like [`next_steps`], but the `displaced` nodes leave: they are silent, and a newer node has
-/// joined at their address, most likely the same machine with an empty disk. The membership records
-/// only the end of such a leave, so a node that returns before then just stays.
+/// Like [`next_steps`], but treats the `displaced` nodes as leaving. A node is displaced if it is
+/// silent and a newer node has joined at its address, most likely the same machine with an empty
+/// disk. The membership records only the end of such a removal, so a node that returns before then
+/// stays.
 pub fn next_steps_without(
     members: &Membership,
     survey: &Survey,
@@ -120,7 +123,8 @@ pub fn next_steps_without(
     next
 }
 
-/// The membership at which the planner ends if every move succeeds and nothing else changes.
+/// Returns the membership that the planner converges to if every move succeeds and nothing else
+/// changes.
 pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
     let (mut members, mut survey) = (members.clone(), survey.clone());
     for facts in survey.nodes.values_mut() {
@@ -135,8 +139,8 @@ pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
     }
 }
 
-/// Whether so many nodes with replicas are silent that the planner replaces none of them: a rack
-/// that fails would make the other nodes copy until they fail too.
+/// Whether so many nodes with replicas are silent that the planner replaces none of them. Otherwise
+/// a rack failure would make the other nodes copy data until they fail too.
 pub fn is_outage(members: &Membership, survey: &Survey) -> bool {
     let active = || members.node_ids().filter(|it| members.state_of(*it) == MemberState::Active);
     let holds_data = |node: &NodeId| members.votes_of(*node).next().is_some();
@@ -180,16 +184,16 @@ impl Survey {
 struct Planner<'a> {
     members: Membership,
     survey: &'a Survey,
-    /// By the position of a node.
+    /// The load of each node, indexed by its position.
     loads: Vec<Load>,
 }
 
-/// A node's share once all goals are reached.
+/// A node's load once all goals are reached.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
-    /// Voters of data shards.
+    /// The number of data shard voters on the node.
     replicas: usize,
-    /// Moves to the node.
+    /// The number of moves to the node.
     incoming: usize,
     incoming_bytes: u64,
 }
@@ -199,7 +203,7 @@ impl<'a> Planner<'a> {
         Self { members, survey, loads: Vec::new() }
     }
 
-    /// Takes over the sites and the voters that nodes have reported.
+    /// Copies the reported sites and voters into the membership.
     fn follow_reports(&mut self) {
         for (member, node) in self.members.nodes.iter_mut().zip((0..).map(NodeId::at)) {
             if let Some(site) = self.survey.nodes.get(&node).and_then(|it| it.site.as_ref()) {
@@ -221,8 +225,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Cancels the goals that can't be reached or have lost their reason. A leader that has begun
-    /// its joint change finishes it, and the placement follows its report.
+    /// Cancels the goals that are unreachable or whose reason no longer applies. A leader that has
+    /// begun its joint change finishes it, and the placement follows the leader's report.
     fn cancel_goals(&mut self) {
         let is_void = |(shard, placement): &(ShardId, &crate::Placement)| {
             let Some(goal) = &placement.goal else { return false };
@@ -261,8 +265,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Replaces voters on nodes that are down or leave: meta's first, then those of the shards with
-    /// the fewest live voters, and of these the smallest.
+    /// Replaces voters on nodes that are down or leaving. The meta shard comes first, then the
+    /// shards with the fewest spare live voters, and among those the smallest.
     fn replace_voters(&mut self) {
         let replaces_dead = !is_outage(&self.members, self.survey);
         let mut shards = self.idle_shards();
@@ -293,7 +297,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A live node keeps its vote in meta until its data has moved: it may run the planner.
+    /// A live node keeps its vote in the meta shard until its data has moved, because it may be
+    /// running the planner.
     fn may_leave_meta(&self, node: NodeId) -> bool {
         !self.survey.is_up(node) || self.members.votes_of(node).all(|shard| shard == META)
     }
@@ -321,7 +326,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Moves voters apart that share a process, a zone or a machine.
+    /// Separates voters that share a process, a zone or a machine.
     fn spread(&mut self) {
         for shard in self.healthy_shards() {
             let voters = self.members.voters_of(shard);
@@ -339,8 +344,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Moves one replica from a node with at least two more than the target, to no worse spread.
-    /// Returns whether it found one.
+    /// Moves one replica to a node that has at least two fewer than the source, without worsening
+    /// the shard's spread over failure domains. Returns whether it found such a move.
     fn balance(&mut self) -> bool {
         let mut nodes: Vec<NodeId> = self.usable_nodes().collect();
         nodes.sort_by_key(|node| self.load(*node).replicas);
@@ -365,7 +370,7 @@ impl<'a> Planner<'a> {
         found.is_some_and(|(shard, nodes)| self.try_move(shard, nodes, Reason::Balance))
     }
 
-    /// A leaving node has left once it votes nowhere, never will, and has no client.
+    /// Marks a leaving node as left once it has no voter, cannot become one, and has no client.
     fn end_leaves(&mut self) {
         for node in self.members.node_ids().collect::<Vec<_>>() {
             let facts = self.survey.nodes.get(&node);
@@ -400,7 +405,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Questions.
+/// Queries.
 impl Planner<'_> {
     fn load(&self, node: NodeId) -> Load {
         self.loads[position(node)]
@@ -445,8 +450,8 @@ impl Planner<'_> {
         shards
     }
 
-    /// The number of voters that a shard is to have. A node that is down counts as a place for one:
-    /// its voters are replaced, not dropped.
+    /// The number of voters that a shard should have. A node that is down still counts as a
+    /// location, so its voters are replaced, not dropped.
     fn size_of(&self, shard: ShardId) -> usize {
         let (present, places) = (self.members.voters_of(shard).len(), processes(&self.members));
         let odd_places = (places.max(1) - 1) | 1;
@@ -463,7 +468,7 @@ impl Planner<'_> {
         self.members.voters_of(shard).iter().copied().filter(|it| *it != node).collect()
     }
 
-    /// Whether a node can get a voter of a shard beside the voters `rest`.
+    /// Whether a node can host a voter of a shard in addition to the voters `rest`.
     fn fits(&self, shard: ShardId, rest: &[NodeId], node: NodeId) -> bool {
         let room = self.survey.nodes.get(&node).map_or(0, |facts| facts.room_bytes);
         let needed = self.load(node).incoming_bytes + self.survey.bytes_of(shard);
@@ -474,14 +479,15 @@ impl Planner<'_> {
             && (shard == META || needed < room)
     }
 
-    /// The node that spreads a shard best beside the voters `rest`; of several, the emptiest.
+    /// The node that, added to the voters `rest`, best spreads a shard over failure domains. Ties
+    /// go to the node with the fewest replicas.
     fn best_target(&self, shard: ShardId, rest: &[NodeId]) -> Option<NodeId> {
         let fitting = self.usable_nodes().filter(|node| self.fits(shard, rest, *node));
         fitting.min_by_key(|node| (self.crowding_with(rest, *node), self.load(*node).replicas))
     }
 
-    /// The voter that a shard misses least: a silent one, a leaving one, one that crowds a failure
-    /// domain, or the one on the fullest node.
+    /// The best voter to remove, in this order: a silent one, a leaving one, one that shares a
+    /// failure domain, or the one on the fullest node.
     fn worst_voter(&self, voters: &[NodeId]) -> NodeId {
         let worth = |node: &NodeId| {
             let rest: Vec<NodeId> = voters.iter().copied().filter(|it| it != node).collect();
@@ -491,7 +497,7 @@ impl Planner<'_> {
         voters.iter().rev().copied().min_by_key(worth).expect("a shard has a voter")
     }
 
-    /// The pairs of these nodes that share a process, a zone, and a machine.
+    /// Counts the pairs of these nodes that share a process, a zone, and a machine.
     fn crowding(&self, nodes: &[NodeId]) -> [usize; 3] {
         nodes.split_last().map_or([0; 3], |(last, rest)| self.crowding_with(rest, *last))
     }

@@ -1,8 +1,8 @@
 //! The consistent-hash ring over the slots.
 //!
-//! A member has `16 × weight` tokens; a token is a place on the circle of slots, drawn from the
-//! digest of the member's name. A slot goes to the first token at or after it. So adding a member
-//! takes slots only for the newcomer, and removing one gives away only its own.
+//! A member has `16 × weight` tokens. A token is a position on the circle of slots, derived from
+//! the digest of the member's name. A slot belongs to the first token at or after it. So adding a
+//! member moves slots only to that member, and removing a member moves only that member's slots.
 //!
 //! The order in which members were added does not matter, and tokens are the same on every node and
 //! in every version. Source: [Karger et al., STOC 1997], with virtual nodes as in [Dynamo §4.2].
@@ -19,7 +19,7 @@ pub const TOKENS_PER_WEIGHT: u32 = 16;
 /// The largest weight of a member.
 pub const MAX_WEIGHT: u32 = 1024;
 
-/// Names on a circle of slots.
+/// A consistent-hash ring of named members.
 ///
 /// ```
 /// use flotilla_shard::Ring;
@@ -34,15 +34,15 @@ pub const MAX_WEIGHT: u32 = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring {
     weights: BTreeMap<String, u32>,
-    /// In the order of slots; where several have the same slot, the first has it.
+    /// Sorted by slot. If several tokens share a slot, the first owns it.
     tokens: Vec<Token>,
 }
 
-/// A member's claim to the slots up to this one.
+/// A virtual node: its member owns the slots after the previous token, up to this one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Token {
     slot: Slot,
-    /// Decides between tokens in one slot, without favour for any name.
+    /// Breaks ties between tokens in one slot, without favouring any name.
     lot: u64,
     name: String,
 }
@@ -85,11 +85,11 @@ impl Ring {
         Some(&token.name)
     }
 
-    /// What [`Ring::node_for_slot`] says of all slots, in the order of slots: who each run of them
-    /// belongs to, both ends included. Empty on an empty ring.
+    /// The result of [`Ring::node_for_slot`] for all slots, as inclusive ranges in slot order, each
+    /// with its member. Empty on an empty ring.
     pub fn arcs(&self) -> impl Iterator<Item = (Slot, Slot, &str)> {
         let ends = self.tokens.iter().map(|token| (token.slot.0, token.name.as_str()));
-        // Behind the last token, the first one comes again.
+        // The slots after the last token wrap around to the first token.
         let behind = self.tokens.first().map(|token| (SLOTS - 1, token.name.as_str()));
         let mut free = 0;
         ends.chain(behind).filter_map(move |(last, name)| {
@@ -105,7 +105,7 @@ impl Ring {
     }
 }
 
-/// Why a member can't be added.
+/// The reason why a member can't be added.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// The name is taken.
@@ -122,7 +122,7 @@ pub enum RingError {
     },
 }
 
-/// Token `number` of `name`: its place and its lot are cut from one digest.
+/// Computes token `number` of `name`. Its slot and its tie-breaker come from one digest.
 fn token(name: &str, number: u32) -> Token {
     let digest: [u8; 32] = Sha256::new()
         .chain_update(name)
@@ -196,7 +196,7 @@ mod tests {
             let token = token(name, number);
             (token.slot.0, token.lot)
         });
-        // Computed apart from this code, with Python's hashlib.
+        // Computed independently, with Python's hashlib.
         let expected = [
             (6559, 12_472_240_352_116_574_136),
             (13700, 9_326_326_895_221_407_565),

@@ -9,10 +9,11 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are. Slots are numbered from 0 to `SLOTS - 1`.
+/// The number of slots. Slots are numbered from 0 to `SLOTS - 1`.
 pub const SLOTS: u16 = 16384;
 
-/// A hash slot: every key is in exactly one, and slots, not keys, are owned and moved.
+/// A hash slot. Every key is in exactly one slot. Slots, not keys, are the unit of ownership and
+/// migration.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -44,8 +45,8 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hashed_part(key)) % SLOTS)
 }
 
-/// What of `key` is hashed: the bytes between the first `{` and the first `}` after it, if there
-/// are any, and otherwise the whole key.
+/// The part of `key` that is hashed: the bytes between the first `{` and the first `}` after it, if
+/// there are any, and otherwise the whole key.
 fn hashed_part(key: &[u8]) -> &[u8] {
     if !has_brace(key) {
         return key;
@@ -58,8 +59,8 @@ fn hashed_part(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether there is a `{`, which most keys lack: eight bytes at a time, one of which is zero
-/// then, but for the pattern [Hacker's Delight §6-1].
+/// Whether `key` contains a `{`, which most keys do not. Tests eight bytes at a time: after an XOR
+/// with the pattern, a brace is a zero byte [Hacker's Delight §6-1].
 fn has_brace(key: &[u8]) -> bool {
     let (eights, rest) = key.as_chunks::<8>();
     let has_zero =
@@ -68,8 +69,8 @@ fn has_brace(key: &[u8]) -> bool {
         || rest.contains(&b'{')
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, start value 0, not reflected. Eight bytes at a time: the
-/// tables know what each of them is worth by how many follow it [Kounavis and Berry, 2005].
+/// CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. Uses slicing-by-8: the tables
+/// give each byte's contribution by the number of bytes that follow it [Kounavis and Berry, 2005].
 fn crc16(bytes: &[u8]) -> u16 {
     let (first, eights) = bytes.as_rchunks::<8>();
     let crc = first.iter().fold(0_u16, |crc, &byte| {
@@ -84,7 +85,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     })
 }
 
-/// The remainder of every byte value with none to seven zero bytes behind it, computed at compile
+/// The remainder of every byte value followed by zero to seven zero bytes, computed at compile
 /// time.
 static CRC16_TABLES: [[u16; 256]; 8] = {
     let mut tables = [[0; 256]; 8];

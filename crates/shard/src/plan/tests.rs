@@ -80,7 +80,7 @@ fn adding_or_removing_any_one_moves_the_least() {
         assert!(moved(&map, &more).abs_diff(u32::from(SLOTS) / (count + 1)) <= 1);
         assert_eq!(moved(&map, &more), u32::from(more.slot_counts()[&ShardId(count + 1)]));
         check_ranges(&more, TOKENS_PER_WEIGHT * (count + 1));
-        // All of them up to 16; of more, the first, the last, and some between.
+        // Up to 16 shards, remove each one. Beyond that, remove a sample that includes the last.
         for gone in (1..=count).filter(|gone| count <= 16 || gone % 21 == count % 21) {
             let rest: Vec<_> =
                 equal(count).into_iter().filter(|one| one.0 != ShardId(gone)).collect();

@@ -1,14 +1,16 @@
-//! Evens out the preferred leaders of the data shards. No data is copied for that.
+//! Balances the preferred leaders of the data shards. No data is copied.
 //!
-//! The node with the fewest leaders may have no replica of any shard that the node with the most
-//! leads. A chain of transfers gets there: each node on the way takes one shard and gives one.
+//! The node that leads the fewest shards may have no replica of any shard that the busiest node
+//! leads. A chain of leadership transfers bridges the gap: each node along the chain takes over one
+//! shard and gives up another.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{Membership, NodeId};
 
-/// Changes preferred leaders until no chain leads from a node to one with two fewer. Shards that
-/// prefer a node that is not up keep their preference, since that node may come back.
+/// Changes preferred leaders until no chain connects a node to one that leads at least two shards
+/// fewer. A shard whose preferred leader is not up keeps that preference, since the node may
+/// return.
 pub(super) fn even_out(members: &mut Membership, is_up: impl Fn(NodeId) -> bool) {
     let nodes = members.node_ids().filter(|node| is_up(*node));
     let mut led: BTreeMap<NodeId, Vec<usize>> = nodes.map(|node| (node, Vec::new())).collect();

@@ -1,5 +1,5 @@
-//! Requests that change the planner's goal: a node joins, an operator lets nodes leave or stay, or
-//! changes a setting. Granting a request twice changes nothing more.
+//! Requests that change the planner's goal: a node joins, or an operator removes nodes, cancels
+//! their removal or changes a setting. Requests are idempotent.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +12,11 @@ const NUMBERS_MAX: usize = u16::MAX as usize;
 /// A change of the goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// A blank node becomes a member.
+    /// An empty node becomes a member.
     Join(Applicant),
     /// These nodes give their replicas to others and leave.
     Leave(Vec<NodeId>),
-    /// These nodes do not leave after all.
+    /// The removal of these nodes is cancelled.
     Stay(Vec<NodeId>),
     /// A setting changes.
     Set(Setting),
@@ -25,11 +25,11 @@ pub enum Request {
 /// A node that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Its disk.
+    /// The node's storage id.
     pub storage_id: StorageId,
-    /// Its address.
+    /// The node's address.
     pub address: String,
-    /// Where it runs.
+    /// The node's failure domains.
     pub site: Site,
 }
 
@@ -61,7 +61,8 @@ impl Setting {
     }
 }
 
-/// The membership after a request. An error says why the request can't be granted, and what to do.
+/// Returns the membership after a request. An error says why the request is refused, and what to
+/// do.
 pub fn grant(
     members: &Membership,
     survey: &Survey,
@@ -109,7 +110,8 @@ fn set_state(members: &mut Membership, nodes: &[NodeId], state: MemberState) -> 
     Ok(())
 }
 
-/// Refuses a leave that could not end as things are.
+/// Marks nodes as leaving. Refuses if their removal could not finish in the cluster's current
+/// state.
 fn leave(members: &mut Membership, survey: &Survey, nodes: &[NodeId]) -> Result<(), String> {
     set_state(members, nodes, MemberState::Leaving)?;
     members.settings.moves = true;
@@ -144,7 +146,7 @@ fn leave(members: &mut Membership, survey: &Survey, nodes: &[NodeId]) -> Result<
     })
 }
 
-/// The word for the places of a shard's replicas: the nodes of one process are one place.
+/// The noun for replica locations in messages. All nodes of one process count as one location.
 fn places_of(members: &Membership) -> &'static str {
     let active = members.nodes.iter().filter(|member| member.state == MemberState::Active);
     if active.count() > processes(members) { "processes" } else { "nodes" }
