@@ -1,9 +1,9 @@
-//! RESP3 replies for clients of RESP2.
+//! Converts RESP3 replies for RESP2 clients.
 //!
 //! | RESP3 | RESP2 |
 //! |---|---|
 //! | null `_` | null bulk `$-1` |
-//! | map `%n` | array `*2n`, keys and values in turn |
+//! | map `%n` | array `*2n` of alternating keys and values |
 //! | set `~n`, push `>n` | array `*n` |
 //! | boolean `#t`, `#f` | integer `:1`, `:0` |
 //! | double `,…`, big number `(…` | bulk of its digits |
@@ -11,7 +11,7 @@
 //! | bulk error `!…` | error `-…` |
 //! | the rest | the same bytes |
 //!
-//! An aggregate is its header and then its elements, so every item is rewritten by itself, in one
+//! An aggregate is a header followed by its elements, so each item is converted separately, in one
 //! pass without recursion.
 
 use alloc::vec::Vec;
@@ -20,9 +20,9 @@ use crate::ProtocolError;
 use crate::encode;
 use crate::number::{Header, header, line};
 
-/// Appends to `out` the whole RESP3 replies in `resp3`, as RESP2.
+/// Converts the complete RESP3 replies in `resp3` to RESP2 and appends them to `out`.
 ///
-/// Fails, with `out` as it was, if the bytes are not a sequence of whole RESP3 items.
+/// Fails and leaves `out` unchanged if the bytes are not a sequence of complete RESP3 items.
 pub fn downgrade(resp3: &[u8], out: &mut Vec<u8>) -> Result<(), ProtocolError> {
     let before = out.len();
     let result = rewrite(resp3, out);
@@ -33,7 +33,7 @@ pub fn downgrade(resp3: &[u8], out: &mut Vec<u8>) -> Result<(), ProtocolError> {
 }
 
 fn rewrite(resp3: &[u8], out: &mut Vec<u8>) -> Result<(), ProtocolError> {
-    // What needs no change is copied in one piece, up to the next item that does.
+    // Consecutive items that need no conversion are copied in one piece.
     let mut copied = 0;
     let mut position = 0;
     while let Some(&kind) = resp3.get(position) {
@@ -53,7 +53,7 @@ fn rewrite(resp3: &[u8], out: &mut Vec<u8>) -> Result<(), ProtocolError> {
     Ok(())
 }
 
-/// Appends the item at `position` in its other form, and gives the position behind it.
+/// Appends the RESP2 form of the item at `position`, and returns the position after the item.
 fn changed(
     resp3: &[u8],
     position: usize,
@@ -97,12 +97,12 @@ fn changed(
     }
 }
 
-/// What stands on the line of the item at `position`, and the position behind it.
+/// Returns the line of the item at `position`, without its type byte, and the position after it.
 fn text(resp3: &[u8], position: usize) -> Result<(&[u8], usize), ProtocolError> {
     line(resp3, position + 1).ok_or(ProtocolError::InvalidReply)
 }
 
-/// The number in the header at `position`, and the position behind it.
+/// Returns the number in the header at `position`, and the position after it.
 fn number(resp3: &[u8], position: usize) -> Result<(i64, usize), ProtocolError> {
     match header(resp3, position + 1) {
         Header::Number(number, next) => Ok((number, next)),
@@ -110,8 +110,8 @@ fn number(resp3: &[u8], position: usize) -> Result<(i64, usize), ProtocolError> 
     }
 }
 
-/// The bytes of the item with a length at `position`, and the position behind it. A RESP2 null bulk
-/// has none.
+/// Returns the bytes of the length-prefixed item at `position`, and the position after it. A RESP2
+/// null bulk has no bytes.
 fn bulk(resp3: &[u8], position: usize) -> Result<(&[u8], usize), ProtocolError> {
     let (length, start) = number(resp3, position)?;
     if length == -1 {

@@ -1,8 +1,7 @@
 //! Appends replies in RESP3.
 //!
-//! An aggregate is its header followed by its elements, each appended in turn; [`map_header`]
-//! counts pairs. What a client of RESP2 gets is made of these bytes by
-//! [`downgrade`](crate::downgrade).
+//! An aggregate is a header followed by its elements, each appended in turn; [`map_header`] counts
+//! pairs. For RESP2 clients, [`downgrade`](crate::downgrade) converts the finished bytes.
 //!
 //! Source: the RESP3 specification of Redis.
 
@@ -12,7 +11,7 @@ use core::fmt::{self, Write};
 use crate::Value;
 use crate::number::{append_i64, append_line, parse_i64};
 
-/// Appends `+text`. Line ends in the text become spaces, since they would end it.
+/// Appends `+text`. CR and LF in the text become spaces, since they would end the reply.
 pub fn simple(out: &mut Vec<u8>, text: impl AsRef<[u8]>) {
     line(out, b'+', text.as_ref());
 }
@@ -26,8 +25,8 @@ pub fn ok(out: &mut Vec<u8>) {
     out.extend(*b"+OK\r\n");
 }
 
-/// Appends `-text`; the text begins with a code in capitals, such as `ERR`. Line ends in it become
-/// spaces.
+/// Appends `-text`. The text begins with an upper-case code, such as `ERR`. CR and LF in the text
+/// become spaces.
 pub fn error(out: &mut Vec<u8>, text: impl AsRef<[u8]>) {
     line(out, b'-', text.as_ref());
 }
@@ -47,7 +46,7 @@ pub fn bulk(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     end(out);
 }
 
-/// Bytes around most bulk strings: `$999\r\n` and the end.
+/// The framing bytes of most bulk strings: `$999\r\n` and the final CRLF.
 const HEADER_AND_END: usize = 8;
 
 /// Appends the null.
@@ -62,21 +61,21 @@ pub fn boolean(out: &mut Vec<u8>, value: bool) {
 
 /// Appends a double as Redis writes it, in the shortest digits that read back as the same number.
 ///
-/// Integers have no point, and very large and very small numbers an exponent with its sign.
+/// Integers have no decimal point. Very large and very small numbers have a signed exponent.
 pub fn double(out: &mut Vec<u8>, value: f64) {
     out.push(b',');
     append_f64(out, value);
     end(out);
 }
 
-/// Appends a double as a bulk string, with the digits that [`double`] gives it.
+/// Appends a double as a bulk string, formatted as by [`double`].
 pub fn double_bulk(out: &mut Vec<u8>, value: f64) {
     let mut digits = Vec::new();
     append_f64(&mut digits, value);
     bulk(out, digits);
 }
 
-/// Appends a text with its format in three letters: `txt` or `mkd`.
+/// Appends a verbatim string with its three-letter format: `txt` or `mkd`.
 pub fn verbatim(out: &mut Vec<u8>, kind: &[u8; 3], text: impl AsRef<[u8]>) {
     let text = text.as_ref();
     header(out, b'=', text.len() + 4);
@@ -91,7 +90,7 @@ pub fn array_header(out: &mut Vec<u8>, elements: usize) {
     header(out, b'*', elements);
 }
 
-/// Begins a map of `pairs`: twice as many elements follow, keys and values in turn.
+/// Begins a map of `pairs`. Twice as many elements follow, alternating keys and values.
 pub fn map_header(out: &mut Vec<u8>, pairs: usize) {
     header(out, b'%', pairs);
 }
@@ -101,12 +100,12 @@ pub fn set_header(out: &mut Vec<u8>, elements: usize) {
     header(out, b'~', elements);
 }
 
-/// Begins a push, a message that answers no request, of `elements`.
+/// Begins a push of `elements`: an out-of-band message that answers no request.
 pub fn push_header(out: &mut Vec<u8>, elements: usize) {
     header(out, b'>', elements);
 }
 
-/// Appends a whole value with everything in it.
+/// Appends a value, including all nested values.
 pub fn value(out: &mut Vec<u8>, whole: &Value) {
     match whole {
         Value::Simple(text) => simple(out, text),
@@ -138,7 +137,7 @@ fn values(out: &mut Vec<u8>, kind: u8, elements: &[Value]) {
     }
 }
 
-/// Appends `kind`, a length and the end of the line.
+/// Appends `kind`, a length and CRLF.
 #[inline]
 pub(crate) fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
     let digit = |number: usize| b'0' + (number % 10) as u8;
@@ -171,11 +170,12 @@ fn end(out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Integers up to here, 2^62, are written digit by digit; above, what the shortest form leaves open
-/// is zeros.
+/// Integers up to this value, 2^62, are written with exact digits. Larger ones use the shortest
+/// form, padded with zeros.
 const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
 
-/// Bytes of the shortest form with an exponent, such as `-2.2250738585072014e-308`, at most.
+/// The maximum length in bytes of the shortest form with an exponent, such as
+/// `-2.2250738585072014e-308`.
 const SCIENTIFIC_MAX: usize = 24;
 
 fn append_f64(out: &mut Vec<u8>, value: f64) {
@@ -195,7 +195,7 @@ fn append_f64(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// A positive number as Rust writes it with an exponent, in the fewest digits that read back.
+/// A positive number in Rust's exponent notation, with the fewest digits that round-trip.
 struct Scientific {
     bytes: [u8; SCIENTIFIC_MAX],
     length: usize,
@@ -211,14 +211,14 @@ impl Write for Scientific {
 }
 
 impl Scientific {
-    /// Appends the number in the form that Redis gives it: with up to seven zeros behind the digits
-    /// or up to six digits behind the point there is no exponent, nor if it were below 4.
+    /// Appends the number in Redis's format. Redis omits the exponent if the number has up to seven
+    /// trailing zeros or up to six decimal places, or if the exponent is below 4 in magnitude.
     fn append_to(&self, out: &mut Vec<u8>) {
         let text = &self.bytes[..self.length];
         let border = text.iter().position(|&byte| byte == b'e').unwrap_or(text.len());
         let (first, rest) = (&text[..1], text.get(2..border).unwrap_or_default());
         let exponent = parse_i64(text.get(border + 1..).unwrap_or_default()).unwrap_or_default();
-        // Digits behind the point if it stood behind all of them; negative ones are zeros.
+        // The number of decimal places without an exponent. A negative value counts trailing zeros.
         let behind = rest.len() as i64 - exponent;
         if (-7..=0).contains(&behind) {
             out.extend_from_slice(first);
@@ -289,7 +289,7 @@ mod tests {
         check(|out| double_bulk(out, -0.5), b"$4\r\n-0.5\r\n");
     }
 
-    /// As a Redis 7.4 has answered `ZSCORE`.
+    /// The expected texts are the `ZSCORE` replies of Redis 7.4.
     #[test]
     fn doubles_have_the_exponents_of_redis() {
         let forms = "1152921504606846976 4611686018427387904 4.611686018427389e+18 1e+19 \

@@ -1,31 +1,31 @@
-//! What can be wrong with bytes from outside.
+//! Protocol errors in received bytes.
 
 use core::fmt;
 
-/// Bytes that are not RESP, or break a limit. The connection can't be read on.
+/// The input is not RESP, or exceeds a limit. No further input can be read from the connection.
 ///
-/// Its text is what Redis answers, without the leading `ERR `.
+/// The error's text is Redis's error reply, without the leading `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProtocolError {
-    /// The number of elements of a request is no number or above the limit.
+    /// A request's element count is not a number or is above the limit.
     InvalidMultibulkLength,
     /// An element of a request is not a bulk string, but begins with this byte.
     ExpectedBulk(u8),
-    /// The length of a bulk string is no number or above the limit.
+    /// A bulk string's length is not a number or is above the limit.
     InvalidBulkLength,
-    /// The bytes of a bulk string in a reply don't end where its length says.
+    /// A bulk string in a reply does not end at its declared length.
     UnterminatedBulk,
-    /// A line typed by hand is too long.
+    /// An inline command is too long.
     TooBigInline,
-    /// A line typed by hand has an open quote, or text right behind a closing one.
+    /// An inline command has an unclosed quote, or text directly after a closing quote.
     UnbalancedQuotes,
     /// The request as a whole is larger than this many bytes.
     TooBigRequest {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A reply begins with a byte that stands for no type.
+    /// A reply begins with an unknown type byte.
     UnknownType(u8),
     /// A reply's header, number or text is malformed.
     InvalidReply,

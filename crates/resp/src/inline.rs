@@ -1,15 +1,15 @@
-//! Requests typed by hand, one on a line, with Redis's rules of quoting.
+//! Inline commands: one request per line, with Redis's quoting rules.
 //!
-//! Arguments are separated by white space. Within `"…"` the escapes `\n \r \t \b \a \xHH` and `\`
-//! before any other byte count; within `'…'` only `\'`. Behind a closing quote stands white space
-//! or the end.
+//! Arguments are separated by white space. Within `"…"`, the escapes are `\n \r \t \b \a \xHH` and
+//! `\` before any other byte. Within `'…'`, the only escape is `\'`. A closing quote must be
+//! followed by white space or the end of the line.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::ProtocolError;
 
-/// Splits `line` into arguments: their bytes go to `bytes`, their places there to `args`.
+/// Splits `line` into arguments. Appends their bytes to `bytes`, and their ranges in it to `args`.
 pub(crate) fn split(
     line: &[u8],
     bytes: &mut Vec<u8>,
@@ -25,7 +25,7 @@ pub(crate) fn split(
     Ok(())
 }
 
-/// Appends the argument that `rest` begins with, and gives what follows it.
+/// Appends the first argument in `rest`, and returns the remaining input.
 fn argument<'a>(mut rest: &'a [u8], bytes: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     loop {
         match *rest {
@@ -102,7 +102,7 @@ fn skip_space(bytes: &[u8]) -> &[u8] {
     &bytes[start..]
 }
 
-/// C's `isspace`: what Rust calls ASCII white space, and the vertical tab.
+/// C's `isspace`: Rust's ASCII white space plus the vertical tab.
 fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0B
 }

@@ -3,13 +3,13 @@
 //! - [`RequestDecoder`] reads requests from a growing buffer without copying them.
 //! - [`encode`] appends replies, always in RESP3; [`downgrade`] turns finished replies into RESP2
 //!   for the clients that did not ask for RESP3.
-//! - [`parse_value`] and [`encode_command`] are the other side, for clients and tests.
+//! - [`parse_value`] and [`encode_command`] implement the client side, for clients and tests.
 //!
-//! The crate does no IO and needs only `alloc`. Bytes from outside never panic, memory grows with
-//! the bytes received and never with a length that was only declared, and no input makes it look at
-//! the same bytes again and again.
+//! The crate does no IO and needs only `alloc`. Untrusted input never causes a panic. Memory use
+//! grows with the bytes received, never with a declared length. No input makes the decoder rescan
+//! the same bytes repeatedly.
 //!
-//! Left out: attributes and streamed types on the side that encodes, since no reply has them.
+//! The encoder omits attributes and streamed types, since no reply uses them.
 //!
 //! ```
 //! use flotilla_resp::{Limits, RequestDecoder, encode};

@@ -1,24 +1,24 @@
-//! Numbers and lines, as they stand in headers.
+//! Parsing and formatting of the numbers and lines in headers.
 
 use alloc::vec::Vec;
 
-/// The longest a header's number may be with its `\r\n`: `-9223372036854775808\r\n`.
+/// The maximum length of a header's number, including its `\r\n`: `-9223372036854775808\r\n`.
 const LONGEST: usize = 22;
 
-/// What a look at a header's number found.
+/// The result of parsing a header's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
-    /// The number, and the position behind its `\r\n`.
+    /// The number, and the position after its `\r\n`.
     Number(i64, usize),
     /// More bytes are needed.
     Incomplete,
-    /// No number in the one form that is allowed: no `+`, no leading zero, `\r\n` behind it.
+    /// Not a number in canonical form: no `+`, no leading zero, and terminated by `\r\n`.
     Malformed,
 }
 
-/// A header of `mark` and a number of up to three digits, if that is what stands at `at`: the
-/// number, and the position behind its `\r\n`. A whole request has six bytes or more from any mark
-/// on, so fewer are not looked at.
+/// The fast path for a header at `at` that consists of `mark` and up to three digits. Returns the
+/// number and the position after its `\r\n`. A complete request has at least six bytes from any
+/// mark on, so shorter input yields `None`.
 #[inline]
 pub(crate) fn short_header(buffer: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
     let digit = |byte: u8| Some(usize::from(byte.wrapping_sub(b'0'))).filter(|digit| *digit <= 9);
@@ -52,7 +52,7 @@ pub(crate) fn header(buffer: &[u8], start: usize) -> Header {
     Header::Incomplete
 }
 
-/// Goes on where [`header`] met something else than one of up to 18 digits.
+/// Continues where [`header`] found a non-digit or more than 18 digits.
 #[inline]
 fn slow_header(buffer: &[u8], start: usize, position: usize, value: i64) -> Header {
     let plain = position > start && (buffer[start] != b'0' || position == start + 1);
@@ -63,7 +63,7 @@ fn slow_header(buffer: &[u8], start: usize, position: usize, value: i64) -> Head
     }
 }
 
-/// Negative numbers, very long ones, and none.
+/// Handles negative numbers, very long numbers, and malformed input.
 #[cold]
 fn rare_header(buffer: &[u8], start: usize) -> Header {
     let rest = &buffer[start..];
@@ -79,7 +79,7 @@ fn rare_header(buffer: &[u8], start: usize) -> Header {
     }
 }
 
-/// The number that `digits` is in its canonical form.
+/// Parses `digits`, which must be an integer in canonical form.
 pub(crate) fn parse_i64(digits: &[u8]) -> Option<i64> {
     let text = core::str::from_utf8(digits).ok()?;
     let canonical = matches!(digits, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
@@ -93,7 +93,7 @@ pub(crate) fn append_i64(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&line[start..]);
 }
 
-/// Appends `mark`, a number and the end of the line.
+/// Appends `mark`, a number and CRLF.
 pub(crate) fn append_line(out: &mut Vec<u8>, mark: u8, is_negative: bool, number: u64) {
     let mut line = [0; 1 + LONGEST];
     let (digits, end) = line.split_at_mut(LONGEST - 1);
@@ -103,11 +103,11 @@ pub(crate) fn append_line(out: &mut Vec<u8>, mark: u8, is_negative: bool, number
     out.extend_from_slice(&line[start..]);
 }
 
-/// Writes a number to the end of `room`, and gives the place where it begins.
+/// Writes a number at the end of `room`, and returns its start offset.
 #[inline]
 fn write_digits(room: &mut [u8], is_negative: bool, mut number: u64) -> usize {
     let mut start = room.len();
-    // Two digits at a time, since divisions are what takes long.
+    // Two digits at a time, since the divisions dominate the cost.
     while number >= 10 {
         let pair = (number % 100) as u8;
         number /= 100;
@@ -126,7 +126,7 @@ fn write_digits(room: &mut [u8], is_negative: bool, mut number: u64) -> usize {
     start
 }
 
-/// The line that begins at `start`, without its `\r\n`, and the position behind it.
+/// Returns the line that begins at `start`, without its `\r\n`, and the position after it.
 pub(crate) fn line(buffer: &[u8], start: usize) -> Option<(&[u8], usize)> {
     let rest = &buffer[start..];
     let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(header(b"xx17\r\nrest", 2), Header::Number(17, 6));
     }
 
-    /// A short header is one that the long way reads too, and in the same way.
+    /// The fast path accepts only headers that the general parser accepts, with the same result.
     #[test]
     fn a_short_header_is_what_any_header_is() {
         for number in 0..2_000 {

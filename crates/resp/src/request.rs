@@ -1,11 +1,11 @@
-//! Requests: arrays of bulk strings, and lines typed by hand.
+//! Request decoding: arrays of bulk strings, and inline commands.
 //!
-//! The decoder keeps how far it got, so a request that arrives in a thousand pieces is looked at
-//! once. It copies nothing: arguments are ranges of the caller's buffer (a typed line alone is
-//! unquoted into a buffer of the decoder's). Every limit is checked when a header arrives, before
-//! the bytes it declares do, so the verdict does not depend on how the bytes were cut.
+//! The decoder remembers its position, so it scans a request once even if the request arrives in a
+//! thousand pieces. Arguments are ranges of the caller's buffer and are not copied. Only an inline
+//! command is unquoted into the decoder's own buffer. Every limit is checked when a header arrives,
+//! before the declared bytes do, so the result does not depend on how the input was split.
 //!
-//! Source: the RESP protocol specification of Redis; the texts of errors are those of Redis.
+//! Source: the RESP protocol specification of Redis. The error texts match those of Redis.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -14,16 +14,16 @@ use crate::ProtocolError;
 use crate::inline;
 use crate::number::{Header, header, short_header};
 
-/// How large requests may be.
+/// The size limits of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one argument.
+    /// The maximum bytes of one argument.
     pub max_bulk: usize,
-    /// Bytes of a whole array, headers included; above 1 GiB it counts as 1 GiB.
+    /// The maximum bytes of a whole array, headers included. Capped at 1 GiB.
     pub max_request_bytes: usize,
-    /// Arguments of a request.
+    /// The maximum number of arguments in a request.
     pub max_elements: usize,
-    /// Bytes of a line typed by hand, without its end.
+    /// The maximum bytes of an inline command, without its line ending.
     pub max_inline: usize,
 }
 
@@ -39,30 +39,31 @@ impl Default for Limits {
     }
 }
 
-/// The largest request whatever the limits say, so that positions fit in 32 bits.
+/// The hard limit on a request's size, so that positions fit in 32 bits.
 const MAX_REQUEST_BYTES: usize = 1 << 30;
 
-/// How much room for arguments is kept from one request to the next.
+/// The argument capacity retained between requests.
 const KEPT_ARGS: usize = 64;
 
-/// How many bytes for unquoted arguments are kept from one request to the next.
+/// The capacity for unquoted arguments retained between requests, bytes.
 const KEPT_BYTES: usize = 1024;
 
 /// Reads requests from the front of a growing buffer.
 ///
-/// The contract: the buffer given to [`RequestDecoder::decode`] begins at the first byte that was
-/// not consumed. After a request the caller drops [`Request::consumed`] bytes; after `None` it
-/// calls again with the same bytes and more. After an error the connection can't be read on.
+/// The buffer passed to [`RequestDecoder::decode`] must begin at the first unconsumed byte. After a
+/// request, the caller drops [`Request::consumed`] bytes. After `None`, the caller calls again with
+/// the same bytes followed by new ones. After an error, no further input can be read from the
+/// connection.
 #[derive(Debug)]
 pub struct RequestDecoder {
     limits: Limits,
     state: State,
-    /// Where the present request begins; before it are only empty lines and arrays.
+    /// The start of the current request. Only empty lines and empty arrays precede it.
     start: usize,
-    /// Everything before this was looked at.
+    /// The position up to which the buffer has been scanned.
     position: usize,
     args: Vec<Range<u32>>,
-    /// The unquoted arguments of a typed line.
+    /// The unquoted arguments of an inline command.
     unquoted: Vec<u8>,
 }
 
@@ -74,13 +75,13 @@ enum State {
     Header { missing: u32 },
     /// Before the bytes of an argument, whose header was read.
     Body { missing: u32, length: u32 },
-    /// In a typed line.
+    /// Inside an inline command.
     Line,
-    /// A request was given out.
+    /// A request was returned to the caller.
     Done,
 }
 
-/// What one look at the buffer gave.
+/// The result of one scan of the buffer.
 enum Found {
     /// The request is complete.
     Request { typed: bool },
@@ -89,7 +90,7 @@ enum Found {
 }
 
 impl RequestDecoder {
-    /// A decoder at the start of a connection. It holds no memory until a request comes.
+    /// Creates a decoder for a new connection. It allocates no memory until a request arrives.
     pub fn new(limits: Limits) -> Self {
         let (args, unquoted) = (Vec::new(), Vec::new());
         let mut decoder =
@@ -98,15 +99,15 @@ impl RequestDecoder {
         decoder
     }
 
-    /// From the next request on these limits count. To be called between requests.
+    /// Sets the limits for the following requests. Call this only between requests.
     pub fn set_limits(&mut self, limits: Limits) {
         let max_request_bytes = limits.max_request_bytes.min(MAX_REQUEST_BYTES);
         let max_inline = limits.max_inline.min(MAX_REQUEST_BYTES);
         self.limits = Limits { max_request_bytes, max_inline, ..limits };
     }
 
-    /// The request at the front of `buffer`, or `None` while it is incomplete. Empty lines and
-    /// empty arrays before it are skipped; [`Request::consumed`] counts them.
+    /// Returns the request at the front of `buffer`, or `None` while it is incomplete. Empty lines
+    /// and empty arrays before the request are skipped; [`Request::consumed`] includes them.
     #[inline]
     pub fn decode<'a>(
         &'a mut self,
@@ -121,10 +122,9 @@ impl RequestDecoder {
         Ok(Some(Request { bytes, args: &self.args, consumed: self.position }))
     }
 
-    /// Gives the arguments of the request at the front of `buffer` to `each`, if it is an array
-    /// that is all there, within all limits, as nearly every request is: how many bytes it took.
-    /// After `None`, [`RequestDecoder::decode`] tells what the request is or lacks, and what `each`
-    /// was given is void.
+    /// The fast path for the common case: a complete array within all limits at the front of
+    /// `buffer`. Passes each argument to `each` and returns the number of bytes consumed. After
+    /// `None`, discard the arguments passed to `each` and call [`RequestDecoder::decode`] instead.
     #[inline]
     pub fn decode_whole<'a>(
         &mut self,
@@ -153,8 +153,8 @@ impl RequestDecoder {
         (end <= self.limits.max_request_bytes).then_some(end)
     }
 
-    /// How many bytes at the front of the buffer were only empty lines and arrays: the caller drops
-    /// them, and they count as dropped from now on. To be asked after `None`; 0 otherwise.
+    /// Returns the number of bytes at the front of the buffer that hold only empty lines and empty
+    /// arrays. The caller must drop those bytes. Call this after `None`; otherwise it returns 0.
     pub fn take_skipped(&mut self) -> usize {
         if self.state == State::Done || !self.args.is_empty() {
             return 0;
@@ -163,7 +163,7 @@ impl RequestDecoder {
         core::mem::take(&mut self.start)
     }
 
-    /// Gives back all memory, if nothing is being read: to be called with nothing in the buffer.
+    /// Frees all memory unless a request is partly read. Call this when the buffer is empty.
     pub fn rest(&mut self) {
         if matches!(self.state, State::Start | State::Done) {
             self.reset();
@@ -211,11 +211,11 @@ impl RequestDecoder {
         }
     }
 
-    /// Passes over what was read as if it had not been there.
+    /// Skips the bytes read so far.
     fn skip(&mut self) -> Result<(), ProtocolError> {
         self.state = State::Start;
         self.start = self.position;
-        // Only a caller that never drops what was skipped gets there.
+        // Only a caller that never drops the skipped bytes reaches this limit.
         let limit = MAX_REQUEST_BYTES;
         if self.start > limit { Err(ProtocolError::TooBigRequest { limit }) } else { Ok(()) }
     }
@@ -290,14 +290,14 @@ impl RequestDecoder {
         Ok(Some(length))
     }
 
-    /// Whether a request of `bytes` bytes is allowed.
+    /// Checks a request of `bytes` bytes against the size limit.
     #[inline]
     fn check_size(&self, bytes: usize) -> Result<(), ProtocolError> {
         let limit = self.limits.max_request_bytes;
         if bytes > limit { Err(ProtocolError::TooBigRequest { limit }) } else { Ok(()) }
     }
 
-    /// Reads a typed line and splits it; `None` while its end is missing.
+    /// Reads an inline command and splits it; `None` while the line is incomplete.
     fn line(&mut self, buffer: &[u8]) -> Result<Option<()>, ProtocolError> {
         let seen = self.position;
         let newline = buffer[seen..].iter().position(|&byte| byte == b'\n');
@@ -326,18 +326,18 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// How many bytes at the front of the buffer the request took.
+    /// The number of bytes at the front of the buffer that the request occupies.
     pub fn consumed(&self) -> usize {
         self.consumed
     }
 
-    /// How many arguments there are, the command's name included: at least 1.
+    /// The number of arguments, including the command's name: at least 1.
     #[expect(clippy::len_without_is_empty, reason = "a request is never empty")]
     pub fn len(&self) -> usize {
         self.args.len()
     }
 
-    /// Argument `position`. Panics if there are not so many.
+    /// The argument at `position`. Panics if `position` is out of range.
     #[inline]
     pub fn arg(&self, position: usize) -> &'a [u8] {
         slice(self.bytes, &self.args[position])

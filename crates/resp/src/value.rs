@@ -1,4 +1,4 @@
-//! The client's side: commands out, values in.
+//! The client side: encodes commands and parses replies.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,21 +7,21 @@ use crate::ProtocolError;
 use crate::encode;
 use crate::number::{Header, header, line, parse_i64};
 
-/// How deeply aggregates may be nested in a value.
+/// The maximum nesting depth of aggregates in a value.
 pub const MAX_DEPTH: usize = 64;
 
 /// A reply, of RESP2 or RESP3.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// A short text, such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(String),
-    /// An error: a code in capitals and a text.
+    /// An error: an upper-case code and a message.
     Error(String),
     /// An integer.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(Vec<u8>),
-    /// Nothing, in any of its forms.
+    /// A null, in any of its encodings.
     Null,
     /// Values in order.
     Array(Vec<Value>),
@@ -29,7 +29,7 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// Values without an order, in the order sent.
     Set(Vec<Value>),
-    /// A message that answers no request.
+    /// An out-of-band message that answers no request.
     Push(Vec<Value>),
     /// True or false.
     Boolean(bool),
@@ -37,7 +37,7 @@ pub enum Value {
     Double(f64),
     /// An integer of any size, in its digits.
     BigNumber(String),
-    /// A text with its format.
+    /// A verbatim string: a text and its format.
     Verbatim {
         /// The format in three letters, such as `txt`.
         kind: [u8; 3],
@@ -73,7 +73,8 @@ pub fn encode_command(args: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-/// The value that `buffer` begins with and how many bytes it took; `None` while it is incomplete.
+/// Parses the value at the front of `buffer`. Returns the value and the number of bytes consumed,
+/// or `None` while the value is incomplete.
 ///
 /// Attributes before a value are skipped. Fails on bytes that are not RESP and on values nested
 /// more than [`MAX_DEPTH`] deep.
@@ -91,7 +92,7 @@ struct Parser<'a> {
     position: usize,
 }
 
-/// Why there is no value.
+/// The reason why parsing stopped without a value.
 enum Stop {
     Incomplete,
     Wrong(ProtocolError),

@@ -1,4 +1,4 @@
-//! Tests of the decoder: known texts, limits, and every way to cut the bytes.
+//! Tests of the decoder: known inputs, limits, and every way to split the bytes.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -6,21 +6,21 @@ use alloc::vec::Vec;
 
 use super::*;
 
-/// What a connection got to see: its requests, and the error that ended it.
+/// The requests that a connection decoded, and the error that ended it.
 #[derive(Debug, Default, PartialEq)]
 struct Seen {
     requests: Vec<Vec<Vec<u8>>>,
     error: Option<ProtocolError>,
 }
 
-/// A connection that reads the bytes up to each of `cuts`, and then all.
+/// Simulates a connection that receives the bytes up to each of `cuts`, and then the rest.
 fn read(limits: Limits, bytes: &[u8], cuts: &[usize]) -> Seen {
     let mut decoder = RequestDecoder::new(limits);
     let mut seen = Seen::default();
     let mut dropped = 0;
     for &end in cuts.iter().chain([&bytes.len()]) {
         loop {
-            // Every other connection takes what is all there in one go.
+            // Every other connection tries the fast path first.
             let mut args = Vec::new();
             if cuts.len() % 2 == 1
                 && let Some(taken) =
@@ -43,7 +43,7 @@ fn read(limits: Limits, bytes: &[u8], cuts: &[usize]) -> Seen {
                 }
             }
         }
-        // Every other connection drops early what need not be kept.
+        // Every other connection drops skipped bytes early.
         if cuts.len() % 2 == 1 {
             dropped += decoder.take_skipped();
         }
@@ -51,7 +51,7 @@ fn read(limits: Limits, bytes: &[u8], cuts: &[usize]) -> Seen {
     seen
 }
 
-/// Small limits, so that small texts break them.
+/// Small limits, so that short inputs exceed them.
 const SMALL: Limits =
     Limits { max_bulk: 8, max_request_bytes: 59, max_elements: 4, max_inline: 16 };
 
@@ -115,7 +115,7 @@ fn errors_have_the_words_of_redis() {
     }
 }
 
-/// Redis passes over two bytes there, and some clients were only ever tried with it.
+/// Redis skips the two bytes after a bulk string, and some clients were tested only with Redis.
 #[test]
 fn what_ends_a_bulk_string_is_not_looked_at() {
     let bytes = b"*2\r\n$4\r\nPINGxx$1\r\na\n\n";
@@ -189,7 +189,7 @@ fn what_arrived_is_not_looked_at_again() {
     let mut bytes = b"*2\r\n$3\r\nGET\r\n$1000\r\n".to_vec();
     let mut decoder = RequestDecoder::new(Limits::default());
     assert!(decoder.decode(&bytes).expect("well formed").is_none());
-    // Bytes already read may not be read again: spoiling them has no effect.
+    // The decoder must not rescan bytes, so corrupting those already read has no effect.
     let seen = bytes.len();
     bytes.extend(vec![b'v'; 1000]);
     bytes.extend_from_slice(b"\r\n");
