@@ -1,5 +1,5 @@
-//! A state of the model: three replicas and what is under way between them; and what may happen
-//! next.
+//! A state of the model, made of three replicas and the messages in flight, and its possible
+//! actions.
 
 use std::fmt;
 use std::hash::{Hash as _, Hasher as _};
@@ -13,51 +13,53 @@ use crate::scope::{Budget, Scope};
 use crate::witness::Witness;
 use crate::{fingerprint, word_of};
 
-/// So many replicas.
+/// The number of replicas.
 const REPLICAS: usize = 3;
 
-/// Everything there is at a moment.
+/// The complete state of the model.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     replicas: [Arc<Replica>; REPLICAS],
-    /// Ascending by their words, each once: two equal messages are one that may be repeated.
+    /// The messages in flight, sorted by fingerprint. Equal messages are stored once, since any
+    /// message may be duplicated.
     under_way: Vec<(u64, Arc<Parcel>)>,
     witness: Arc<Witness>,
     pub(crate) budget: Budget,
     requests: u64,
 }
 
-/// Something that may happen. Replicas count from 0, messages in their order.
+/// A transition of the model. Replicas are indexed from 0, and messages by their sorted position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// A replica's next deadline comes.
+    /// A replica's next deadline fires.
     Wake(u8),
-    /// A replica is silent for very long.
+    /// A replica is paused for a very long time.
     Sleep(u8),
     /// A replica's oldest write is reported as durable.
     Report(u8),
-    /// A replica's power goes; its disk has made so many writes more than it reported.
+    /// A replica loses power. The second field is the number of unreported writes that reached its
+    /// disk.
     Crash(u8, u8),
     /// A message arrives.
     Deliver(u8),
-    /// A message arrives, and will once more.
+    /// A message arrives and stays in flight, so it can arrive again.
     Repeat(u8),
     /// A message is lost.
     Lose(u8),
-    /// A leader is given something to append.
+    /// A leader receives a proposal.
     Propose(u8),
     /// A replica is asked for a read.
     Read(u8),
     /// A replica makes a snapshot.
     Snapshot(u8),
-    /// A leader is asked for other voters.
+    /// A leader is asked to change the voters.
     Change(u8),
-    /// A leader is asked to hand over.
+    /// A leader is asked to transfer its leadership.
     Transfer(u8, u8),
 }
 
 impl Cluster {
-    /// Blank replicas that know their founding configuration.
+    /// Creates empty replicas with the initial configuration `founding`.
     pub(crate) fn founded(founding: &Configuration) -> Self {
         let replica = |at: usize| Arc::new(Replica::founded(ReplicaId(at as u64 + 1), founding));
         Self {
@@ -69,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// Stands for this state: equal states have equal words.
+    /// The fingerprint of this state. Equal states have equal fingerprints.
     pub(crate) fn word(&self) -> u64 {
         let Self { replicas, under_way, witness, budget, requests } = self;
         let mut hasher = fingerprint();
@@ -83,7 +85,7 @@ impl Cluster {
         hasher.finish()
     }
 
-    /// Everything that may happen next.
+    /// All actions that are enabled in this state.
     pub(crate) fn actions(&self) -> Vec<Action> {
         let mut actions = Vec::new();
         let budget = &self.budget;
@@ -119,7 +121,8 @@ impl Cluster {
         actions
     }
 
-    /// What this state becomes by `action`; `None` beyond the bounds. The error says what is wrong.
+    /// Returns the state after `action`, or `None` if it is out of bounds. An error describes a
+    /// violation.
     pub(crate) fn after(&self, action: Action, scope: &Scope) -> Result<Option<Self>, String> {
         let mut next = self.clone();
         let budget = &mut next.budget;
@@ -222,7 +225,7 @@ impl Cluster {
         self.input(at, scope, parcel.input())
     }
 
-    /// Steps a replica, sends what it says, and judges what it has become.
+    /// Steps a replica, checks its new state, and sends its messages.
     fn step(
         &mut self,
         at: u8,
@@ -254,7 +257,7 @@ impl Cluster {
     }
 }
 
-/// How a search comes to begin somewhere: nothing goes wrong among those who are there.
+/// Builds the initial states of searches, without faults among the reachable replicas (`there`).
 impl Cluster {
     const CALM: Scope = Scope {
         name: "calm",
@@ -282,8 +285,8 @@ impl Cluster {
         *self = next.expect("calm has no bounds");
     }
 
-    /// Reports every write and delivers every message among those who are there, and loses the
-    /// rest, until nothing more follows.
+    /// Reports every write and delivers every message among the reachable replicas, and drops the
+    /// other messages, until the cluster is quiescent or `until` holds.
     fn settle(&mut self, there: &[usize], until: impl Fn(&Self) -> bool) {
         while !until(self) {
             let open = |at: &&usize| !self.replicas[**at].pending.is_empty();
@@ -312,14 +315,14 @@ impl Cluster {
         assert!(known, "its first entry is known to be committed");
     }
 
-    /// Makes the first and the third campaign against each other: their own votes are on their
-    /// disks, and their requests are under way.
+    /// Makes the first and the third replica campaign against each other. Their own votes are
+    /// durable, and their vote requests are in flight.
     pub(crate) fn split(&mut self) {
         let candidates = [0, 2];
         for at in candidates {
             self.calmly(Action::Wake(at));
         }
-        // Only the second hears of it, and would vote for either.
+        // Only the second replica gets the pre-vote requests, and grants both.
         self.under_way.retain(|(_, parcel)| parcel.to() == self.replicas[1].raft.id());
         while !self.under_way.is_empty() {
             self.calmly(Action::Deliver(0));
@@ -329,7 +332,7 @@ impl Cluster {
         }
     }
 
-    /// Commits so many entries among those who are there.
+    /// Commits `count` entries among the reachable replicas.
     pub(crate) fn commit(&mut self, count: u8, there: &[usize]) {
         self.budget.proposals = count;
         for _ in 0..count {
@@ -343,7 +346,7 @@ impl Cluster {
         assert!(known, "what was proposed is committed");
     }
 
-    /// Lets those who are there make a snapshot each.
+    /// Makes each reachable replica take a snapshot.
     pub(crate) fn compact(&mut self, there: &[usize]) {
         self.budget.snapshots = u8::try_from(there.len()).expect("there are few replicas");
         for &at in there {
@@ -352,7 +355,7 @@ impl Cluster {
         self.settle(there, |_| false);
     }
 
-    /// Asks for other voters, up to the moment when the leader has appended the joint half.
+    /// Starts a membership change and runs until the leader has appended the joint configuration.
     pub(crate) fn make_joint(&mut self) {
         let all = [0, 1, 2];
         self.budget.changes = 1;
@@ -363,7 +366,7 @@ impl Cluster {
     }
 }
 
-/// A state in words, for who reads how something came about.
+/// Formats a state for the trace of a violation.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for replica in &self.replicas {

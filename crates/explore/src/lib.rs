@@ -1,21 +1,21 @@
 //! A model checker whose model is the shipped consensus core.
 //!
-//! [`explore`] takes three [`flotilla_raft::Raft`]s, with a host that does as little as the
-//! contract allows, and tries everything that may happen next, in every order, up to the bounds of
-//! a [`Scope`]: any armed deadline comes, a message arrives, twice, or is lost, a write is
-//! reported, the power goes with any part of the unreported writes on disk, a snapshot is made, the
-//! voters change. After each step the core checks all its invariants, and from outside it is
-//! checked that
+//! [`explore`] runs three [`flotilla_raft::Raft`]s on a host that does as little as the contract
+//! allows. It tries every possible next action, in every order, within the bounds of a [`Scope`]:
+//! an armed deadline fires; a message is delivered, duplicated or lost; a write is reported; the
+//! power fails with any prefix of the unreported writes on disk; a snapshot is taken; the voters
+//! change. After each step the core checks all its own invariants, and the model checker verifies
+//! that
 //!
-//! - a term has one leader, and that one has everything that was committed before its term;
-//! - logs that agree at a place agree below it;
-//! - all replicas apply the same entries, and snapshots are of them;
-//! - what is committed is on the disks of a quorum;
-//! - no message promises what its sender's disk has not reported;
-//! - a read sees all that was committed before it was asked for.
+//! - a term has one leader, which has every entry committed before its term;
+//! - logs that match at an index match below it;
+//! - all replicas apply the same entries, and snapshots cover only those entries;
+//! - every committed entry is on the disks of a quorum;
+//! - no message relies on a write that its sender's disk has not reported as durable;
+//! - a read sees every entry committed before the read was requested.
 //!
-//! Time has no length here: replicas have clocks that are not compared, and each goes on only as
-//! far as its own next deadline. `docs/internals/explore.md` says what that leaves out.
+//! The model has no real time: the replicas' clocks are never compared, and each advances only to
+//! its own next deadline. `docs/internals/explore.md` describes the cases that this omits.
 
 mod cluster;
 mod parcel;
@@ -33,7 +33,7 @@ use parcel::Parcel;
 pub use scope::{Begin, Budget, HostFault, Scope};
 pub use search::{Explored, Violation, explore};
 
-/// The same in every process, so that counts can be compared.
+/// A hasher with a fixed seed, so that state counts are comparable between processes.
 fn fingerprint() -> impl Hasher {
     FixedState::with_seed(0x0f10_7111_a5ea_u64).build_hasher()
 }
@@ -44,7 +44,7 @@ fn word_of(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Words are hashes already.
+/// Builds an identity hasher, since the keys (*words*) are already 64-bit fingerprints.
 #[derive(Clone, Default)]
 struct SameWord;
 
@@ -56,7 +56,7 @@ impl BuildHasher for SameWord {
     }
 }
 
-/// Gives back what it was given.
+/// The identity hasher.
 struct Same(u64);
 
 impl Hasher for Same {

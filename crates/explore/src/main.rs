@@ -1,20 +1,21 @@
-//! `flotilla-explore [--long] [--scope NAME] [--states N] [--jobs N]`: every scope, as a table.
+//! `flotilla-explore [--long] [--scope NAME] [--states N] [--jobs N]`: explores every scope and
+//! prints a table.
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 use flotilla_explore::{Scope, explore};
 
-/// What CI explores of each scope.
+/// The number of states per scope that CI explores.
 const STATES: u64 = 400_000;
-/// All scopes together have at least so many distinct states in CI.
+/// The minimum number of distinct states over all scopes in CI.
 const FLOOR: u64 = 4_000_000;
-/// What a long run explores of each scope.
+/// The number of states per scope that a long run explores.
 const LONG_STATES: u64 = 5_200_000;
-/// All scopes together have at least so many distinct states in a long run.
+/// The minimum number of distinct states over all scopes in a long run.
 const LONG_FLOOR: u64 = 50_000_000;
 
-/// What is to be explored.
+/// The command-line options.
 struct Options {
     states: u64,
     floor: u64,
@@ -51,12 +52,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Explores every scope. The error is a claim that does not hold, or that too little was seen.
+/// Explores every scope. Fails if a property is violated or too few states were explored.
 #[expect(clippy::print_stdout, reason = "the table is what it is for")]
 fn run(options: &Options) -> Result<(), String> {
     let scopes = Scope::all(options.states);
     let wanted = |scope: &&Scope| options.scope.as_deref().is_none_or(|name| name == scope.name);
-    // What panics is caught, and told with the way there.
+    // Panics are caught and reported with their trace, so silence the default hook.
     std::panic::set_hook(Box::new(|_| {}));
     println!("| scope | distinct states | steps | every state after so many actions | whole |");
     println!("|---|--:|--:|--:|---|");

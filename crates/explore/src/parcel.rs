@@ -1,11 +1,11 @@
-//! What is under way: messages, snapshots, and the news of what became of a snapshot.
+//! The items in flight: messages, snapshots, and the results of snapshot transfers.
 
 use flotilla_raft::{Index, Input, Message, ReplicaId, SnapshotMeta, Term};
 
-/// Something that arrives once, again, or never.
+/// An item in flight. It may arrive once, repeatedly, or never.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Parcel {
-    /// From core to core.
+    /// A message from core to core.
     Message(Message),
     /// A snapshot, from host to host.
     Snapshot {
@@ -13,18 +13,18 @@ pub(crate) enum Parcel {
         from: ReplicaId,
         /// The receiver.
         to: ReplicaId,
-        /// The term that it was asked for in.
+        /// The term in the core's request for the snapshot.
         term: Term,
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
     },
-    /// What became of a snapshot, for the host that sent it.
+    /// The result of a snapshot transfer, for the host that sent the snapshot.
     Sent {
-        /// Who was to get it.
+        /// The snapshot's receiver.
         from: ReplicaId,
-        /// Who sent it.
+        /// The snapshot's sender.
         to: ReplicaId,
-        /// Its index, if it was delivered.
+        /// The snapshot's index, if it was delivered.
         delivered: Option<Index>,
     },
 }
@@ -38,7 +38,7 @@ impl Parcel {
         }
     }
 
-    /// What its arrival is for the receiver's core.
+    /// The input that the receiver's core gets on delivery.
     pub(crate) fn input(&self) -> Input {
         match self.clone() {
             Self::Message(message) => Input::Message(message),
@@ -49,7 +49,8 @@ impl Parcel {
         }
     }
 
-    /// What follows if it is lost: a host notices that a snapshot does not get through.
+    /// The parcel that results from losing this one: a host notices that its snapshot was not
+    /// delivered.
     pub(crate) fn lost(&self) -> Option<Self> {
         match self {
             Self::Snapshot { from, to, .. } => {

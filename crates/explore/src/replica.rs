@@ -1,5 +1,6 @@
-//! One replica: the shipped core, and the host's half of its contract: a disk that takes writes in
-//! order, reports them when it likes, and after a crash has any number of them more than it said.
+//! One replica: the shipped core and a model of its host. The host's disk performs writes in order
+//! and reports them at any later time. After a crash, the disk may hold any prefix of the
+//! unreported writes.
 
 use std::collections::VecDeque;
 use std::hash::{Hash as _, Hasher as _};
@@ -14,10 +15,10 @@ use crate::{Parcel, fingerprint, witness::Witness};
 
 /// Time is counted in units of a heartbeat interval; an election timeout is two of them.
 const ELECTION_TIMEOUT: u64 = 2;
-/// A moment so late that everything that can be late is.
+/// A duration long enough to exceed every timeout.
 const VERY_LATE: u64 = 1_000;
 
-/// A log with term and vote, as a disk has it, or as memory does.
+/// A log with its term and vote, on disk or in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Image {
     pub(crate) hard_state: HardState,
@@ -37,7 +38,7 @@ impl Image {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// The term of the entry at `index`, that of the snapshot too.
+    /// The term of the entry at `index`, which may be the snapshot's index.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.snapshot.index {
             return Some(self.snapshot.term);
@@ -45,7 +46,7 @@ impl Image {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Makes a write, as [`Write`] says.
+    /// Performs a write as [`Write`] specifies.
     fn take(&mut self, write: &Write) {
         self.hard_state = write.hard_state;
         if let Some(meta) = &write.snapshot {
@@ -69,20 +70,20 @@ impl Image {
 pub(crate) struct Replica {
     pub(crate) raft: Raft,
     now: Time,
-    /// The log as the core has it: everything it asked to be written.
+    /// The log as the core sees it, including all requested writes.
     pub(crate) memory: Image,
-    /// The log as far as the core was told that it is durable.
+    /// The log as of the last write reported as durable.
     pub(crate) disk: Image,
     pub(crate) pending: VecDeque<Write>,
     /// The newest snapshot whose file is durable, named by a write or not.
     pub(crate) file: SnapshotMeta,
     boots: u64,
-    /// Stands for all of this.
+    /// The fingerprint of this replica.
     pub(crate) word: u64,
 }
 
 impl Replica {
-    /// A blank one, that knows the founding configuration.
+    /// Creates an empty replica with the initial configuration `founding`.
     pub(crate) fn founded(id: ReplicaId, founding: &Configuration) -> Self {
         let snapshot = SnapshotMeta { configuration: founding.clone(), ..SnapshotMeta::default() };
         let disk = Image { snapshot: snapshot.clone(), ..Image::default() };
@@ -95,20 +96,20 @@ impl Replica {
         replica
     }
 
-    /// Computes the word that stands for this replica.
+    /// Recomputes this replica's fingerprint.
     pub(crate) fn seal(&mut self) {
         let Self { raft, now: _, memory, disk, pending, file, boots, word: _ } = self;
         let mut hasher = fingerprint();
         raft.digest(&mut hasher);
         (memory, disk, file, boots, pending.len()).hash(&mut hasher);
-        // Its number is left out: it only counts.
+        // The sequence number is omitted, since it is only a counter.
         for Write { seq: _, hard_state, snapshot, entries } in pending {
             (hard_state, snapshot, entries).hash(&mut hasher);
         }
         self.word = hasher.finish();
     }
 
-    /// Lets its next deadline come.
+    /// Advances the clock to the next deadline and wakes the core.
     pub(crate) fn wake(
         &mut self,
         witness: &mut Witness,
@@ -118,7 +119,7 @@ impl Replica {
         self.step(Input::Wake, witness, out)
     }
 
-    /// Nothing happens to it for very long.
+    /// Advances the clock by a very long pause.
     pub(crate) fn sleep(&mut self) {
         self.now = self.now + VERY_LATE;
         // The core learns the time with its next input; this one changes nothing else.
@@ -138,7 +139,7 @@ impl Replica {
         self.step(Input::Written(write.seq), witness, out)
     }
 
-    /// Its power goes when it has made so many writes more than it reported, and it comes back.
+    /// Simulates a power failure and a restart. The first `kept` unreported writes survive.
     pub(crate) fn crash(&mut self, kept: usize, fault: Option<HostFault>) {
         for write in self.pending.drain(..).take(kept) {
             self.disk.take(&write);
@@ -157,7 +158,7 @@ impl Replica {
         self.raft = boot(self.raft.id(), self.boots, &self.disk);
     }
 
-    /// Steps the core, and carries out what it wants.
+    /// Steps the core and carries out its effects.
     pub(crate) fn step(
         &mut self,
         input: Input,
@@ -221,8 +222,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether the disk has what memory has there. Below a snapshot that is on its way to the disk
-    /// memory has nothing, and the disk what was committed before.
+    /// Whether the disk and memory have the same entry at `index`. Below a snapshot that is not yet
+    /// durable, memory has no entries and the disk has the committed ones.
     fn is_same_at(&self, index: Index) -> bool {
         let known = self.memory.term_at(index);
         known.map_or(index < self.memory.snapshot.index, |term| {
@@ -230,7 +231,8 @@ impl Replica {
         })
     }
 
-    /// What a message says of its sender's disk must be on that disk, as far as it has reported.
+    /// Checks that the state that a message vouches for has been reported as durable by its
+    /// sender's disk.
     fn check_promise(&self, message: &Message) -> Result<(), String> {
         let disk = &self.disk;
         let voted = |voted_for| HardState { term: message.term, voted_for: Some(voted_for) };
@@ -255,10 +257,10 @@ fn boot(id: ReplicaId, boots: u64, disk: &Image) -> Raft {
     let config = Config {
         election_timeout: ELECTION_TIMEOUT,
         heartbeat_interval: 1,
-        // Nothing trails: whoever lags behind a snapshot needs one.
+        // Keep no trailing entries, so a follower that lags behind a snapshot needs one.
         max_trailing_bytes: 0,
         max_held_bytes: 0,
-        // A host that waits is a matter of availability, which is not looked at.
+        // A stalled host affects only availability, which is not checked.
         stall_timeout: u64::MAX,
         ..Config::new(id, boots)
     };

@@ -1,73 +1,73 @@
-//! What is explored: where it begins, and how often each thing may happen.
+//! The scopes of a search: an initial state, and a budget for each kind of action.
 
 use flotilla_raft::{Configuration, ReplicaId};
 
 use crate::cluster::Cluster;
 
-/// A cluster to begin with, and bounds that make its future finite or nearly so.
+/// An initial cluster, and bounds that make its state space finite or nearly so.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// What it is called.
+    /// The scope's name.
     pub name: &'static str,
-    /// What has happened before.
+    /// The initial state.
     pub begin: Begin,
     /// No replica enters a higher term.
     pub term_max: u64,
-    /// How often each thing happens at most.
+    /// The maximum number of times that each kind of action occurs.
     pub budget: Budget,
-    /// So many messages are under way at most; who sends more loses the newest.
+    /// The maximum number of messages in flight. Further messages are lost.
     pub under_way_max: usize,
-    /// The search ends after so many distinct states.
+    /// The search ends after this many distinct states.
     pub states_max: u64,
-    /// The search ends with the states that so many actions lead to.
+    /// The maximum depth of the search, in actions.
     pub actions_max: usize,
-    /// What a host that breaks its contract does, to see that it is noticed.
+    /// A deliberate violation of the host's contract, to test that the checker detects it.
     pub fault: Option<HostFault>,
 }
 
-/// What has happened before a search.
+/// The initial state of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// Three blank voters.
+    /// Three empty voters.
     Blank,
     /// Three voters; the first and the third ask for votes in the first term.
     Split,
-    /// Three voters; the first leads, its first entry is committed and known to be everywhere.
+    /// Three voters; the first leads, and all know that its first entry is committed.
     Led,
-    /// As [`Begin::Led`], then two entries more that the third did not get.
+    /// As [`Begin::Led`], plus two entries that the third replica did not get.
     Lagging,
-    /// As [`Begin::Lagging`], and the two others have a snapshot in their place.
+    /// As [`Begin::Lagging`], and the other two have compacted those entries into snapshots.
     Compacted,
-    /// Two voters, one of which leads, and a blank third replica.
+    /// Two voters, one of which leads, and an empty third replica.
     Two,
     /// As [`Begin::Two`], and the change to the first and third as voters has become joint.
     Joint,
 }
 
-/// How often each thing happens at most.
+/// The maximum number of times that each kind of action occurs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
-    /// The power of a replica goes, and comes back.
+    /// A replica loses power and restarts.
     pub crashes: u8,
     /// A message is lost.
     pub losses: u8,
     /// A message is delivered and delivered again later.
     pub repeats: u8,
-    /// A leader is given something to append.
+    /// A leader receives a proposal.
     pub proposals: u8,
-    /// A read is asked for.
+    /// A read is requested.
     pub reads: u8,
-    /// A replica makes a snapshot of what it has applied.
+    /// A replica takes a snapshot of its applied state.
     pub snapshots: u8,
-    /// A leader is asked for other voters.
+    /// A leader is asked to change the voters.
     pub changes: u8,
-    /// A leader is asked to hand over.
+    /// A leader is asked to transfer its leadership.
     pub transfers: u8,
-    /// A replica is silent for longer than any limit.
+    /// A replica is paused for longer than any timeout.
     pub sleeps: u8,
 }
 
-/// How a host may break its contract.
+/// A way in which a host breaks its contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostFault {
     /// A vote is gone after a crash.
@@ -80,8 +80,7 @@ impl Scope {
     /// The voters that a change asks for.
     pub(crate) const CHANGED: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(3)];
 
-    /// The cluster to begin with. Panics if it does not come to be as described: then the core
-    /// can't even do that.
+    /// Builds the initial cluster. Panics if the core fails to reach the described state.
     pub(crate) fn root(&self) -> Cluster {
         let ids = |ids: &[u64]| Configuration::of_voters(ids.iter().map(|&id| ReplicaId(id)));
         let all = [0, 1, 2];
@@ -114,7 +113,7 @@ impl Scope {
         cluster
     }
 
-    /// What CI explores, with so many states for each scope.
+    /// The scopes that CI explores, with up to `states_max` states each.
     pub fn all(states_max: u64) -> Vec<Self> {
         let scope = |name, begin, term_max, budget| Self {
             name,

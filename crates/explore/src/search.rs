@@ -1,9 +1,9 @@
 //! Breadth-first search over distinct states, on several threads.
 //!
-//! A state is remembered as a 64-bit word, and as the state and the action it came from; it is made
-//! again by repeating the actions from the beginning. So a state costs some 20 bytes, and whatever
-//! is found comes with a shortest way to it. Neighbours share most of their way, so little is
-//! repeated.
+//! A state is stored as a 64-bit fingerprint, its parent state and the action that led to it. The
+//! search rebuilds a state by replaying the actions from the initial state. So a state costs about
+//! 20 bytes, and every violation comes with a shortest trace. Neighbouring states share most of
+//! their path, so little is replayed.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,32 +16,32 @@ use hashbrown::HashSet;
 use crate::cluster::{Action, Cluster};
 use crate::{SameWord, Scope};
 
-/// The set of words is cut into so many, each behind a lock of its own.
+/// The number of partitions of the fingerprint set, each with its own lock.
 const SHARDS: usize = 256;
-/// A thread takes so many states at a time.
+/// The number of states that a thread takes at a time.
 const CHUNK: usize = 64;
 
-/// What a search has seen.
+/// The statistics of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Explored {
     /// Distinct states.
     pub states: u64,
     /// Steps taken.
     pub steps: u64,
-    /// Every state that so many actions lead to was seen.
+    /// The search has seen every state reachable in this many actions.
     pub depth: usize,
-    /// Whether there is nothing more within the bounds.
+    /// Whether the search exhausted the state space within the bounds.
     pub whole: bool,
 }
 
-/// A claim that does not hold, and the way there.
+/// A violated property, and the trace that leads to the violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The scope.
     pub scope: &'static str,
-    /// What is wrong.
+    /// A description of the violation.
     pub reason: String,
-    /// What happened, in order.
+    /// The trace: the actions and states, in order.
     pub story: Vec<String>,
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// A state, by where it came from. The first one came from nowhere.
+/// A state, identified by its parent and an action. The initial state has no parent.
 #[derive(Clone, Copy)]
 struct Place {
     from: u32,
@@ -71,7 +71,7 @@ struct Search<'a> {
     wrong: Mutex<Option<(u32, Option<Action>, String)>>,
 }
 
-/// Explores a scope on so many threads.
+/// Explores a scope on `threads` threads.
 pub fn explore(scope: &Scope, threads: usize) -> Result<Explored, Violation> {
     let search = Search {
         scope,
@@ -113,7 +113,7 @@ pub fn explore(scope: &Scope, threads: usize) -> Result<Explored, Violation> {
 }
 
 impl Search<'_> {
-    /// Takes note of a state's word. Whether it was not known.
+    /// Records a state's fingerprint. Returns whether it is new.
     fn is_new(&self, word: u64) -> bool {
         let shard = &self.seen[(word >> 56) as usize % SHARDS];
         let new = shard.lock().expect("nobody panics with the lock").insert(word);
@@ -123,7 +123,7 @@ impl Search<'_> {
         new
     }
 
-    /// Expands places of a level until it ends. Gives what was found.
+    /// Expands the states of one level until none is left. Returns the new states found.
     fn expand(&self, places: &[Place], end: usize, next: &AtomicUsize) -> Vec<Place> {
         let mut way = Way { clusters: vec![(0, self.root.clone())] };
         let (mut found, mut steps) = (Vec::new(), 0);
@@ -185,7 +185,7 @@ impl Search<'_> {
     }
 }
 
-/// A step; a panic of the core is what is wrong.
+/// Takes one step, and reports a panic of the core as a violation.
 fn attempt(cluster: &Cluster, action: Action, scope: &Scope) -> Result<Option<Cluster>, String> {
     let step = AssertUnwindSafe(|| cluster.after(action, scope));
     catch_unwind(step).unwrap_or_else(|panic| {
@@ -195,17 +195,17 @@ fn attempt(cluster: &Cluster, action: Action, scope: &Scope) -> Result<Option<Cl
     })
 }
 
-/// The states on the way to one, the first first.
+/// The states on the path to one state, starting with the initial state.
 struct Way {
     clusters: Vec<(u32, Cluster)>,
 }
 
 impl Way {
-    /// Leads to a place, from the last state on this way that its own way shares.
+    /// Rebuilds state `to` by replaying from the last state that its path shares with this one.
     fn lead_to(&mut self, to: u32, places: &[Place], scope: &Scope) -> &Cluster {
         let mut missing = Vec::new();
         let mut at = to;
-        // Places are numbered level by level, so whoever stands on the way and is not met is later.
+        // States are numbered level by level, so a cached state above `at` is not an ancestor.
         loop {
             while self.clusters.last().is_some_and(|(known, _)| *known > at) {
                 self.clusters.pop();

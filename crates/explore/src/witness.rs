@@ -1,21 +1,22 @@
-//! What nobody in the cluster knows: who led which term, what was committed and by whom, and what
-//! a read must see. Against this the claims are judged that span replicas and steps.
+//! The global history that no single replica knows: each term's leader, the committed entries and
+//! the terms that committed them, and the entries that each read must see. The properties that span
+//! replicas and steps are checked against this history.
 
 use flotilla_raft::{Configuration, Entry, Index, ReplicaId, RequestId, SnapshotMeta, Term};
 
 use crate::replica::{Image, Replica};
 use crate::word_of;
 
-/// The history, as far as a claim needs it.
+/// The part of the history that the properties need.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Witness {
-    /// Who led, ascending by term.
+    /// The leader of each term, ascending by term.
     leaders: Vec<(Term, ReplicaId)>,
     /// Everything that was ever committed, from index 1.
     committed: Vec<Committed>,
-    /// Reads that are open, with the least index that they may be served at.
+    /// The pending reads, each with the lowest index at which it may be served.
     reads: Vec<(RequestId, Index)>,
-    /// What was committed by the present step, to be looked for on the disks.
+    /// The entries committed in the current step, still to be checked against the disks.
     fresh: Vec<(Index, Term, Configuration)>,
 }
 
@@ -23,7 +24,7 @@ pub(crate) struct Witness {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Committed {
     term: Term,
-    /// Stands for the whole entry.
+    /// The fingerprint of the whole entry.
     word: u64,
     /// The term of the leader that committed it.
     by: Term,
@@ -36,12 +37,12 @@ impl Witness {
         Index(self.committed.len() as u64)
     }
 
-    /// A read is asked for now.
+    /// Records that a read is requested now.
     pub(crate) fn on_read_asked(&mut self, id: RequestId) {
         self.reads.push((id, self.last_committed()));
     }
 
-    /// A read is to be served at `index`.
+    /// Checks a read that is about to be served at `index`.
     pub(crate) fn on_read(&mut self, id: RequestId, index: Index) -> Result<(), String> {
         let place = self.reads.iter().position(|(known, _)| *known == id);
         let Some(place) = place else { return Err(format!("read {id} is answered twice")) };
@@ -54,7 +55,7 @@ impl Witness {
         Ok(())
     }
 
-    /// A replica in `term` applies an entry [Raft §5.4.3, state machine safety].
+    /// Checks an entry that a replica in `term` applies [Raft §5.4.3, state machine safety].
     pub(crate) fn on_applied(
         &mut self,
         by: ReplicaId,
@@ -82,7 +83,7 @@ impl Witness {
         Ok(())
     }
 
-    /// A snapshot takes the place of a state: it is of what was committed.
+    /// Checks that a restored snapshot matches the committed history.
     pub(crate) fn on_restored(&self, meta: &SnapshotMeta) -> Result<(), String> {
         let place = usize::try_from(meta.index.0).expect("few entries are explored");
         let known = place.checked_sub(1).and_then(|place| self.committed.get(place));
@@ -97,7 +98,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Looks at `replica` after its step.
+    /// Checks `replica` after its step.
     pub(crate) fn check(&mut self, replica: &Replica, all: &[&Replica]) -> Result<(), String> {
         if replica.raft.is_leader() {
             self.check_leader(replica)?;
@@ -114,7 +115,8 @@ impl Witness {
         Ok(())
     }
 
-    /// One leader a term [Raft §5.2], which has all that was committed before [Raft §5.4].
+    /// Checks that a term has one leader [Raft §5.2], which has all entries committed earlier
+    /// [Raft §5.4].
     fn check_leader(&mut self, replica: &Replica) -> Result<(), String> {
         let (id, term) = (replica.raft.id(), replica.raft.term());
         match self.leaders.binary_search_by_key(&term, |(term, _)| *term) {
@@ -140,7 +142,7 @@ impl Witness {
     }
 }
 
-/// What is committed is on the disks of a quorum of each half.
+/// Checks that a committed entry is on the disks of a quorum of each half.
 fn check_durable(
     index: Index,
     term: Term,
@@ -160,7 +162,7 @@ fn check_durable(
     Ok(())
 }
 
-/// Logs that agree at a place agree below it [Raft §5.3].
+/// Checks that logs that match at an index match below it [Raft §5.3].
 fn check_matching(one: &Image, other: &Image) -> Result<(), String> {
     let mut agree = false;
     let mut index = one.last().min(other.last());
