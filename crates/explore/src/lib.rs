@@ -1,11 +1,11 @@
 //! A model checker whose model is the shipped consensus core.
 //!
 //! [`explore`] runs three [`flotilla_raft::Raft`]s on a host that does as little as the contract
-//! allows. It tries every possible next action, in every order, within the bounds of a [`Scope`]:
-//! an armed deadline fires; a message is delivered, duplicated or lost; a write is reported; the
-//! power fails with any prefix of the unreported writes on disk; a snapshot is taken; the voters
-//! change. After each step the core checks all its own invariants, and the model checker verifies
-//! that
+//! allows. The search tries every possible next action, in every order, within the bounds of a
+//! [`Scope`]: an armed deadline fires; a message is delivered, duplicated or lost; a write is
+//! reported; the power fails with any prefix of the unreported writes on disk; a snapshot is taken;
+//! the voters change. After each step the core checks all its own invariants, and the model checker
+//! verifies that
 //!
 //! - a term has one leader, which has every entry committed before its term;
 //! - logs that match at an index match below it;

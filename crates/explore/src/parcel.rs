@@ -2,7 +2,7 @@
 
 use flotilla_raft::{Index, Input, Message, ReplicaId, SnapshotMeta, Term};
 
-/// An item in flight. It may arrive once, repeatedly, or never.
+/// An item in flight, which may arrive once, repeatedly, or never.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Parcel {
     /// A message from core to core.

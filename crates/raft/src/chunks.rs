@@ -20,8 +20,8 @@
 //! - For each `SendSnapshot`, create a [`Sender`]. After each input to the sender, and at
 //!   [`Sender::deadline`], call [`Sender::poll`] until it returns no task. Once there is a
 //!   [`Sender::outcome`], report [`Input::SnapshotSent`](crate::Input::SnapshotSent).
-//! - Keep one [`Receiver`] per replica. It handles the messages of all senders and tells the host
-//!   which bytes to store where. On [`ReceiverTask::Received`], report
+//! - Keep one [`Receiver`] per replica. The receiver handles the messages of all senders and tells
+//!   the host which bytes to store where. On [`ReceiverTask::Received`], report
 //!   [`Input::SnapshotReceived`](crate::Input::SnapshotReceived).
 //!
 //! ```
@@ -74,8 +74,8 @@
 //! - A lost message is resent. If a link breaks or the sender crashes, the next host to offer the
 //!   *same* file sends only the missing chunks.
 //! - After a crash, the receiver may continue from its recorded chunks ([`Receiver::resume`]) or
-//!   start over. It uses a higher [`Session`], which tells the sender that earlier replies no
-//!   longer hold.
+//!   start over. Either way the receiver uses a higher [`Session`], which tells the sender that
+//!   earlier replies no longer hold.
 //! - A chunk's CRC detects corruption in transit or on the sender's disk. The chunk is then resent,
 //!   or the sender ends with [`Outcome::Damaged`]. The digest of the whole file detects chunks of
 //!   another file, and ends that attempt.

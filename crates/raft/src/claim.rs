@@ -55,8 +55,8 @@ impl Raft {
         commit: Index,
         effects: &mut Vec<Effect>,
     ) {
-        // A replica in another term does not follow that leader. It rejects the claim, and the
-        // leader then contacts it directly.
+        // A replica in another term does not follow that leader. The replica rejects the claim, and
+        // the leader then contacts it directly.
         if term != self.hard_state.term || self.is_leader() || from == self.config.id {
             return;
         }

@@ -108,7 +108,7 @@ pub enum Input {
     },
     /// The snapshot at the start of the log is unreadable, so the host has no state to apply
     /// entries to. The replica still has its term, vote and log, so it keeps voting and
-    /// acknowledging. It emits no entries to apply until another snapshot arrives with
+    /// acknowledging. The replica emits no entries to apply until another snapshot arrives with
     /// [`Effect::Restore`]. Entries emitted since the unreadable snapshot count as not applied.
     StateLost,
     /// The snapshot reported as lost was readable after all. The host has the state at its index.

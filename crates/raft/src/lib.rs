@@ -1,9 +1,9 @@
 //! Raft consensus for one group, as a pure state machine.
 //!
-//! A [`Raft`] is one replica. It does no IO, reads no clock and takes all randomness from its seed.
-//! The host (the program that embeds the replica) passes in one [`Input`] at a time and carries out
-//! the resulting [`Effect`]s. The same inputs produce the same effects. The replica knows nothing
-//! about the meaning of entries, network addresses or files.
+//! A [`Raft`] is one replica. The replica does no IO, reads no clock and takes all randomness from
+//! its seed. The host (the program that embeds the replica) passes in one [`Input`] at a time and
+//! carries out the resulting [`Effect`]s. The same inputs produce the same effects. The replica
+//! knows nothing about the meaning of entries, network addresses or files.
 //!
 //! # How to drive it
 //!
@@ -49,10 +49,10 @@
 //! - The host preserves the order within three streams of effects: the writes; `Apply`, `Restore`,
 //!   `ReadReady` and `Proposed`; the messages. The network may still lose, duplicate, delay and
 //!   reorder messages.
-//! - The host performs each [`Write`] in order, and atomically as seen by recovery. It reports
-//!   [`Input::Written`] only once the write is durable. It sends messages immediately: the *core*
-//!   holds back every message that depends on a write, so the leader's and the followers' disks
-//!   work in parallel.
+//! - The host performs each [`Write`] in order, and atomically as seen by recovery, and reports
+//!   [`Input::Written`] only once the write is durable. The host sends messages immediately: the
+//!   *core* holds back every message that depends on a write, so the leader's and the followers'
+//!   disks work in parallel.
 //! - The commit index is not persisted. After a restart it equals the snapshot's index until a
 //!   leader announces a higher one.
 //! - A replica that lost data reported as written must not rejoin under the same id.

@@ -2,9 +2,9 @@
 //!
 //! The replica still has its term, vote and log, so it votes and acknowledges by index and term. If
 //! no other replica has its entries, it even leads until one does. But it has no state to apply
-//! entries to, so it emits none. It asks the members in turn for a snapshot with a higher index
-//! than the lost one. The log on disk starts at the lost snapshot, and a new file with the same
-//! index would be indistinguishable from it.
+//! entries to, so it emits none. The replica asks the members in turn for a snapshot with a higher
+//! index than the lost one. The log on disk starts at the lost snapshot, and a new file with the
+//! same index would be indistinguishable from it.
 //!
 //! If no later entry is committed, the group is idle, and the leader appends an empty entry.
 //!

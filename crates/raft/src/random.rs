@@ -1,7 +1,7 @@
 //! The pseudo-random generator of the core, which hosts may use for their own jitter.
 
 /// SplitMix64 [Steele, Lea and Flood 2014]: a fast generator whose sequence is a function of its
-/// seed. It is not cryptographic.
+/// seed. The generator is not cryptographic.
 #[derive(Clone, Debug)]
 pub struct SplitMix64(u64);
 

@@ -169,8 +169,8 @@ impl Raft {
     }
 
     /// Returns the index at which reads forwarded by the host of replica `from` may be served
-    /// without a round. That host must already have had the reads while `from` was in `term`.
-    /// Returns `None` if the reads need a round ([`crate::Input::Read`]).
+    /// without a round. The forwarding host must already have had the reads while `from` was in
+    /// `term`. Returns `None` if the reads need a round ([`crate::Input::Read`]).
     pub fn confirmed_by(&self, from: ReplicaId, term: Term) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         let sure = term == self.hard_state.term

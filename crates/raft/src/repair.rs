@@ -1,9 +1,10 @@
 //! Repair of *holes*: entries whose payload is damaged on disk while their index and term are
 //! intact [Protocol-Aware Recovery, FAST'18].
 //!
-//! A replica with holes keeps voting and acknowledges appends by index and term. It can still fetch
-//! each payload from any replica with an intact copy, leader or not. It neither applies nor sends
-//! entries past a hole. A leader with holes repairs them before it appends its term's no-op.
+//! A replica with holes keeps voting and acknowledges appends by index and term. Each payload can
+//! still be fetched from any replica with an intact copy, leader or not. The damaged replica
+//! neither applies nor sends entries past a hole. A leader with holes repairs them before it
+//! appends its term's no-op.
 //!
 //! | the replica that is asked | replies with |
 //! |---|---|

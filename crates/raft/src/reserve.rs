@@ -10,7 +10,7 @@
 //! similar latency, the leader prefers the next id after its own, so the groups of a host choose
 //! the same followers. If a needed follower lags, or if that follower or the leader's own disk
 //! takes [`PATIENCE`] times as long as usual, the leader sends the reserve all entries immediately.
-//! It defers nothing until the delay is over.
+//! Deferral stays off until the delay is over.
 //!
 //! Heartbeats and read rounds go to all followers: they need no disk, and the first reply counts.
 //!

@@ -90,7 +90,8 @@ enum Found {
 }
 
 impl RequestDecoder {
-    /// Creates a decoder for a new connection. It allocates no memory until a request arrives.
+    /// Creates a decoder for a new connection. The decoder allocates no memory until a request
+    /// arrives.
     pub fn new(limits: Limits) -> Self {
         let (args, unquoted) = (Vec::new(), Vec::new());
         let mut decoder =

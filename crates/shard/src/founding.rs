@@ -1,8 +1,7 @@
 //! The founding record: the initial state of a cluster, identical on every node.
 //!
-//! The record is a pure function of the layout and the nodes' storage ids. It is built once and
-//! logged. Its content is never recomputed, since a later version may compute something else (rule
-//! P1).
+//! The record is a pure function of the layout and the nodes' storage ids, built once and logged.
+//! The content is never recomputed, since a later version may compute something else (rule P1).
 //!
 //! The meta shard has a replica on every node. The first five are voters, and the others start as
 //! learners.

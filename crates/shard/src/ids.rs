@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 #[serde(transparent)]
 pub struct ShardId(pub u32);
 
-/// The meta shard, whose state is the cluster map. It owns no slot.
+/// The meta shard, whose state is the cluster map. This shard owns no slot.
 pub const META: ShardId = ShardId(0);
 
 impl fmt::Display for ShardId {

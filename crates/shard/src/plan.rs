@@ -12,8 +12,8 @@
 //! first map must be the same on every node.
 //!
 //! Differs: a later map does not consult the ring again. The ring would move as many slots but
-//! fragment the map: after growing to 64 shards and shrinking to 16, it gives 593 ranges instead of
-//! 335.
+//! fragment the map: after growing to 64 shards and shrinking to 16, the map would have 593 ranges
+//! instead of 335 ranges.
 
 use core::cmp::Reverse;
 use core::iter::repeat_n;

@@ -1,4 +1,4 @@
-//! The receiver of snapshot files. It stores each chunk at its offset, from any sender and in any
+//! The receiver of snapshot files: stores each chunk at its offset, from any sender and in any
 //! order.
 //!
 //! Invariants: a chunk is stored at most once per session, and only if its CRC matches; a file is

@@ -1,5 +1,5 @@
-//! The sender of a snapshot file. It offers the file, keeps a window of chunks in flight, and
-//! resumes from the receiver's progress.
+//! The sender of a snapshot file: offers the file, keeps a window of chunks in flight, and resumes
+//! from the receiver's progress.
 //!
 //! Invariants: a chunk is sent only if it still has the CRC from when the file was made; chunks
 //! acknowledged in the receiver's current session are not resent; chunks acknowledged only in an
