@@ -1,12 +1,12 @@
-//! A disk that remembers whether a read failed.
+//! A disk wrapper that records the first read error.
 //!
-//! What can't be read at one moment may be read at the next, on this machine or on another. So
-//! recovery gives up payloads for it, which peers have, but never a promise: it stops instead, and
-//! leaves the disk as it is.
+//! A read that fails now may succeed later, on this machine or on another. After a read error,
+//! recovery therefore gives up only payloads, which peers also have. If the error would cost a
+//! term, a vote or an entry's identity, recovery stops and leaves the disk unchanged.
 
 use crate::disk::{Disk, DiskError, ReadFilter};
 
-/// A disk, and the first error of a read of it.
+/// A disk together with its first read error.
 pub(crate) struct Attentive<'a> {
     pub(crate) disk: &'a mut dyn Disk,
     pub(crate) misread: Option<DiskError>,

@@ -1,7 +1,7 @@
-//! A byte buffer whose content starts at a block boundary in memory, as `O_DIRECT` wants it.
+//! A byte buffer that is block-aligned in memory, as `O_DIRECT` requires.
 //!
-//! Invariant: `start + capacity left ≥ what was asked for`, so it never reallocates while it has
-//! content, and the content never moves off its boundary.
+//! Invariant: `start + capacity left ≥ requested capacity`. The buffer therefore never reallocates
+//! while in use, and its content stays aligned.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -16,7 +16,7 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// An empty buffer that can take `capacity` bytes.
+    /// Creates an empty buffer with room for `capacity` bytes.
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes: Vec<u8> = Vec::with_capacity(capacity + BLOCK);
         let start = bytes.as_ptr().align_offset(BLOCK).min(BLOCK);
@@ -24,7 +24,7 @@ impl AlignedBuffer {
         Self { bytes, start }
     }
 
-    /// So many zeros.
+    /// Creates a buffer of `length` zero bytes.
     pub fn zeroed(length: usize) -> Self {
         let mut bytes = vec![0; length + BLOCK];
         let start = bytes.as_ptr().align_offset(BLOCK).min(BLOCK);
@@ -32,7 +32,8 @@ impl AlignedBuffer {
         Self { bytes, start }
     }
 
-    /// A part of it, without another allocation. Panics if it has not so many bytes.
+    /// Returns `length` bytes starting at `from`, without allocating. Panics if the buffer is too
+    /// short.
     pub fn into_part(mut self, from: usize, length: usize) -> Vec<u8> {
         assert!(from + length <= self.len(), "a part is within the whole");
         let first = self.start + from;
@@ -41,7 +42,7 @@ impl AlignedBuffer {
         self.bytes
     }
 
-    /// Empties it and makes room for `capacity` bytes, with the old memory if that is enough.
+    /// Clears the buffer and reserves `capacity` bytes. Reuses the allocation if large enough.
     pub(crate) fn reset(&mut self, capacity: usize) {
         if self.bytes.capacity() < capacity + self.start {
             *self = Self::with_capacity(capacity);

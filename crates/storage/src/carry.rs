@@ -1,9 +1,9 @@
-//! What waits to stand in a frame although no replica wrote it now.
+//! The queue of existing entries that the log must write again.
 //!
-//! *Carrying* frees an old segment in which a few entries are still live because their shard
-//! can't be snapshotted (no quorum, or simply idle): they are read from it and stand again in new
-//! frames. A carried entry changes nothing but where it is. A hole is carried as what it is; a
-//! repaired entry is carried into its hole.
+//! *Carrying* is log cleaning. A few entries can keep an old segment live when their shard takes no
+//! snapshot (the shard has no quorum, or is idle). The log reads these entries and rewrites them in
+//! new frames, which frees the segment. Carrying changes only an entry's location. A hole is
+//! carried as a hole. A repaired entry is carried too, and fills its hole.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,17 +14,17 @@ use crate::live::ShardLog;
 use crate::load::{CarryLoad, CarryPiece};
 use crate::table::Identities;
 
-/// The most holes that one record names.
+/// The maximum number of holes in one record.
 const HOLES_MAX: usize = 512;
 
-/// Something that waits for a frame.
+/// An item that is queued for a frame.
 #[derive(Clone, Debug)]
 enum Waiting {
     /// Entries that were read from an old segment.
     Loaded(CarryPiece),
-    /// Holes in this range are to be stated anew.
+    /// The holes in this range must be recorded again.
     Holes { shard: ShardId, first: Index, last: Index },
-    /// Payloads of holes.
+    /// Repaired entries, whose payloads fill holes.
     Repaired { shard: ShardId, entries: Vec<Entry> },
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum Carried {
     Entries(Vec<Entry>),
 }
 
-/// What waits for a frame.
+/// The items that are queued for the next frames.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Carry {
     queue: VecDeque<Waiting>,
@@ -44,35 +44,35 @@ pub(crate) struct Carry {
 }
 
 impl Carry {
-    /// Takes what a chore has read.
+    /// Queues the entries that a chore has read.
     pub(crate) fn loaded(&mut self, load: &CarryLoad) {
         assert_eq!(self.loading, Some(load.id.number), "a load was asked for");
         self.loading = None;
         self.queue.extend(load.wanted.iter().cloned().map(Waiting::Loaded));
     }
 
-    /// The holes in that range must be stated anew.
+    /// Queues the holes in `first..=last` to be recorded again.
     pub(crate) fn state_holes(&mut self, shard: ShardId, first: Index, last: Index) {
         self.queue.push_back(Waiting::Holes { shard, first, last });
     }
 
-    /// Payloads of holes have come.
+    /// Queues repaired entries that fill holes.
     pub(crate) fn repaired(&mut self, shard: ShardId, entries: Vec<Entry>) {
         self.queue.push_back(Waiting::Repaired { shard, entries });
     }
 
-    /// Whether nothing waits for a frame.
+    /// Whether the queue is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Whether nothing is read or being read.
+    /// Whether the queue is empty and no segment is being read.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.loading.is_none()
     }
 
-    /// What to carry in one frame: at least one piece, about `limit` bytes; holes first, since a
-    /// repair may be among them.
+    /// Dequeues the runs to carry in one frame: at least one piece, and about `limit` bytes. Holes
+    /// come first, because a repair in the same frame may fill them.
     pub(crate) fn take(
         &mut self,
         limit: usize,
@@ -108,7 +108,8 @@ impl Carry {
     }
 }
 
-/// The entries of a piece that are still live where they were read; gives back their size.
+/// Adds to `taken` the entries of a piece that are still live in the frame they were read from.
+/// Returns their size in bytes.
 fn take_loaded(
     piece: &CarryPiece,
     shards: &BTreeMap<ShardId, ShardLog>,
@@ -130,8 +131,8 @@ fn take_loaded(
     bytes
 }
 
-/// Adds entries to those before them: what stood in many small frames is one run from now on, so
-/// that neither the log nor a replay has to do with each entry alone.
+/// Appends entries to the previous run if they continue that run, or else starts a new run. Entries
+/// from many small frames thus merge, so neither the log nor replay handles them one by one.
 fn add_run(taken: &mut Vec<(ShardId, Carried)>, shard: ShardId, entries: Vec<Entry>) {
     match taken.last_mut() {
         Some((last, Carried::Entries(run)))
@@ -143,7 +144,7 @@ fn add_run(taken: &mut Vec<(ShardId, Carried)>, shard: ShardId, entries: Vec<Ent
     }
 }
 
-/// The entries for which there is a hole of their index and term, in runs without a gap.
+/// Returns the entries that match a hole in index and term, as contiguous runs.
 fn fitting(log: &ShardLog, mut entries: Vec<Entry>) -> Vec<Vec<Entry>> {
     entries
         .retain(|entry| log.is_hole(entry.index) && log.term_at(entry.index) == Some(entry.term));

@@ -1,8 +1,9 @@
-//! Which segments are the log, and where it ends: step 2 of recovery.
+//! Step 2 of recovery: finds the chain of segments that form the log, and the end of the log.
 //!
-//! From the newest segment on `previous` is followed down to the floor. The log ends before the
-//! first frame, in the order of sequences, that is not whole and that no frame says was durable.
-//! What is not whole and was durable is damage: it stays in the chain as what is known of it.
+//! The search follows `previous` from the newest segment down to the floor. The log ends before the
+//! first frame, in sequence order, that is neither intact nor attested. A frame that is attested
+//! but not intact is damage. Such a frame stays in the chain, with whatever is still known about
+//! it.
 //!
 //! Invariant: a search never ends the log at or below a sequence that any readable frame attests.
 
@@ -17,7 +18,7 @@ use crate::snapshot::{UNFINISHED_SUFFIX, is_snapshot};
 pub(crate) struct Survey {
     /// Segments with a readable header, newest first.
     pub(crate) found: Vec<Found>,
-    /// Segment files without.
+    /// Segment files without a readable header.
     pub(crate) others: Vec<Headless>,
     pub(crate) snapshots: Vec<String>,
     pub(crate) temporary: Vec<String>,
@@ -28,9 +29,9 @@ pub(crate) struct Survey {
 pub(crate) struct Headless {
     pub(crate) file: String,
     pub(crate) size: u64,
-    /// What its frames say, if there are any.
+    /// A summary of the file's frames, if any were found.
     pub(crate) claim: Option<Claim>,
-    /// What can't be read of it may have been frames. A file that was never used has none.
+    /// Whether unreadable blocks of the file may hide frames. False for a file that was never used.
     hides: bool,
 }
 
@@ -80,7 +81,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Files that were put here from elsewhere are not read as if they belonged.
+    /// Rejects segment files that were copied in from elsewhere.
     fn check_one_log(&self) -> Result<(), RecoverError> {
         for pair in self.found.windows(2) {
             let detail = if pair[0].header.log != pair[1].header.log {
@@ -97,36 +98,36 @@ impl Survey {
     }
 }
 
-/// A segment that counts, up to a sequence.
+/// A segment of the log, valid up to sequence `last_kept`.
 pub(crate) struct Link {
-    /// Which of the survey's segments.
+    /// The segment's position in the survey.
     pub(crate) position: usize,
     pub(crate) scan: Scan,
     pub(crate) last_kept: u64,
 }
 
-/// The segments that count, and what is missing at either end.
+/// The segments of the log, and any that are missing at either end.
 #[derive(Default)]
 pub(crate) struct Chain {
     /// Oldest first.
     pub(crate) links: Vec<Link>,
-    /// A segment before the first of them is missing.
+    /// Set if a segment before the first link is missing.
     pub(crate) missing_before: Option<String>,
-    /// A segment behind the last of them is missing.
+    /// Set if a segment after the last link is missing.
     pub(crate) missing_after: Option<String>,
 }
 
 impl Chain {
-    /// The last sequence that counts; 0 if there is none.
+    /// The last valid sequence; 0 if there is none.
     pub(crate) fn last_kept(&self) -> u64 {
         self.links.last().map_or(0, |link| link.last_kept)
     }
 }
 
-/// The search for the chain, and what was learned on the way.
+/// The state of the search for the chain.
 pub(crate) struct Search<'a> {
     pub(crate) survey: &'a Survey,
-    /// Every frame up to here was durable, some frame says.
+    /// The highest sequence that any scanned frame attests.
     attested: u64,
     floor: u64,
     pub(crate) highest_sequence: u64,
@@ -136,8 +137,8 @@ pub(crate) struct Search<'a> {
     kept_bytes: u64,
 }
 
-/// The newest segments are kept in memory until they are replayed, so many bytes of them; of a
-/// longer log the rest is read twice.
+/// The maximum bytes of segments, newest first, to keep in memory until replay. The rest of a
+/// longer log is read twice.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 impl<'a> Search<'a> {
@@ -157,7 +158,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The segments that count; none if nothing was ever made durable.
+    /// Finds the segments of the log. The chain is empty if nothing was ever made durable.
     pub(crate) fn find_chain(&mut self, disk: &mut dyn Disk) -> Result<Chain, RecoverError> {
         let mut chain = Chain::default();
         let mut head = 0;
@@ -175,8 +176,8 @@ impl<'a> Search<'a> {
         Ok(chain)
     }
 
-    /// The chain from the segment at `head` down, newest first; or, if that one was begun but
-    /// never durably, the position to go on at.
+    /// Returns the chain from the segment at `head` down, newest first. If a segment was started
+    /// but never became durable, the inner error is the position at which to resume the search.
     fn follow(
         &mut self,
         disk: &mut dyn Disk,
@@ -193,7 +194,7 @@ impl<'a> Search<'a> {
                 return Ok(Err(position + 1));
             }
             if last_kept < continues {
-                // Whatever is newer follows a frame that never was: void.
+                // All newer segments follow a frame that never became durable, so are invalid.
                 chain.links.clear();
             }
             let repeated = chain.links.last().and_then(|newer| newer.scan.repeated.as_deref());
@@ -231,8 +232,8 @@ impl<'a> Search<'a> {
         Ok(scan)
     }
 
-    /// The last frame of a segment that counts, at most `continues`, from where on a newer segment
-    /// goes on. Frames that are missing at the end although they were acknowledged are noted.
+    /// Returns the last valid sequence of a segment. The result is at most `continues`, after which
+    /// a newer segment takes over. Records in `scan` any acknowledged frames missing at the end.
     fn last_kept(
         &mut self,
         found: &Found,
@@ -265,7 +266,7 @@ impl<'a> Search<'a> {
         end - 1
     }
 
-    /// Says which segment must be there and is not.
+    /// Describes a required segment that is missing.
     fn missing(&self, number: u64, needed_by: &str) -> String {
         let suspects: Vec<_> = self.survey.others.iter().map(|other| &other.file[..]).collect();
         let suspects = match suspects.len() {
@@ -278,8 +279,9 @@ impl<'a> Search<'a> {
         )
     }
 
-    /// Whether a segment newer than the chain was there. A file without a readable header was one
-    /// if its frames say that they were durable; what can't be read may have said so.
+    /// Describes a missing segment that is newer than the chain, if there is evidence of one. A
+    /// file without a readable header is evidence if its frames attest that they were durable. An
+    /// unreadable file is evidence too, because it may hold such frames.
     fn missing_after(&self, chain: &Chain) -> Option<String> {
         let head = chain.links.last().map(|link| &self.survey.found[link.position]);
         let number = head.map_or(0, |head| head.header.number);

@@ -1,35 +1,37 @@
-//! Work for a helper thread: preparing and removing files, reading what must be carried, and
-//! looking whether what is cold can still be read.
+//! Background work for a helper thread: preparing and removing files, reading entries to carry, and
+//! scrubbing cold data.
 
 use crate::disk::{Disk, DiskError};
 use crate::load::CarryLoad;
 use crate::scrub::Scrub;
 
-/// Something to be done off the lane: [`Chore::run`], then [`crate::Log::chore_done`].
+/// A task that runs off the event loop: call [`Chore::run`], then [`crate::Log::chore_done`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Chore {
     /// Create a blank segment file.
     Prepare {
-        /// Its name.
+        /// The file name.
         name: String,
-        /// Its size.
+        /// The file size in bytes.
         bytes: u64,
     },
-    /// Remove a file that nothing needs any more.
+    /// Remove a file that is no longer needed.
     Remove {
-        /// Its name.
+        /// The file name.
         name: String,
     },
     /// Read live entries of an old segment, to be carried.
     Load(CarryLoad),
-    /// Read something cold, to see whether it still can be read.
+    /// Read cold data to detect corruption.
     Scrub(Scrub),
 }
 
 impl Chore {
-    /// Does it. Want of room in [`Chore::Prepare`] and any error in [`Chore::Remove`] go to
-    /// [`crate::Log::chore_failed`]; other errors are final. What only reads has no errors: what
-    /// can't be read is damage, and [`crate::Log::chore_done`] takes it as that.
+    /// Runs the chore.
+    ///
+    /// The driver reports a full disk in [`Chore::Prepare`], and any error in [`Chore::Remove`], to
+    /// [`crate::Log::chore_failed`]. Other errors are fatal. Read-only chores never fail:
+    /// [`crate::Log::chore_done`] treats unreadable data as damage.
     pub fn run(&mut self, disk: &mut dyn Disk) -> Result<(), DiskError> {
         match self {
             Self::Prepare { name, bytes } => disk.create(name, *bytes),

@@ -1,24 +1,24 @@
-//! What recovery, housekeeping and snapshots need of a disk.
+//! The disk interface that recovery, housekeeping and snapshots use.
 
 use thiserror::Error;
 
-/// The error of a disk operation: which file, what was tried, what the system said.
+/// A failed disk operation. The message names the file, the operation and the system's error.
 ///
-/// Errors of writes and syncs are final: a sync that failed may have dropped the data, and the
-/// next one may succeed without it [Rebello et al., ATC'20].
+/// Write and sync errors are fatal. A failed sync may have dropped the data, and the next sync may
+/// succeed without that data [Rebello et al., ATC'20].
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DiskError {
-    /// There is no room for it. Where it concerns a file that nothing depends on yet, it may be
-    /// tried again: one being created, or an unfinished snapshot.
+    /// The disk is full. The caller may retry if nothing depends on the file yet: a file being
+    /// created, or an unfinished snapshot.
     #[error("{0}")]
     NoRoom(String),
-    /// Anything else.
+    /// Any other error.
     #[error("{0}")]
     Failed(String),
 }
 
 impl DiskError {
-    /// Whether there is no room.
+    /// Whether the disk is full.
     pub fn is_no_room(&self) -> bool {
         matches!(self, Self::NoRoom(_))
     }
@@ -32,22 +32,22 @@ pub trait Disk {
     /// Size of a file in bytes.
     fn size(&mut self, name: &str) -> Result<u64, DiskError>;
 
-    /// The bytes `offset..offset + len`, all of them or an error; past the page cache where what
-    /// is cached may differ from what is on the medium.
+    /// Reads all of `offset..offset + len`, or fails. Bypasses the page cache where cached data may
+    /// differ from the medium.
     fn read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError>;
 
-    /// Makes a file of `bytes` zeros; contents and directory entry are durable on return. A file
-    /// that is there is replaced. After an error for want of room nothing is left of it.
+    /// Creates a file of `bytes` zeros, replacing any existing file. The contents and the directory
+    /// entry are durable on return. A disk-full error leaves no partial file.
     fn create(&mut self, name: &str, bytes: u64) -> Result<(), DiskError>;
 
-    /// Writes at `offset`; makes or extends the file if needed. Durable only after [`Disk::sync`],
-    /// a new name only after [`Disk::sync_directory`].
+    /// Writes at `offset`, creating or extending the file if needed. The data is durable only after
+    /// [`Disk::sync`], and a new name only after [`Disk::sync_directory`].
     fn write(&mut self, name: &str, offset: u64, data: &[u8]) -> Result<(), DiskError>;
 
     /// Makes everything written to the file durable.
     fn sync(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Gives a file another name, replacing what has it. Durable after [`Disk::sync_directory`].
+    /// Renames a file, replacing any file named `to`. Durable after [`Disk::sync_directory`].
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
 
     /// Removes a file. Durable after [`Disk::sync_directory`].
@@ -57,12 +57,12 @@ pub trait Disk {
     fn sync_directory(&mut self) -> Result<(), DiskError>;
 }
 
-/// A disk whose reads pass through something; all else goes to the disk beneath.
+/// A disk wrapper that intercepts reads and forwards all other operations.
 pub trait ReadFilter {
-    /// The disk beneath.
+    /// The underlying disk.
     fn beneath(&mut self) -> &mut dyn Disk;
 
-    /// What [`Disk::read`] is to give.
+    /// Implements [`Disk::read`].
     fn filtered_read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError>;
 }
 

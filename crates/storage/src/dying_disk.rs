@@ -1,10 +1,10 @@
-//! A disk in memory that goes in the middle of something, for tests of what begins again after it.
+//! An in-memory disk that loses power in the middle of a task, for tests of crash recovery.
 
 use crate::disk::{Disk, DiskError};
 use crate::memory_disk::MemoryDisk;
 
-/// Fails every operation after the first few, as if the power had gone. What was done until then is
-/// on the disk beneath, where [`MemoryDisk::crash`] decides what stays of it.
+/// Fails every operation after the first few, as in a power failure. The earlier operations reach
+/// the underlying disk, where [`MemoryDisk::crash`] decides which of their effects survive.
 #[derive(Debug)]
 pub struct DyingDisk<'a> {
     disk: &'a mut MemoryDisk,
@@ -12,7 +12,7 @@ pub struct DyingDisk<'a> {
 }
 
 impl<'a> DyingDisk<'a> {
-    /// It does `operations` more.
+    /// Wraps `disk` so that only the next `operations` operations succeed.
     pub fn new(disk: &'a mut MemoryDisk, operations: u64) -> Self {
         Self { disk, left: operations }
     }

@@ -1,15 +1,16 @@
-//! The entries of a log while it is replayed, and where they stand.
+//! The entries of a shard's log during replay, and their locations on disk.
 //!
-//! Nearly always an entry follows the last one, so that they are kept in a row, ready to be handed
-//! over. There may be gaps: replay begins in the middle of a log, and what was carried comes later.
+//! An entry nearly always follows the previous one, so the entries are kept in a vector that
+//! recovery can hand over as is. The vector may have gaps: replay starts in the middle of a log,
+//! and carried entries appear later.
 //!
-//! Invariants: the indexes rise; there is a spot for each entry.
+//! Invariants: indexes increase; each entry has one spot.
 
 use flotilla_raft::{Entry, Index};
 
 use crate::live::Place;
 
-/// Where an entry stands, and whether its payload is known.
+/// An entry's location, and whether its payload is intact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spot {
     pub(crate) place: Place,
@@ -24,21 +25,20 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// Adds an entry behind the last one.
+    /// Appends an entry after the last one.
     pub(crate) fn push(&mut self, entry: Entry, spot: Spot) {
         assert!(self.last().is_none_or(|last| last.index < entry.index), "indexes rise");
         self.entries.push(entry);
         self.spots.push(spot);
     }
 
-    /// Puts an entry in place of the one of its index.
+    /// Replaces the entry that has the same index.
     pub(crate) fn replace(&mut self, entry: Entry, spot: Spot) {
         let at = self.find(entry.index).expect("it is there");
         (self.entries[at], self.spots[at]) = (entry, spot);
     }
 
-    /// Puts entries where none are; their indexes rise. What comes behind them moves, but once for
-    /// all that belong into the same gap.
+    /// Inserts entries, in index order, into gaps. Later entries shift only once per gap.
     pub(crate) fn fill(&mut self, run: Vec<(Entry, Spot)>) {
         let mut run = run.into_iter().peekable();
         while let Some((entry, spot)) = run.next() {
@@ -60,17 +60,17 @@ impl Entries {
         Some((&self.entries[at], self.spots[at]))
     }
 
-    /// The last one.
+    /// The last entry.
     pub(crate) fn last(&self) -> Option<&Entry> {
         self.entries.last()
     }
 
-    /// All of them.
+    /// Iterates over all entries.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    /// Drops those from `index` on.
+    /// Drops the entries at and after `index`.
     pub(crate) fn truncate_from(&mut self, index: Index) {
         if self.last().is_some_and(|last| last.index >= index) {
             let (Ok(kept) | Err(kept)) = self.find(index);
@@ -79,14 +79,14 @@ impl Entries {
         }
     }
 
-    /// Drops those through `index`.
+    /// Drops the entries up to and including `index`.
     pub(crate) fn drop_through(&mut self, index: Index) {
         let (Ok(dropped) | Err(dropped)) = self.find(index.next());
         self.entries.drain(..dropped);
         self.spots.drain(..dropped);
     }
 
-    /// Drops all of them.
+    /// Drops all entries.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.spots.clear();
@@ -97,8 +97,8 @@ impl Entries {
         (self.entries, self.spots)
     }
 
-    /// Where the entry at `index` is, or would be. Without gaps it is as far from the first as its
-    /// index.
+    /// Returns the position of the entry at `index`, or its insertion point. Without gaps, the
+    /// position is the distance from the first index, and no search is needed.
     fn find(&self, index: Index) -> Result<usize, usize> {
         let first = self.entries.first().map_or(0, |first| first.index.0);
         let guess = index.0.checked_sub(first).map(|distance| distance as usize);

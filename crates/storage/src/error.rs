@@ -1,4 +1,4 @@
-//! Why a log can't be used.
+//! Recovery errors and descriptions of damaged frames.
 
 use std::fmt;
 
@@ -13,14 +13,14 @@ use crate::format::FORMAT_VERSION;
 pub struct DamagedFrame {
     /// The segment's file.
     pub file: String,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// The frame's sequence; of several, the first.
+    /// The sequence of the first damaged frame.
     pub sequence: u64,
-    /// The shards it had records of; `None` if no copy of its table can be read: then it may be
-    /// any shard of the lane.
+    /// The shards that had records in the frame. `None` if no copy of the table is readable: any
+    /// shard of the lane may then be affected.
     pub shards: Option<Vec<ShardId>>,
-    /// What is wrong, and which entries of which shards it holds.
+    /// A description of the damage, and of the entries that the frame holds for each shard.
     pub detail: String,
 }
 
@@ -39,20 +39,22 @@ impl fmt::Display for DamagedFrame {
     }
 }
 
-/// Why recovery refused a log as a whole. The node must not start: it may have forgotten promises.
-/// What is damaged in part is no error: [`crate::RecoveredLane`] says what is lost.
+/// The reason why recovery rejected a whole log.
+///
+/// The node must not start, because it may have forgotten votes or acknowledged entries. Partial
+/// damage is not an error: [`crate::RecoveredLane`] reports the losses.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum RecoverError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// There was a log, and nothing of it can be read.
+    /// A log existed, but no part is readable.
     #[error("nothing is left of the log: {0}")]
     Unreadable(String),
     /// There are snapshots but no log that names them.
     #[error("the log is missing: there are snapshots ({snapshot}) but no segment that names them")]
     MissingLog {
-        /// The file name of one of them.
+        /// The file name of one of the snapshots.
         snapshot: String,
     },
     /// A segment or a snapshot was written by another version of this program.
@@ -60,17 +62,17 @@ pub enum RecoverError {
     Version {
         /// The file.
         file: String,
-        /// The version it has.
+        /// The file's format version.
         found: u32,
     },
-    /// The checksums are right but the content contradicts itself.
+    /// The checksums are valid but the content is inconsistent.
     #[error("{file} contradicts itself at offset {offset}: {detail}")]
     Inconsistent {
         /// The segment's file.
         file: String,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// How.
+        /// A description of the inconsistency.
         detail: String,
     },
 }

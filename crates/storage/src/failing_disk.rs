@@ -1,22 +1,24 @@
-//! A disk in memory of which one change fails while all else goes on: for tests of whoever must not
-//! go on then.
+//! An in-memory disk on which one change fails and all others succeed. Tests use this disk to check
+//! that the caller stops after the failure.
 
 use crate::disk::{Disk, DiskError};
 use crate::memory_disk::MemoryDisk;
 
-/// Fails one change after a number of others: a creation, a write, a sync or a rename. What a sync
-/// that fails should have made durable is lost with the next crash, though later syncs succeed
+/// Fails one change (a creation, write, sync or rename) after a given number of successful ones.
+///
+/// The next crash loses the data of a failed sync, even if later syncs succeed
 /// [Rebello et al., ATC'20]. Removals never fail here, since nothing depends on them.
 #[derive(Debug)]
 pub struct FailingDisk<'a> {
     disk: &'a mut MemoryDisk,
-    /// So many changes succeed before the one that fails; none fails if it is `None`.
+    /// The number of changes that succeed before one fails. With `None`, no change fails.
     left: &'a mut Option<u64>,
     has_failed: bool,
 }
 
 impl<'a> FailingDisk<'a> {
-    /// The change after `left` others fails; `left` counts them, and is `None` after that.
+    /// Wraps `disk` so that the change after the next `left` changes fails. `left` counts down, and
+    /// becomes `None` at the failure.
     pub fn new(disk: &'a mut MemoryDisk, left: &'a mut Option<u64>) -> Self {
         Self { disk, left, has_failed: false }
     }
@@ -91,7 +93,7 @@ impl Disk for FailingDisk<'_> {
 mod tests {
     use super::*;
 
-    /// The next sync succeeds, and the data is gone all the same.
+    /// The next sync succeeds, but the data is still lost.
     #[test]
     fn what_a_failed_sync_has_dropped_does_not_outlive_a_crash() {
         let (mut disk, mut left) = (MemoryDisk::new(), Some(1));

@@ -1,4 +1,4 @@
-//! The bytes on disk: numbers, checksums, segment headers, frame headers, snapshots' identities.
+//! The disk encoding of numbers, checksums, segment headers, frame headers and snapshot metadata.
 //!
 //! All numbers are little-endian; checksums are CRC-32C (Castagnoli). The byte tables of
 //! everything are in `docs/internals/storage-format.md`.
@@ -13,21 +13,21 @@ pub const BLOCK: usize = 4096;
 
 /// The version this code reads and writes.
 pub(crate) const FORMAT_VERSION: u32 = 5;
-/// Bytes in front of the first frame of a segment.
+/// The number of bytes before the first frame of a segment.
 pub(crate) const SEGMENT_HEAD: u64 = 2 * BLOCK as u64;
-/// Bytes of a frame's header.
+/// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER: usize = 88;
-/// Bytes of an entry in a body without its payload.
+/// The size of an entry in a frame's body, excluding its payload, in bytes.
 pub(crate) const ENTRY_HEAD: usize = 4;
-/// Flag of a frame that is a segment's checkpoint.
+/// Marks a frame as its segment's checkpoint.
 pub(crate) const FLAG_CHECKPOINT: u32 = 1;
-/// Flag of a frame behind one whose table nobody can read: no table of it is repeated.
+/// Marks a frame that repeats no table, because the previous frame's table is unreadable.
 pub(crate) const FLAG_PREVIOUS_UNKNOWN: u32 = 2;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"FLOTSEG\0";
-/// What the checksum of a segment header covers in every version, bytes.
+/// The number of bytes that a segment header's checksum covers, in every version after 1.
 const SEGMENT_FIELDS: usize = 128;
-/// What it covered in version 1.
+/// The number of bytes that the checksum covered in version 1.
 const SEGMENT_FIELDS_1: usize = 72;
 const FRAME_MAGIC: [u8; 4] = *b"FRME";
 
@@ -41,7 +41,7 @@ pub(crate) fn whole_blocks(length: usize) -> usize {
     length.div_ceil(BLOCK) * BLOCK
 }
 
-/// Something bytes can be appended to.
+/// A byte sink.
 pub(crate) trait Put {
     /// Appends `bytes`.
     fn put(&mut self, bytes: &[u8]);
@@ -73,7 +73,7 @@ impl Put for Vec<u8> {
     }
 }
 
-/// Fills bytes from their front. Panics if they are too few.
+/// Fills the slice from the front. Panics if the slice is too short.
 impl Put for &mut [u8] {
     fn put(&mut self, bytes: &[u8]) {
         let (place, rest) = std::mem::take(self).split_at_mut(bytes.len());
@@ -82,7 +82,7 @@ impl Put for &mut [u8] {
     }
 }
 
-/// Reads numbers off the front of bytes from outside; `None` when they end too early.
+/// A cursor that decodes numbers from untrusted bytes. Reads return `None` if the input ends early.
 #[derive(Clone)]
 pub(crate) struct Take<'a>(pub(crate) &'a [u8]);
 
@@ -118,33 +118,33 @@ impl<'a> Take<'a> {
     }
 }
 
-/// The head of a segment file.
+/// The header of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) nonce: u64,
-    /// Which log it is of: all segments of a lane name the same.
+    /// The log's id, which all segments of a lane share.
     pub(crate) log: u64,
     pub(crate) number: u64,
     pub(crate) bytes: u64,
     pub(crate) first_sequence: u64,
-    /// The segment before in the log; 0 if there is none.
+    /// The number of the previous segment in the log; 0 if there is none.
     pub(crate) previous: u64,
     pub(crate) previous_first: u64,
     pub(crate) previous_nonce: u64,
-    /// The last sequence that counts before this segment.
+    /// The last valid sequence before this segment.
     pub(crate) continues: u64,
 }
 
-/// What one header block of a segment says.
+/// The decoded content of one header block of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderBlock {
     /// Nothing was ever written here.
     Blank,
-    /// A header.
+    /// A valid header.
     Valid(SegmentHeader),
-    /// A header of a format this code does not know.
+    /// A header with an unknown format version.
     Version(u32),
-    /// Neither.
+    /// The block is neither blank nor a header.
     Unreadable,
 }
 
@@ -212,7 +212,7 @@ impl SegmentHeader {
     }
 }
 
-/// The head of a frame.
+/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     pub(crate) nonce: u64,
@@ -230,7 +230,7 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// The bytes on disk.
+    /// Encodes the header.
     pub(crate) fn encode(&self) -> [u8; FRAME_HEADER] {
         let mut bytes = [0; FRAME_HEADER];
         let mut out = &mut bytes[..];
@@ -258,7 +258,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// Reads a header; `None` if there is no sound one.
+    /// Decodes a header. Returns `None` if the block has no valid header.
     pub(crate) fn decode(block: &[u8]) -> Option<Self> {
         let bytes = block.get(..FRAME_HEADER)?;
         let mut take = Take(bytes);
@@ -282,14 +282,14 @@ impl FrameHeader {
     }
 }
 
-/// Puts term and vote: vote given (1), term (8), vote (8).
+/// Encodes term and vote: vote given (1), term (8), vote (8).
 pub(crate) fn put_hard_state(out: &mut impl Put, hard_state: &HardState) {
     out.put_u8(u8::from(hard_state.voted_for.is_some()));
     out.put_u64(hard_state.term.0);
     out.put_u64(hard_state.voted_for.map_or(0, |replica| replica.0));
 }
 
-/// Reads what [`put_hard_state`] put.
+/// Decodes the output of [`put_hard_state`].
 pub(crate) fn take_hard_state(take: &mut Take<'_>) -> Option<HardState> {
     let voted = take.u8()?;
     let term = Term(take.u64()?);
@@ -297,7 +297,7 @@ pub(crate) fn take_hard_state(take: &mut Take<'_>) -> Option<HardState> {
     Some(HardState { term, voted_for: (voted == 1).then_some(vote) })
 }
 
-/// Length of what [`put_snapshot`] puts.
+/// The length of the output of [`put_snapshot`], in bytes.
 pub(crate) fn snapshot_length(meta: &SnapshotMeta, file: Option<&SnapshotFile>) -> usize {
     let members = &meta.configuration;
     let replicas = members.voters.len() + members.outgoing.len() + members.learners.len();
@@ -308,7 +308,7 @@ pub(crate) fn snapshot_length(meta: &SnapshotMeta, file: Option<&SnapshotFile>) 
         + file.map_or(0, |file| 20 + file.name.len() + Base::BYTES * file.bases.len())
 }
 
-/// Puts what a snapshot stands for and which file it is in.
+/// Encodes a snapshot's metadata and the reference to its file.
 pub(crate) fn put_snapshot(out: &mut impl Put, meta: &SnapshotMeta, file: Option<&SnapshotFile>) {
     put_meta(out, meta);
     out.put_u8(u8::from(file.is_some()));
@@ -324,7 +324,7 @@ pub(crate) fn put_snapshot(out: &mut impl Put, meta: &SnapshotMeta, file: Option
     }
 }
 
-/// Reads what [`put_snapshot`] put.
+/// Decodes the output of [`put_snapshot`].
 pub(crate) fn take_snapshot(
     take: &mut Take<'_>,
     shard: ShardId,
@@ -343,7 +343,7 @@ pub(crate) fn take_snapshot(
     Some((meta, Some(file)))
 }
 
-/// Puts index, term and configuration.
+/// Encodes index, term and configuration.
 pub(crate) fn put_meta(out: &mut impl Put, meta: &SnapshotMeta) {
     out.put_u64(meta.index.0);
     out.put_u64(meta.term.0);
@@ -358,7 +358,7 @@ pub(crate) fn put_meta(out: &mut impl Put, meta: &SnapshotMeta) {
     out.put_u64(members.lease);
 }
 
-/// Reads what [`put_meta`] put.
+/// Decodes the output of [`put_meta`].
 pub(crate) fn take_meta(take: &mut Take<'_>) -> Option<SnapshotMeta> {
     let index = take_index(take)?;
     let term = Term(take.u64()?);
@@ -373,12 +373,12 @@ pub(crate) fn take_meta(take: &mut Take<'_>) -> Option<SnapshotMeta> {
     Some(SnapshotMeta { index, term, configuration })
 }
 
-/// An index that has a next one: no log is so long that its last entry has not.
+/// Decodes an index. Rejects `u64::MAX`, which has no successor and which no log reaches.
 pub(crate) fn take_index(take: &mut Take<'_>) -> Option<Index> {
     take.u64().filter(|&index| index < u64::MAX).map(Index)
 }
 
-/// The byte for an entry's kind.
+/// Encodes an entry's kind as a byte.
 pub(crate) fn entry_kind_byte(kind: EntryKind) -> u8 {
     match kind {
         EntryKind::Empty => 0,
@@ -387,7 +387,7 @@ pub(crate) fn entry_kind_byte(kind: EntryKind) -> u8 {
     }
 }
 
-/// The kind for a byte.
+/// Decodes an entry's kind from a byte.
 pub(crate) fn entry_kind(byte: u8) -> Option<EntryKind> {
     match byte {
         0 => Some(EntryKind::Empty),

@@ -1,8 +1,8 @@
-//! One frame: encoded in one pass, and read back.
+//! Encodes a frame in one pass, and decodes frames.
 //!
-//! A frame is measured first ([`Measure`]), so that its place is known and its buffer never moves;
-//! then table and body are filled side by side, and the header comes last. Payloads are copied
-//! once.
+//! The log measures a frame first ([`Measure`]), so the frame's location is known and its buffer
+//! never reallocates. The encoder then fills the table and the body in step, and writes the header
+//! last. Payloads are copied once.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::table;
 use crate::table::{Identities, Measure, ShardCheckpoint};
 
 impl Measure {
-    /// Length of the frame on disk, behind a frame whose table is `previous` bytes long.
+    /// The frame's length on disk, if the previous frame's table is `previous` bytes long.
     pub(crate) fn frame_length(&self, previous: usize) -> usize {
         whole_blocks(FRAME_HEADER + self.table + previous + self.body)
     }
 }
 
-/// Fills one frame at the end of a buffer.
+/// Encodes one frame at the end of a buffer.
 pub(crate) struct FrameEncoder<'a> {
     buffer: &'a mut AlignedBuffer,
     start: usize,
@@ -33,7 +33,7 @@ pub(crate) struct FrameEncoder<'a> {
 }
 
 impl<'a> FrameEncoder<'a> {
-    /// Begins a frame of that measure; `table` is empty memory for its table.
+    /// Begins a frame of the measured size. `table` is a scratch buffer for the frame's table.
     pub(crate) fn begin(
         buffer: &'a mut AlignedBuffer,
         measure: Measure,
@@ -54,7 +54,7 @@ impl<'a> FrameEncoder<'a> {
         table::put_incomplete(&mut self.table);
     }
 
-    /// Begins a shard's part.
+    /// Begins the records of a shard.
     pub(crate) fn state(&mut self, shard: ShardId, hard_state: &HardState) {
         table::put_state(&mut self.table, shard, hard_state);
     }
@@ -89,7 +89,7 @@ impl<'a> FrameEncoder<'a> {
         table::put_checkpoint(&mut self.table, said);
     }
 
-    /// Completes the frame; gives back its table. `header` brings place, sequence and flags.
+    /// Completes the frame and returns its table. `header` supplies location, sequence and flags.
     pub(crate) fn finish(self, mut header: FrameHeader) -> Vec<u8> {
         assert_eq!(self.table.len(), self.measure.table, "a table is as long as measured");
         let tables = self.start + FRAME_HEADER;
@@ -117,25 +117,25 @@ impl<'a> FrameEncoder<'a> {
     }
 }
 
-/// What tells a segment's frames from all others.
+/// The values that distinguish a segment's frames from all other frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentId {
     pub(crate) nonce: u64,
     pub(crate) number: u64,
-    /// A table in it names at most this many entries: each takes room.
+    /// The maximum number of entries that a table may list, since each entry takes space.
     pub(crate) entries_max: u64,
 }
 
-/// A frame whose checksums are right.
+/// A frame with valid checksums.
 pub(crate) struct Frame<'a> {
     pub(crate) table: &'a [u8],
     pub(crate) body: &'a [u8],
 }
 
-/// What is wrong with a frame.
+/// The reason why a frame is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
-    /// There is no header of this segment here.
+    /// No header of this segment is at the offset.
     Header,
     /// The tables' checksum is wrong.
     Tables,
@@ -144,7 +144,7 @@ pub(crate) enum Flaw {
 }
 
 impl Flaw {
-    /// In words.
+    /// Describes the flaw for messages.
     pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Header => "no readable frame header",
@@ -154,15 +154,15 @@ impl Flaw {
     }
 }
 
-/// The header of a frame of segment `of` at `offset`, if a sound one is at the front of `bytes`.
+/// Decodes the header at the start of `bytes`, if valid for segment `of` and for `offset`.
 pub(crate) fn read_header(bytes: &[u8], offset: u64, of: SegmentId) -> Option<FrameHeader> {
     let header = FrameHeader::decode(bytes)?;
     let own = header.nonce == of.nonce && header.segment == of.number;
     (own && header.offset == offset).then_some(header)
 }
 
-/// Both tables of a frame, which is the front of `bytes`: its own, and the one of the frame before
-/// if that is known.
+/// Returns both tables of the frame at the start of `bytes`: the frame's own table, and the
+/// previous frame's table if known.
 pub(crate) fn read_tables<'a>(
     bytes: &'a [u8],
     header: &FrameHeader,
@@ -175,7 +175,7 @@ pub(crate) fn read_tables<'a>(
     (checksum(tables) == header.tables_crc).then_some((own, known.then_some(previous)))
 }
 
-/// The frame of segment `of` at `offset`, which is the front of `bytes`.
+/// Verifies and returns the frame of segment `of` at `offset`. `bytes` starts at that offset.
 pub(crate) fn read_frame(bytes: &[u8], offset: u64, of: SegmentId) -> Result<Frame<'_>, Flaw> {
     let header = read_header(bytes, offset, of).ok_or(Flaw::Header)?;
     let (table, _) = read_tables(bytes, &header).ok_or(Flaw::Tables)?;
@@ -186,15 +186,15 @@ pub(crate) fn read_frame(bytes: &[u8], offset: u64, of: SegmentId) -> Result<Fra
     Ok(Frame { table, body })
 }
 
-/// Length of a frame on disk with that header; `None` if it is impossible.
+/// The length on disk of a frame with this header; `None` if the length overflows.
 pub(crate) fn frame_length(header: &FrameHeader) -> Option<u64> {
     let tables = u64::from(header.table_length) + u64::from(header.previous_length);
     let length = (FRAME_HEADER as u64 + tables).checked_add(header.body_length)?;
     length.checked_next_multiple_of(crate::BLOCK as u64)
 }
 
-/// Takes the payloads of entries off a body, in the order of its table. All of them are views of
-/// one copy of the body, made when the first one is taken.
+/// Reads entry payloads from a frame's body, in table order. All payloads share one copy of the
+/// body, which the first read makes.
 pub(crate) struct Payloads<'a> {
     body: &'a [u8],
     rest: Take<'a>,
@@ -206,9 +206,10 @@ impl<'a> Payloads<'a> {
         Self { body, rest: Take(body), block: None }
     }
 
-    /// These entries, whose payloads come next; `None` if they are not there, or if the body has
-    /// more than 4 GiB, as none has that was written here. A table that names more entries than
-    /// there are bytes for costs no memory.
+    /// Returns the given entries with the next payloads of the body.
+    ///
+    /// Returns `None` if payloads are missing, or if the body exceeds 4 GiB, which this code never
+    /// writes. A table that lists more entries than the body holds causes no allocation.
     pub(crate) fn take(&mut self, identities: &Identities) -> Option<impl Iterator<Item = Entry>> {
         u32::try_from(self.body.len()).ok()?;
         let mut at = self.body.len() - self.rest.0.len();
@@ -226,7 +227,7 @@ impl<'a> Payloads<'a> {
         }))
     }
 
-    /// Whether all was taken.
+    /// Whether all payloads have been read.
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }

@@ -1,22 +1,22 @@
-//! Reading from a medium that may be going bad: what can't be read is zeros, and known.
+//! Reads from a failing medium. Unreadable blocks are zero-filled and recorded.
 
 use std::collections::BTreeSet;
 
 use crate::disk::{Disk, DiskError};
 use crate::format::BLOCK;
 
-/// A part of a file as far as it can be read. Zeros are no frame and no header, so that a block
-/// that can't be read counts as a damaged one.
+/// The readable content of part of a file. Zeros are never a valid frame or header, so an
+/// unreadable block counts as a damaged block.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
     pub(crate) bytes: Vec<u8>,
-    /// Blocks of it that can't be read, by number.
+    /// The numbers of the unreadable blocks.
     pub(crate) unreadable: BTreeSet<usize>,
 }
 
 impl Image {
-    /// Reads `length` bytes of a file from `offset` on, block by block if the disk has trouble.
-    /// An error if no block can be read: that is no damage of a place.
+    /// Reads `length` bytes of a file at `offset`, and retries block by block after an error. Fails
+    /// if no block is readable, since such a failure is not local damage.
     pub(crate) fn read(
         disk: &mut dyn Disk,
         file: &str,

@@ -1,4 +1,5 @@
-//! What stands in a file, for people who look: nothing is written, and nothing is judged.
+//! Describes the content of segment files for operators. Inspection writes nothing, and does not
+//! decide which frames belong to the log.
 
 use flotilla_shard::ShardId;
 
@@ -8,57 +9,58 @@ use crate::image::Image;
 use crate::scan::{Content, Found, Head, read_head, scan};
 use crate::table::{Record, read_table};
 
-/// What a segment file holds.
+/// The content of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentView {
-    /// Its size in bytes.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// Its header.
+    /// The segment header.
     pub header: HeaderView,
-    /// Its frames, in order; none without a header.
+    /// The frames in order; empty if the file has no valid header.
     pub frames: Vec<FrameView>,
-    /// Where the next frame would begin, in bytes.
+    /// The byte offset at which the next frame would begin.
     pub end_offset: u64,
-    /// Blocks that can't be read.
+    /// The number of unreadable blocks.
     pub unreadable_blocks: usize,
 }
 
-/// What the header of a segment says, from whichever copy can be read.
+/// The header of a segment, from whichever copy is readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderView {
     /// The file was never used.
     Blank,
     /// Neither copy can be read.
     Unreadable,
-    /// Another version of this program wrote it.
+    /// The file has another format version.
     Version(u32),
-    /// A segment.
+    /// A valid segment header.
     Segment {
-        /// Its number.
+        /// The segment number.
         number: u64,
         /// The size the file should have, in bytes.
         bytes: u64,
-        /// The sequence of its first frame.
+        /// The sequence of the first frame.
         first_sequence: u64,
-        /// The number of the segment before; 0 if there is none.
+        /// The number of the previous segment; 0 if there is none.
         previous: u64,
-        /// The last sequence that counts before this segment.
+        /// The last valid sequence before this segment.
         continues: u64,
     },
 }
 
-/// A frame, or several of which nothing is known.
+/// One frame, or a run of completely unreadable frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameView {
-    /// Where, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// Its sequence; of several, the first.
+    /// The sequence of the frame, or the first sequence of a run.
     pub sequence: u64,
-    /// The last sequence of several, else the same.
+    /// The last sequence of a run; equals `sequence` for a single frame.
     pub last_sequence: u64,
-    /// What is wrong with it, if it is not whole.
+    /// A description of the damage, if the frame is not intact.
     pub flaw: Option<&'static str>,
-    /// What it holds, each with the shard it is about; empty if no copy of its table is known here.
+    /// The frame's records, each with its shard. Empty if this file has no readable copy of the
+    /// table.
     pub records: Vec<(Option<ShardId>, String)>,
 }
 
@@ -67,7 +69,7 @@ pub const fn format_version() -> u32 {
     FORMAT_VERSION
 }
 
-/// Looks at a segment file.
+/// Reads a segment file and describes its content.
 pub fn inspect_segment(disk: &mut dyn Disk, file: &str) -> Result<SegmentView, DiskError> {
     let bytes = disk.size(file)?;
     let mut view = SegmentView {
@@ -124,8 +126,8 @@ fn frames(disk: &mut dyn Disk, found: &Found, view: &mut SegmentView) -> Result<
     Ok(())
 }
 
-/// The records of a frame's table in words, each with the shard it is about; `None` if these bytes
-/// are no table.
+/// Describes the records of a frame's table, each with its shard. Returns `None` if the bytes are
+/// not a valid table.
 pub fn describe_table(table: &[u8]) -> Option<Vec<(Option<ShardId>, String)>> {
     let records = read_table(table, u64::from(u32::MAX))?;
     Some(records.iter().map(|record| (record.shard(), in_words(record))).collect())

@@ -1,4 +1,4 @@
-//! Jobs on files that may take long, which a driver does apart from its event loop.
+//! Slow file operations that a driver runs off its event loop.
 
 use std::sync::Arc;
 
@@ -7,68 +7,69 @@ use flotilla_shard::{ShardId, Slot};
 
 use crate::{Chore, SnapshotFile, SnapshotWriter, StoredSnapshot};
 
-/// What a helper thread is to do; `Chunk` is a part of a snapshot.
+/// A task for a helper thread. `Chunk` is a part of a snapshot.
 #[derive(Debug)]
 pub enum Job<Chunk> {
-    /// Something the log wants done.
+    /// Run a chore of the log.
     Chore(Chore),
-    /// Make a file that a frame of the log waits for.
+    /// Create a segment file that a frame is waiting for.
     Create {
-        /// Its name.
+        /// The file name.
         name: Arc<str>,
-        /// Its size.
+        /// The file size in bytes.
         bytes: u64,
     },
-    /// Begin a snapshot file; one of the same shard that is not complete is dropped.
+    /// Begin a snapshot file, and drop any unfinished file of the same shard.
     Begin {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Encodes it.
+        /// The encoder of the file.
         writer: Box<SnapshotWriter>,
-        /// Its name until it is complete.
+        /// The file's temporary name.
         name: String,
-        /// The snapshot before it, if it may keep parts of that: the answer says which.
+        /// The previous snapshot, if the new one may reuse chunks. The job's result lists the
+        /// reused slots.
         upon: Option<BuildOn>,
     },
-    /// Append a chunk to the file begun.
+    /// Append a chunk to the unfinished file.
     Append {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
         /// The chunk.
         chunk: Chunk,
     },
     /// Complete the file.
     Finish {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
     /// Drop the file.
     Abort {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
     /// Read a chunk of a complete file.
     Read {
         /// The file.
         file: Box<SnapshotFile>,
-        /// Which chunk, from 0.
+        /// The chunk number, from 0.
         number: u32,
     },
 }
 
-/// What a snapshot may build on.
+/// The inputs of an incremental snapshot.
 #[derive(Debug)]
 pub struct BuildOn {
-    /// What the new one stands for.
+    /// The last log index that the new snapshot covers.
     pub index: Index,
-    /// The one before, if it is there and can be read.
+    /// The previous snapshot, if present and readable.
     pub former: Option<StoredSnapshot>,
-    /// Slots that have not changed since, as ranges.
+    /// The ranges of slots that have not changed since the previous snapshot.
     pub unchanged: Vec<(Slot, Slot)>,
 }
 
 impl BuildOn {
-    /// Has the writer keep what it may; gives the slots kept, as ranges.
+    /// Lets the writer reuse unchanged chunks. Returns the ranges of reused slots.
     pub fn build(self, writer: &mut SnapshotWriter) -> Vec<(Slot, Slot)> {
         let build = |former| writer.build_on(&former, &self.unchanged);
         self.former.map_or_else(Vec::new, build)

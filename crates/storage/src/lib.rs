@@ -1,9 +1,26 @@
-//! The log that all shards of one lane share, and snapshot files: format, appending, recovery.
+//! The write-ahead log that all shards of one lane share, and snapshot files.
 //!
-//! Nothing here touches a file. [`Log::append`] turns one turn's writes into the bytes of one
-//! frame and says where they go; the driver writes them and reports [`Log::written`]. What is
-//! cold (recovery, housekeeping, snapshots) goes through the [`Disk`] trait, which the server
-//! implements over files and the simulator by [`MemoryDisk`], with sectors that crashes tear.
+//! This crate holds the disk format, the append path and recovery, but does no file IO itself.
+//! [`Log::append`] encodes the writes of one event-loop turn as one frame, and returns its bytes,
+//! file and offset. The driver writes the frame and then calls [`Log::written`]. The cold paths
+//! (recovery, housekeeping, snapshots) use the [`Disk`] trait. The server implements the trait over
+//! files. The simulator uses [`MemoryDisk`], in which a crash tears unsynced writes.
+//!
+//! # Terms
+//!
+//! - A *lane* is the event-loop thread of a node. The *driver* is the code that does its IO.
+//! - A *frame* is one log record, numbered by its *sequence*. Its *table* holds the metadata, and
+//!   its *body* holds the payloads of the entries.
+//! - A *checkpoint* is the first frame of a segment. A checkpoint repeats the metadata of every
+//!   shard.
+//! - A frame *attests* an earlier frame by recording that the earlier frame was durable. A *seal*
+//!   is an empty frame that attests the last frame of an idle log.
+//! - The *floor* is the log's low-water mark: no segment with a lower number is needed.
+//! - An entry's *identity* is its index, term and kind. A *hole* is an entry whose identity is
+//!   known but whose payload is lost on this disk.
+//! - To *carry* live entries is to rewrite them in a new frame, so that their old segment can be
+//!   reused.
+//! - A shard is *lost* if its replica may have forgotten a term, a vote or an acknowledged entry.
 //!
 //! # How to drive it
 //!
@@ -41,40 +58,46 @@
 //!
 //! # The contract of the driver
 //!
-//! - Frames are written in the order given out. A [`FrameWrite`] with `create` needs that file
-//!   made first. A failed write or sync is final: the process ends, nothing is tried again.
-//! - [`Log::written`] only after a successful sync of those bytes. What depends on a frame may
-//!   leave once [`Log::durable_through`] has reached its sequence.
-//! - [`Log::housekeeping`] now and then; each [`Chore`] is `run` on some thread and given back to
-//!   [`Log::chore_done`] (or [`Log::chore_failed`]).
-//! - [`Log::take_damage`] now and then; [`Log::append`] without writes where [`Log::needs_frame`].
-//! - [`Log::scrub`] at a bounded rate; its chores are run like the others.
-//! - While [`Log::lacks_room`], clients' writes that take room are refused, and while
-//!   [`Log::is_exhausted`] all of them; reads, votes and terms go on.
-//! - A snapshot file is synced, renamed and its directory synced before [`Log::snapshot_durable`].
+//! - The driver writes frames in the order in which the log returns them. If a [`FrameWrite`] has
+//!   `create` set, the driver creates the file first. A failed write or sync is fatal: the process
+//!   exits without a retry.
+//! - The driver calls [`Log::written`] only after a successful sync of the frame. A message that
+//!   depends on a frame may leave the node once [`Log::durable_through`] has reached the frame's
+//!   sequence.
+//! - The driver calls [`Log::housekeeping`] periodically, runs each [`Chore`] on any thread, and
+//!   passes the chore to [`Log::chore_done`] (or [`Log::chore_failed`]).
+//! - The driver calls [`Log::take_damage`] periodically. When [`Log::needs_frame`] is true, the
+//!   driver calls [`Log::append`] even without writes.
+//! - The driver calls [`Log::scrub`] at a bounded rate, and runs its chores like the others.
+//! - While [`Log::lacks_room`] is true, the node rejects client writes that need more space. While
+//!   [`Log::is_exhausted`] is true, the node rejects all client writes. Reads, votes and term
+//!   changes continue.
+//! - The driver syncs a snapshot file, renames it and syncs the directory before calling
+//!   [`Log::snapshot_durable`].
 //!
 //! # Invariants
 //!
 //! - `attested_through ≤ durable_through ≤ sequence`.
-//! - `floor ≤ segment of every live entry`, and a segment is overwritten only when a durable and
-//!   attested frame has said `floor > segment`.
+//! - `floor ≤ segment of every live entry`. A segment is overwritten only after a durable and
+//!   attested frame has recorded `floor > segment`.
 //! - A block that holds an acknowledged frame is not written again while its segment is live.
-//! - `snapshot.index ≤ last.index` of each shard, and every index between is in one live segment.
-//! - Recovery gives back all that was reported durable, or names what of it is damaged or lost; it
-//!   never gives back part of a frame, or anything behind a frame of which nothing is known unless
-//!   a later checkpoint restates it.
+//! - `snapshot.index ≤ last.index` for each shard. Every index between the two is in one live
+//!   segment.
+//! - Recovery returns everything that was reported durable, or reports which parts are damaged or
+//!   lost. Recovery never returns a partial frame. Recovery returns nothing that follows a
+//!   completely unreadable frame, unless a later checkpoint repeats that state.
 //!
-//! # When the disk goes bad
+//! # Disk corruption
 //!
-//! | damaged | what recovery, or the log while it runs, says |
+//! | damaged part | result, in recovery or at run time |
 //! |---|---|
-//! | payloads of entries | their identity is known: [`flotilla_raft::Recovered::damaged`], [`Damage::Frame`] |
-//! | one copy of a table | nothing is lost: the next frame repeats it |
-//! | both, and no later checkpoint | the shard is in [`RecoveredLane::lost`] (P4) |
+//! | entry payloads | the identities survive: [`flotilla_raft::Recovered::damaged`], [`Damage::Frame`] |
+//! | one copy of a table | nothing is lost: the next frame repeats the table |
+//! | both copies, and no later checkpoint | the shard is in [`RecoveredLane::lost`] (P4) |
 //! | a snapshot | [`RecoveredLane::lost_snapshots`], [`Damage::Snapshot`] |
-//! | everything, or it is of another log | a [`RecoverError`] |
+//! | everything, or a file belongs to another log | a [`RecoverError`] |
 //!
-//! Payloads that were found elsewhere come back by [`Log::repair`].
+//! [`Log::repair`] restores payloads that the node has fetched from other replicas.
 
 #![forbid(unsafe_code)]
 

@@ -1,12 +1,13 @@
-//! What of each shard's log is live, and in which segment it is.
+//! Tracks the live entries of each shard's log, and the segments that hold them.
 //!
-//! Kept per shard: term and vote, the snapshot the log begins at, the terms of its entries as
-//! runs, and *extents*: which frame holds which indexes. No payload is kept in memory. An entry
-//! whose payload is damaged is a *hole*: its extent is where its identity stands.
+//! Each shard has a term and vote, the snapshot at which its log begins, the terms of its entries
+//! as runs, and *extents*, which map index ranges to frames. Payloads are not kept in memory. An
+//! entry whose payload is damaged is a *hole*. A hole's extent points to the frame with its
+//! identity.
 //!
-//! Invariants: extents are in the order of their indexes, without gap or overlap, from
-//! `snapshot.index + 1` to `last`; so are the runs of terms. The holes are the entries of the
-//! extents that are not whole. [`Live`] counts the extents of each segment.
+//! Invariants: extents are sorted by index and cover `snapshot.index + 1` to `last` without gap or
+//! overlap. The same holds for the runs of terms. The holes are exactly the entries of the extents
+//! that are not `whole`. [`Live`] counts the extents of each segment.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +17,7 @@ use flotilla_shard::ShardId;
 use crate::snapshot::SnapshotFile;
 use crate::table::{Identities, Identity, ShardCheckpoint};
 
-/// Where a frame is.
+/// The location of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) segment: u64,
@@ -29,9 +30,9 @@ pub(crate) struct Extent {
     pub(crate) first: Index,
     pub(crate) last: Index,
     pub(crate) place: Place,
-    /// Their size in the log, in bytes; a share of it once part of them is dead.
+    /// The entries' size in the log, in bytes. Prorated once some of the entries are dead.
     pub(crate) bytes: u64,
-    /// Their payloads are there.
+    /// Whether the payloads are intact.
     pub(crate) whole: bool,
 }
 
@@ -41,7 +42,7 @@ impl Extent {
     }
 }
 
-/// How much is live in each segment.
+/// The number of live extents in each segment, and their total size.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Live {
     extents: BTreeMap<u64, u64>,
@@ -81,7 +82,8 @@ pub(crate) struct ShardLog {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) file: Option<SnapshotFile>,
-    /// This replica forgot something that it had promised (P4): nothing is written to it.
+    /// Whether this replica forgot a term, vote or acknowledged entry (P4). A lost replica accepts
+    /// no writes.
     pub(crate) lost: bool,
     last: Index,
     terms: VecDeque<(Index, Term)>,
@@ -101,7 +103,7 @@ impl ShardLog {
         Self { hard_state, snapshot, file, last, ..Self::default() }
     }
 
-    /// Takes a new term and vote.
+    /// Records a new term and vote.
     pub(crate) fn promise(&mut self, shard: ShardId, new: HardState) {
         let old = self.hard_state;
         assert!(new.term >= old.term, "shard {}: a term never goes back", shard.0);
@@ -114,7 +116,7 @@ impl ShardLog {
         self.hard_state = new;
     }
 
-    /// Replaces everything from the first of `entries` on; gives back the term before it.
+    /// Replaces the log's suffix with `entries`. Returns the term of the preceding entry.
     pub(crate) fn replace(
         &mut self,
         shard: ShardId,
@@ -142,7 +144,7 @@ impl ShardLog {
         previous
     }
 
-    /// The log now begins at `file`'s snapshot; gives back whether later entries stay.
+    /// Makes the log begin at the snapshot in `file`. Returns whether later entries are kept.
     pub(crate) fn reset(&mut self, shard: ShardId, file: &SnapshotFile, live: &mut Live) -> bool {
         let (index, term) = (file.meta.index, file.meta.term);
         assert!(
@@ -162,7 +164,7 @@ impl ShardLog {
         keeps
     }
 
-    /// Everything is dead: the shard leaves.
+    /// Drops all entries, because the shard is leaving the node.
     pub(crate) fn clear(&mut self, live: &mut Live) {
         self.truncate(self.snapshot.index.next(), live);
     }
@@ -184,7 +186,7 @@ impl ShardLog {
         self.extents.iter().filter(move |extent| extent.place.segment == segment)
     }
 
-    /// The entries `first..=last` now stand in frame `to`, with their payloads if `whole`.
+    /// Records that the entries of `run` have moved to its frame. A `whole` run fills their holes.
     pub(crate) fn settle(&mut self, run: Extent, live: &mut Live) {
         self.split_at(run.first, live);
         self.split_at(run.last.next(), live);
@@ -205,8 +207,8 @@ impl ShardLog {
         }
     }
 
-    /// The frame at `place` can't be read: its entries become holes. `kind` tells what they are.
-    /// Gives back which they are.
+    /// Turns the entries of the unreadable frame at `place` into holes, and returns their indexes.
+    /// `kind` supplies each entry's kind.
     pub(crate) fn puncture(
         &mut self,
         place: Place,
@@ -221,7 +223,7 @@ impl ShardLog {
         damaged
     }
 
-    /// The holes of `first..=last` in runs without a gap, each at most `limit` long.
+    /// The holes in `first..=last`, as contiguous runs of at most `limit` entries.
     pub(crate) fn holes_within(&self, first: Index, last: Index, limit: usize) -> Vec<Identities> {
         let mut runs: Vec<Vec<Identity>> = Vec::new();
         for (&index, &kind) in self.holes.range(first..=last) {
@@ -242,7 +244,7 @@ impl ShardLog {
         self.holes.contains_key(&index)
     }
 
-    /// How many holes there are.
+    /// The number of holes.
     pub(crate) fn hole_count(&self) -> usize {
         self.holes.len()
     }
@@ -253,7 +255,7 @@ impl ShardLog {
         Some((*first.0, *last.0))
     }
 
-    /// Adds an extent at the end, as recovery found it, with its entries.
+    /// Appends an extent that recovery found, with its entries.
     pub(crate) fn restore(&mut self, extent: Extent, entries: &[Entry], live: &mut Live) {
         assert_eq!(extent.first, self.last.next(), "recovered extents are contiguous");
         for &Entry { index, term, kind, .. } in entries {
@@ -290,7 +292,7 @@ impl ShardLog {
         self.bytes
     }
 
-    /// What a checkpoint says of it.
+    /// Builds this shard's checkpoint record.
     pub(crate) fn checkpoint(&self, shard: ShardId) -> ShardCheckpoint {
         ShardCheckpoint {
             shard,
@@ -302,7 +304,7 @@ impl ShardLog {
         }
     }
 
-    /// Makes an extent begin at `index`, if one goes across it.
+    /// Splits the extent that spans `index`, if any, so that an extent begins at `index`.
     fn split_at(&mut self, index: Index, live: &mut Live) {
         let at = self.extents.partition_point(|extent| extent.last < index);
         let Some(extent) = self.extents.get_mut(at).filter(|extent| extent.first < index) else {
@@ -364,7 +366,7 @@ impl ShardLog {
     }
 }
 
-/// Cuts part of an extent off; what is left keeps its share of the bytes.
+/// Shortens an extent with `cut`, and prorates its size.
 fn shrink(extent: &mut Extent, cut: impl FnOnce(&mut Extent)) {
     let (bytes, count) = (extent.bytes, extent.count());
     cut(extent);

@@ -1,4 +1,4 @@
-//! Reading frames of old segments: what is live in them must be carried, or can't be read.
+//! Reads frames of old segments, to carry their live entries or to describe their damage.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::image::Image;
 use crate::live::Place;
 use crate::table::{Record, read_table};
 
-/// Which entries to read for carrying, and after [`crate::Chore::run`] the entries.
+/// A request to read entries for carrying. Holds the entries after [`crate::Chore::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CarryLoad {
     pub(crate) file: String,
@@ -29,7 +29,7 @@ pub(crate) struct CarryPiece {
     pub(crate) place: Place,
     pub(crate) first: Index,
     pub(crate) last: Index,
-    /// All of `first..=last` once read.
+    /// The entries `first..=last`, once read.
     pub(crate) entries: Vec<Entry>,
 }
 
@@ -37,10 +37,10 @@ pub(crate) struct CarryPiece {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BadFrame {
     pub(crate) offset: u64,
-    /// 0 if it can't be read.
+    /// The frame's sequence; 0 if the header is unreadable.
     pub(crate) sequence: u64,
     pub(crate) detail: String,
-    /// What its entries are, if its table can be read.
+    /// The kinds of the frame's entries, if its table is readable.
     pub(crate) kinds: BTreeMap<(ShardId, Index), EntryKind>,
 }
 
@@ -59,8 +59,8 @@ impl CarryLoad {
     }
 }
 
-/// The bytes of the frame at `offset`, or as many as its header leads to believe. What can't be
-/// read is zeros, which no checksum accepts.
+/// Reads the frame at `offset`, using the length in its header. Unreadable blocks become zeros,
+/// which fail the checksums.
 pub(crate) fn read_bytes(disk: &mut dyn Disk, file: &str, offset: u64) -> Vec<u8> {
     let Ok(block) = Image::read(disk, file, offset, BLOCK) else { return vec![0; BLOCK] };
     let room = disk.size(file).unwrap_or(0).saturating_sub(offset);
@@ -73,8 +73,8 @@ pub(crate) fn read_bytes(disk: &mut dyn Disk, file: &str, offset: u64) -> Vec<u8
     }
 }
 
-/// Where the frame behind the one at `offset` begins, which is the front of `bytes`: by its header,
-/// else where the next header of the segment is; at most `end`.
+/// Returns the offset of the frame after the one at `offset`, at most `end`. `bytes` starts at
+/// `offset`. Uses the length in the frame's header, or else searches for the segment's next header.
 pub(crate) fn next_frame(
     disk: &mut dyn Disk,
     file: &str,
@@ -97,7 +97,7 @@ pub(crate) fn next_frame(
     end
 }
 
-/// Puts the entries of a frame into the pieces that want them.
+/// Reads a frame and copies the requested entries into `pieces`.
 fn fill(
     disk: &mut dyn Disk,
     file: &str,
@@ -156,8 +156,8 @@ fn entries_of(
     Some(found)
 }
 
-/// What can still be said of a frame that can't be read: by its own table, or by the copy in the
-/// frame behind it, whose bytes and offset are `next`.
+/// Describes a damaged frame from its own table, or from the copy in the next frame. `next` holds
+/// the bytes and the offset of that next frame.
 pub(crate) fn bad_frame(
     bytes: &[u8],
     next: Option<(Vec<u8>, u64)>,

@@ -1,4 +1,4 @@
-//! The log of a lane: one frame per turn, and the bookkeeping of what is durable and live.
+//! The write-ahead log of a lane. Writes one frame per turn, and tracks durable and live data.
 
 mod append;
 mod damage;
@@ -27,20 +27,21 @@ use scrub::Scrubber;
 /// The default size of a segment in bytes.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// How a log uses its disk.
+/// The log's settings for disk use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Size of a segment in bytes, rounded up to blocks. One that would be too small for its
-    /// first frame is made larger.
+    /// Size of a segment in bytes, rounded up to blocks. A segment is made larger if its first
+    /// frame would not fit.
     pub segment_bytes: u64,
-    /// How many blank segments are kept ready.
+    /// The number of blank segments to keep ready.
     pub spare_segments: usize,
-    /// With more segments than this, what keeps the oldest alive is carried, unless more than
-    /// half of all bytes are live. As many files are kept, free ones included, to be used again.
+    /// Above this number of segments, the log carries the live entries of the oldest segment,
+    /// unless more than half of all bytes are live. The log also keeps up to this number of files,
+    /// free ones included, for reuse.
     pub max_segments: usize,
-    /// About how many bytes of carried entries go into one frame.
+    /// The approximate number of bytes of carried entries per frame.
     pub carry_frame_bytes: usize,
-    /// About how many bytes of entries are read at a time for carrying.
+    /// The approximate number of bytes of entries to read at a time for carrying.
     pub carry_load_bytes: u64,
 }
 
@@ -56,40 +57,39 @@ impl Default for Options {
     }
 }
 
-/// What a log has of its disk, and may need of it, bytes.
+/// The disk space that a log uses and may need, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Files that only wait to be removed, or to be used again: [`Log::give_back`] gives these
-    /// back.
+    /// Files that are only waiting for removal or reuse. [`Log::give_back`] frees this space.
     pub needless_bytes: u64,
     /// Entries above their shards' snapshots.
     pub log_bytes: u64,
-    /// What can be written to segments that have to be there.
+    /// The writable space in the active segment and the required spare segments.
     pub ready_bytes: u64,
-    /// The largest shard's snapshot: the next one is written while it is still there.
+    /// The largest snapshot of any shard. The old file stays while its successor is written.
     pub snapshot_bytes: u64,
     /// All shards' snapshots.
     pub all_snapshots_bytes: u64,
-    /// A segment.
+    /// The size of one segment.
     pub segment_bytes: u64,
 }
 
-/// One write to make durable: a frame, perhaps with the head of a segment before it.
+/// One write to make durable: a frame, preceded by header and checkpoint if a segment begins.
 #[derive(Clone, Debug)]
 pub struct FrameWrite {
-    /// To be reported to [`Log::written`] once it is durable.
+    /// The sequence to pass to [`Log::written`] once the write is durable.
     pub sequence: u64,
     /// Name of the file.
     pub file: Arc<str>,
-    /// Where in it; a multiple of [`crate::BLOCK`].
+    /// The byte offset in the file; a multiple of [`crate::BLOCK`].
     pub offset: u64,
-    /// What; its length and its place in memory are multiples of [`crate::BLOCK`].
+    /// The bytes to write. Their length and memory address are multiples of [`crate::BLOCK`].
     pub data: AlignedBuffer,
-    /// The file does not exist yet: [`crate::Disk::create`] it with this size first.
+    /// If set, the file does not exist yet: call [`crate::Disk::create`] with this size first.
     pub create: Option<u64>,
 }
 
-/// What is written and not yet durable.
+/// A frame that was handed to the driver and does not count as durable yet.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     sequence: u64,
@@ -97,27 +97,27 @@ struct InFlight {
     written: bool,
 }
 
-/// How far segments are not needed any more: known, said on disk, and attested.
+/// The floor (low-water mark) in its stages: computed, durable, recorded in a frame, and attested.
 #[derive(Clone, Debug, Default)]
 struct Floors {
-    /// True once the frame of that sequence is durable.
+    /// Pairs of sequence and floor. Each floor holds once the frame with that sequence is durable.
     candidates: VecDeque<(u64, u64)>,
-    /// True now; every frame says it.
+    /// The floor that holds now. Every new frame records this value.
     proven: u64,
-    /// Said by the frame of that sequence.
+    /// Pairs of sequence and floor. The frame with that sequence records the floor.
     said: VecDeque<(u64, u64)>,
-    /// Said by a frame that is attested: what lies below may be used again.
+    /// The floor that an attested frame records. Lower segments may be reused.
     attested: u64,
 }
 
-/// The log that all shards of one lane share.
+/// The write-ahead log that all shards of one lane share.
 #[derive(Clone, Debug)]
 pub struct Log {
     options: Options,
     random: SplitMix64,
     shards: BTreeMap<ShardId, ShardLog>,
     node_state: Option<Vec<u8>>,
-    /// A newer one may have been lost.
+    /// Whether a newer node state may have been lost.
     incomplete: bool,
     live: Live,
     segments: Segments,
@@ -125,31 +125,31 @@ pub struct Log {
     carry: Carry,
     leaving: Vec<ShardId>,
     renewed: Vec<ShardId>,
-    /// What was found damaged and not told yet.
+    /// Damage that was found but not yet reported.
     damage: Vec<Damage>,
-    /// Frames and snapshots that are known to be damaged: they are told once.
+    /// Frames and snapshots that are known to be damaged, so that each is reported only once.
     bad_frames: BTreeSet<Place>,
     bad_snapshots: BTreeSet<String>,
     scrubber: Scrubber,
-    /// The next frame begins a segment, whose checkpoint restates everything.
+    /// Whether the next frame must begin a new segment, whose checkpoint repeats all metadata.
     wants_segment: bool,
-    /// The last sequence given out.
+    /// The last sequence assigned.
     sequence: u64,
     /// The last frame of the log; differs from `sequence` only after recovery.
     last_kept: u64,
-    /// The last frame has nothing in it and attests all before it.
+    /// Whether the last frame is empty and attests all earlier frames.
     last_is_empty: bool,
     durable_through: u64,
     attested_through: u64,
     in_flight: VecDeque<InFlight>,
     floors: Floors,
-    /// The table of the last frame; `None` if nobody knows it.
+    /// The table of the last frame; `None` if unknown.
     previous_table: Option<Vec<u8>>,
     spare_table: Vec<u8>,
     spare_buffer: AlignedBuffer,
 }
 
-/// What recovery hands to a log.
+/// The state from which recovery builds a log.
 pub(crate) struct Parts {
     pub(crate) random: SplitMix64,
     pub(crate) shards: BTreeMap<ShardId, ShardLog>,
@@ -160,7 +160,7 @@ pub(crate) struct Parts {
     pub(crate) shelf: Shelf,
     /// The sequence before the first new frame's.
     pub(crate) sequence: u64,
-    /// The sequence of the last frame kept, all of which is durable.
+    /// The sequence of the last frame kept. All kept frames are durable.
     pub(crate) last_kept: u64,
     pub(crate) floor: u64,
     /// Frames that recovery found damaged.
@@ -169,7 +169,8 @@ pub(crate) struct Parts {
 }
 
 impl Log {
-    /// A log that goes on behind what was recovered; [`Log::open_segment`] must come next.
+    /// Creates a log that continues the recovered one. The caller must call [`Log::open_segment`]
+    /// next.
     pub(crate) fn from_parts(options: Options, parts: Parts) -> Self {
         Self {
             options,
@@ -201,74 +202,80 @@ impl Log {
         }
     }
 
-    /// Encodes one turn as one frame: the node's own state if it changed, and the shards' writes
-    /// in order. Panics if a write does not fit its shard's log (a gap, an unknown snapshot, a
-    /// term or vote that goes back), or if the shard is lost.
+    /// Encodes one turn as one frame: the node's own state if changed, and the shards' writes in
+    /// order.
+    ///
+    /// Panics if a write does not fit its shard's log (a gap, an unknown snapshot, a term or vote
+    /// that goes back), or if the shard is lost.
     pub fn append(&mut self, node_state: Option<&[u8]>, writes: &[(ShardId, Write)]) -> FrameWrite {
         let mut carried = self.carry.take(self.options.carry_frame_bytes, &self.shards);
         let leaving = std::mem::take(&mut self.leaving);
-        // A shard that leaves takes with it what was to stand in a frame again.
+        // The entries of a removed shard need no carrying.
         carried.retain(|(shard, _)| !leaving.contains(shard));
         let renewed = std::mem::take(&mut self.renewed);
         self.write_frame(&Turn { node_state, leaving, renewed, carried, writes })
     }
 
-    /// Forgets a shard with the next frame, before that frame's writes.
+    /// Removes a shard in the next frame, before that frame's writes.
     pub fn remove_shard(&mut self, shard: ShardId) {
         self.leaving.push(shard);
     }
 
-    /// What is left of a lost shard (P4) is from the next frame on the log of a new replica, which
-    /// promised nothing; that frame may hold its first writes. Panics then if it is not lost.
+    /// Gives the remaining log of a lost shard (P4) to a new replica, which has cast no vote and
+    /// acknowledged nothing.
+    ///
+    /// Takes effect in the next frame, which may also hold the new replica's first writes.
+    /// Appending that frame panics if the shard is not lost.
     pub fn renew_shard(&mut self, shard: ShardId) {
         self.renewed.push(shard);
     }
 
-    /// With the next frame, before its writes, nothing is known of the shards `removed` any more,
-    /// and what is left of those `renewed` is another's: see [`Log::remove_shard`] and
-    /// [`Log::renew_shard`].
+    /// Removes the shards in `removed` and renews the shards in `renewed` in the next frame, before
+    /// its writes. See [`Log::remove_shard`] and [`Log::renew_shard`].
     pub fn begin_anew(&mut self, removed: &[ShardId], renewed: &[ShardId]) {
         self.leaving.extend(removed);
         self.renewed.extend(renewed);
     }
 
-    /// Payloads that were damaged have been found elsewhere: they are written with the next frame.
-    /// Entries that the log does not have, or has whole, are left out.
+    /// Queues intact copies of damaged entries for the next frame. Ignores entries that the log
+    /// does not have, or already has intact.
     pub fn repair(&mut self, shard: ShardId, entries: Vec<Entry>) {
         self.carry.repaired(shard, entries);
     }
 
-    /// Whether something waits for a frame that no turn asks for: [`Log::append`] without writes
-    /// makes one.
+    /// Whether the log needs a frame even if the node has nothing to write. [`Log::append`] without
+    /// writes produces that frame.
     pub fn needs_frame(&self) -> bool {
         self.has_more_to_state() || self.can_free_segments()
     }
 
-    /// Whether something that is known has to stand in a frame.
+    /// Whether carried entries, shard removals or shard renewals are waiting for a frame.
     pub(crate) fn has_more_to_state(&self) -> bool {
         !self.carry.is_empty() || !self.leaving.is_empty() || !self.renewed.is_empty()
     }
 
-    /// Whether segments would be free after one frame that says so, and another that attests that.
-    /// On a full disk clients' writes wait for this room, and no turn may ask for a frame before.
+    /// Whether two more frames would free segments: one to record the floor, and one to attest the
+    /// first. On a full disk, client writes wait for this space, so no turn may produce these
+    /// frames.
     fn can_free_segments(&self) -> bool {
         let waits = self.floors.attested < self.floors.proven;
         let holds = self.segments.chain[0].number < self.floors.proven;
         waits && holds && (self.fits_empty_frame() || self.segments.may_begin_another())
     }
 
-    /// What was found damaged while running, each once. The node tells the core of the entries
-    /// ([`flotilla_raft::Input::Damaged`]), and writes a new snapshot in place of one.
+    /// Returns the damage found at run time, each item once. The node reports damaged entries to
+    /// the Raft core ([`flotilla_raft::Input::Damaged`]), and replaces a damaged snapshot with a
+    /// new one.
     pub fn take_damage(&mut self) -> Vec<Damage> {
         std::mem::take(&mut self.damage)
     }
 
-    /// How many entries of a shard lack their payload.
+    /// The number of a shard's entries that lack their payload.
     pub fn holes(&self, shard: ShardId) -> usize {
         self.shards.get(&shard).map_or(0, ShardLog::hole_count)
     }
 
-    /// The frame of that sequence is durable. Panics if it is not in flight.
+    /// Records that the frame with this sequence is durable. Panics if the frame is not in flight.
     pub fn written(&mut self, sequence: u64) {
         let frame = self.in_flight.iter_mut().find(|frame| frame.sequence == sequence);
         frame.expect("a frame is reported durable once").written = true;
@@ -288,24 +295,25 @@ impl Log {
         self.segments.removals.extend(unneeded);
     }
 
-    /// Whether an empty frame should attest the last one: all is durable, and the last frame is
-    /// not an empty one that was begun when all was. The driver asks after 12 ms without work, and
-    /// at a clean stop.
+    /// Whether an empty frame should attest the last frame.
+    ///
+    /// True if all frames are durable, unless the last frame is an empty one that already attests
+    /// all the others. The driver checks after 12 ms without work, and at a clean stop.
     pub fn needs_seal(&self) -> bool {
         !self.last_is_empty && self.in_flight.is_empty()
     }
 
-    /// The empty frame that attests the last one, if it is needed.
+    /// Returns an empty frame that attests the last frame, if one is needed.
     pub fn seal(&mut self) -> Option<FrameWrite> {
         self.needs_seal().then(|| self.write_frame(&Turn::default()))
     }
 
-    /// Gives the memory of a frame back for the next one.
+    /// Takes back a frame's buffer for reuse by the next frame.
     pub fn reuse(&mut self, data: AlignedBuffer) {
         self.spare_buffer = data;
     }
 
-    /// What a helper thread should do now. Each chore is given out once.
+    /// Returns the chores that a helper thread should run now. Each chore is returned once.
     pub fn housekeeping(&mut self) -> Vec<Chore> {
         let mut chores = Vec::new();
         while let Some((name, bytes)) = self.segments.next_to_prepare() {
@@ -317,7 +325,7 @@ impl Log {
         chores
     }
 
-    /// A chore was run.
+    /// Takes the result of a completed chore.
     pub fn chore_done(&mut self, chore: &Chore) {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
@@ -333,16 +341,16 @@ impl Log {
         }
     }
 
-    /// A chore could not be done, and will be reported as failed later: what follows from that is
-    /// known at once.
+    /// Records at once that a chore has failed. The driver calls `chore_failed` later, when the
+    /// retry is due.
     pub fn chore_fails(&mut self, chore: &Chore) {
         if matches!(chore, Chore::Prepare { .. }) {
             self.segments.prepare_failed = true;
         }
     }
 
-    /// A chore could not be done: it will be given out again. Panics for a chore that only reads,
-    /// which never fails.
+    /// Records that a chore failed, so that the log issues the chore again. Panics for a read-only
+    /// chore, which never fails.
     pub fn chore_failed(&mut self, chore: &Chore) {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, false),
@@ -351,14 +359,14 @@ impl Log {
         }
     }
 
-    /// There was no room for a snapshot or a frame: files that only wait to be used again make
-    /// some.
+    /// Frees the files that are only kept for reuse. Call this when a snapshot or a frame found the
+    /// disk full.
     pub fn give_back(&mut self) {
         self.segments.give_back();
     }
 
-    /// Begins a snapshot file of a shard. The second value is the name to write it under until
-    /// it is complete and synced.
+    /// Begins a snapshot file for a shard. Also returns the temporary name to use until the file is
+    /// complete and synced.
     pub fn snapshot_writer(
         &mut self,
         shard: ShardId,
@@ -367,9 +375,11 @@ impl Log {
         SnapshotWriter::new(shard, meta, self.random.draw().max(1))
     }
 
-    /// The newest snapshot of a shard, if it is the one at index `since` and can be read, for
-    /// [`SnapshotWriter::build_on`]. It stays until the snapshot that is built on it is durable,
-    /// since no log begins at a newer one before.
+    /// Returns a shard's newest snapshot for [`SnapshotWriter::build_on`], if that snapshot is at
+    /// index `since` and readable.
+    ///
+    /// The snapshot stays on disk until the one built on it is durable, because the shard's log
+    /// cannot begin at a newer snapshot before then.
     pub fn snapshot_to_build_on(&self, shard: ShardId, since: Index) -> Option<&StoredSnapshot> {
         self.shelf.newest(shard).filter(|former| {
             let mut names = former.file.names();
@@ -377,9 +387,11 @@ impl Log {
         })
     }
 
-    /// A snapshot file is complete, and durable under its final name. Only now may a write that
-    /// begins the shard's log at it be appended. An older one than the log begins at is dropped. If
-    /// a file that it is built on has gone bad meanwhile, that is damage of this one too.
+    /// Records that a snapshot file is complete and durable under its final name.
+    ///
+    /// Only after this call may the driver append a write that begins the shard's log at the
+    /// snapshot. A snapshot older than the start of the shard's log is dropped. If one of its base
+    /// files was found damaged in the meantime, the new snapshot is reported as damaged too.
     pub fn snapshot_durable(&mut self, new: StoredSnapshot) {
         let shard = new.file.shard;
         if let Some(name) = new.file.names().find(|name| self.bad_snapshots.contains(name)) {
@@ -393,18 +405,19 @@ impl Log {
         self.segments.removals.extend(dropped);
     }
 
-    /// A durable snapshot will not be used after all.
+    /// Discards a durable snapshot that will not be used.
     pub fn discard_snapshot(&mut self, shard: ShardId, index: Index) {
         let begins_at = self.shards.get(&shard).map_or(Index(0), |log| log.snapshot.index);
         self.shelf.discard(shard, index, begins_at);
     }
 
-    /// A snapshot could not be read: nothing is built on it any more.
+    /// Marks a snapshot file as unreadable, so that no new snapshot builds on the file.
     pub fn snapshot_unreadable(&mut self, name: &str) {
         self.bad_snapshots.insert(name.to_string());
     }
 
-    /// Keeps a snapshot file from being removed until [`Log::release_snapshot`], as often as held.
+    /// Protects a snapshot file from removal until a matching [`Log::release_snapshot`]. Holds are
+    /// counted.
     pub fn hold_snapshot(&mut self, name: &str) {
         self.shelf.hold(name);
     }
@@ -421,15 +434,15 @@ impl Log {
         self.shelf.newest(shard).map(|stored| &stored.file)
     }
 
-    /// The durable snapshot of a shard at exactly this index, if its file is still there; also the
-    /// one that its log begins at and that could not be read at the start.
+    /// The durable snapshot of a shard at exactly this index, if its file still exists. Also finds
+    /// the snapshot at which the shard's log begins, even if recovery could not read that file.
     pub fn snapshot_at(&self, shard: ShardId, index: Index) -> Option<&SnapshotFile> {
         let begins_at = || self.shards.get(&shard)?.file.as_ref();
         let on_shelf = self.shelf.at(shard, index);
         on_shelf.or_else(|| begins_at().filter(|file| file.meta.index == index))
     }
 
-    /// The last sequence given out.
+    /// The last sequence assigned.
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
@@ -439,7 +452,7 @@ impl Log {
         self.durable_through
     }
 
-    /// A durable frame says that every frame up to this sequence is durable.
+    /// A durable frame attests every frame up to this sequence.
     pub fn attested_through(&self) -> u64 {
         self.attested_through
     }
@@ -461,26 +474,29 @@ impl Log {
         self.segments.ready_bytes()
     }
 
-    /// Whether writes that take room must be refused: a segment could not be prepared, and one is
-    /// ready at most. What is left is for deletes. It ends by itself when a segment was prepared,
-    /// or a snapshot has freed one.
+    /// Whether the node must reject writes that need more space.
+    ///
+    /// True if a segment could not be prepared and at most one spare is ready. The remaining space
+    /// is for deletes. The condition clears once a segment is prepared, or a snapshot frees one.
     pub fn lacks_room(&self) -> bool {
         self.segments.lacks_room()
     }
 
-    /// Whether all writes of clients must be refused: the log lacks room, and little is left of the
-    /// segment written to. That reserve is for what can't be refused, such as terms, votes, and the
-    /// resets that make room; the one that is ready is for the next recovery to open.
+    /// Whether the node must reject all client writes.
+    ///
+    /// True if the log lacks room and the active segment is nearly full. The rest of that segment
+    /// is reserved for writes that cannot be rejected, such as terms, votes, and the log
+    /// compactions that free space. The last spare segment is for the next recovery.
     pub fn is_exhausted(&self) -> bool {
         self.segments.is_exhausted()
     }
 
-    /// What is kept of the segment written to for writes that can't be refused, bytes.
+    /// The bytes of the active segment that are reserved for writes that cannot be rejected.
     pub fn reserve_bytes(&self) -> u64 {
         self.segments.reserve_bytes()
     }
 
-    /// What the log has of the disk and may need of it.
+    /// The disk space that the log uses and may need.
     pub fn space(&self) -> Space {
         let waiting = self.segments.needless_bytes();
         Space {
@@ -493,9 +509,10 @@ impl Log {
         }
     }
 
-    /// From now on so many bytes of files are made ready at most, as if the disk had no more: the
-    /// rest is for snapshots, without which the log would never become shorter. A frame that can't
-    /// wait gets its file all the same.
+    /// Limits the files prepared from now on to `bytes` in total, as if the disk had no more space.
+    ///
+    /// The rest of the disk is for snapshots, without which the log could never shrink. A frame
+    /// that cannot wait still gets its file.
     pub fn allow_files(&mut self, bytes: u64) {
         self.segments.allowance = bytes;
     }
@@ -510,8 +527,8 @@ impl Log {
         self.shards.get(&shard).map_or(0, ShardLog::bytes)
     }
 
-    /// The shards that keep the oldest segment alive, if it is not the one written to: a snapshot
-    /// of these frees it.
+    /// The shards with live entries in the oldest live segment, unless that segment is the active
+    /// one. Snapshots of these shards free the segment.
     pub fn oldest_live_shards(&self) -> Vec<ShardId> {
         let oldest = self.oldest_live();
         if oldest == self.segments.active().number {
@@ -526,7 +543,7 @@ impl Log {
         self.segments.prepare_first(disk)
     }
 
-    /// Every hole is to be stated in a frame.
+    /// Queues all holes to be recorded in a frame.
     pub(crate) fn state_all_holes(&mut self) {
         for (&shard, log) in &self.shards {
             if let Some((first, last)) = log.hole_range() {
@@ -535,7 +552,7 @@ impl Log {
         }
     }
 
-    /// Frees the segments that nothing needs any more; one that is being read is needed.
+    /// Frees the segments that are no longer needed. Keeps any segment that a chore is reading.
     fn release_segments(&mut self) {
         let reading = [self.carry.loading, self.scrubber.reading].into_iter().flatten().min();
         let floor = self.floors.attested.min(reading.unwrap_or(u64::MAX));
@@ -549,7 +566,8 @@ impl Log {
         self.live.oldest().unwrap_or(active)
     }
 
-    /// What to read so that the oldest segment can be carried, if there are too many.
+    /// Chooses the entries to read and carry from the oldest segment, if the log has too many
+    /// segments.
     fn load_to_carry(&mut self) -> Option<CarryLoad> {
         let chain = &self.segments.chain;
         let crowded = chain.len() > self.options.max_segments;

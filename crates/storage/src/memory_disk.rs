@@ -1,10 +1,10 @@
-//! A disk in memory whose crashes lose what was not synced: for tests and the simulator.
+//! An in-memory disk whose crashes lose unsynced data, for tests and the simulator.
 //!
-//! A file is sectors of 512 bytes. A write changes what reads see at once; until a sync each
-//! sector written remembers what the medium had. A crash decides for each such sector by itself
-//! whether the new content made it, so any subset of a write may be lost, in any order. New
-//! names, renames and removals are kept or lost one by one in the same way until the directory
-//! is synced; a file's growth is lost with its sectors.
+//! A file consists of 512-byte sectors. Reads see a write at once. Until a sync, the disk also
+//! keeps the old content of each written sector. A crash decides independently for each such sector
+//! whether the new content survives, so any subset of a write may be lost, in any order. Until the
+//! directory is synced, a crash likewise keeps or loses each new name, rename and removal. A crash
+//! may also lose a file's growth along with its sectors.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use flotilla_raft::SplitMix64;
 use crate::disk::{Disk, DiskError};
 
 const SECTOR: u64 = 512;
-/// What is kept in one piece of memory, bytes.
+/// The unit of memory allocation, in bytes.
 const PAGE: u64 = 4_096;
 
 type Sector = [u8; SECTOR as usize];
 type Page = [u8; PAGE as usize];
 
-/// What a disk has been asked to do so far.
+/// Counts of a disk's operations and losses so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Writes.
@@ -42,11 +42,11 @@ pub struct Counters {
 struct File {
     size: u64,
     durable_size: u64,
-    /// What reads see; pages of zeros may be absent.
+    /// The content that reads see. Pages of zeros may be absent.
     pages: Vec<Option<Box<Page>>>,
-    /// What the medium has of the sectors that were written since the last sync.
+    /// The durable content of the sectors that were written since the last sync.
     unsynced: BTreeMap<u64, Sector>,
-    /// The same of those that a sync has failed to write: no other one does.
+    /// The durable content of the sectors that a failed sync dropped. No later sync writes them.
     dropped: BTreeMap<u64, Sector>,
 }
 
@@ -127,8 +127,8 @@ impl MemoryDisk {
         Ok(())
     }
 
-    /// A sync of the file has failed: what was written since the last one is seen by reads, and
-    /// never gets to the medium.
+    /// Simulates a failed sync. Reads still see the data written since the last sync, but that data
+    /// never reaches the medium.
     pub(crate) fn drop_unsynced(&mut self, name: &str) {
         if let Ok(file) = self.file_mut(name) {
             let unsynced = std::mem::take(&mut file.unsynced);
@@ -138,7 +138,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Flips one bit, on the medium too. False if there is no such byte.
+    /// Flips one bit, on the medium too. Returns false if there is no such byte.
     pub fn flip(&mut self, name: &str, offset: u64, bit: u8) -> bool {
         let Ok(file) = self.file_mut(name) else { return false };
         if offset >= file.size {
@@ -153,7 +153,8 @@ impl MemoryDisk {
         true
     }
 
-    /// Cuts a file to `bytes`, durably: a fault, not an operation of a disk.
+    /// Durably truncates a file to `bytes`. Injects a fault; the `Disk` trait has no such
+    /// operation.
     pub fn cut(&mut self, name: &str, bytes: u64) -> bool {
         let Ok(file) = self.file_mut(name) else { return false };
         file.resize(bytes);
@@ -161,22 +162,22 @@ impl MemoryDisk {
         true
     }
 
-    /// Limits the sizes of all files together; beyond it writes and creations fail.
+    /// Limits the total size of all files. Writes and creations beyond the limit fail.
     pub fn set_capacity(&mut self, bytes: Option<u64>) {
         self.capacity = bytes;
     }
 
-    /// Whether its room is limited.
+    /// Whether the disk has a capacity limit.
     pub fn is_limited(&self) -> bool {
         self.capacity.is_some()
     }
 
-    /// What may still be created or written; `u64::MAX` without a limit.
+    /// The free space in bytes; `u64::MAX` without a limit.
     pub fn free_bytes(&self) -> u64 {
         self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
-    /// What it has done so far.
+    /// The disk's counters.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -218,7 +219,7 @@ impl MemoryDisk {
         self.unsynced_names.push(change);
     }
 
-    /// Drops files that no name leads to, now or after a crash.
+    /// Drops the files that have no name now and can have none after a crash.
     fn forget_unnamed(&mut self) {
         let links = self.unsynced_names.iter().filter_map(|change| match change {
             NameChange::Link { file, .. } => Some(file),
@@ -257,7 +258,7 @@ impl Disk for MemoryDisk {
         let file = File { size: bytes, durable_size: bytes, ..File::default() };
         self.next_file += 1;
         self.files.insert(self.next_file, file);
-        // Other names stay as they are, although most file systems would make them durable too.
+        // Other names stay unsynced, although most file systems would make them durable too.
         self.names.insert(name.to_string(), self.next_file);
         self.durable_names.insert(name.to_string(), self.next_file);
         self.forget_unnamed();
@@ -318,8 +319,8 @@ impl File {
         &mut self.pages[place]
     }
 
-    /// Puts bytes into one page, from `within` on. A page that is new and whole is not filled with
-    /// zeros first.
+    /// Copies bytes into one page at offset `within`. Skips zero-filling for a new page that is
+    /// written in full.
     fn put(&mut self, number: u64, within: usize, source: &[u8]) {
         let place = self.place_mut(number);
         if place.is_none()
@@ -364,7 +365,8 @@ impl File {
         page[start..start + SECTOR as usize].copy_from_slice(bytes);
     }
 
-    /// What a crash may lose again is remembered; the sectors of any other write are durable.
+    /// Writes `data`. If `may_be_lost`, saves the old sectors for a crash to restore. Otherwise the
+    /// written sectors are durable.
     fn write(&mut self, offset: u64, data: &[u8], may_be_lost: bool) {
         let end = offset + data.len() as u64;
         if may_be_lost || !self.unsynced.is_empty() || !self.dropped.is_empty() {
@@ -399,13 +401,13 @@ impl File {
         }
     }
 
-    /// Keeps a random part of what was not synced; gives back how many sectors are lost.
+    /// Keeps a random part of the unsynced data. Returns the number of lost sectors.
     fn crash(&mut self, random: &mut SplitMix64) -> u64 {
         let mut lost = self.dropped.len() as u64;
         for (sector, medium) in std::mem::take(&mut self.dropped) {
             self.set_sector(sector, &medium);
         }
-        // In one crash nearly nothing is lost, in another nearly everything.
+        // The loss rate varies between crashes, from nothing to everything.
         let chance = random.draw() % 5;
         for (sector, medium) in std::mem::take(&mut self.unsynced) {
             if random.draw() % 4 >= chance {

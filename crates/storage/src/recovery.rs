@@ -1,29 +1,36 @@
-//! From the files of a lane to its state: which segments count, where they end, what they say.
+//! Recovery rebuilds a lane's state from its files.
 //!
 //! 1. Read the headers of all segment files.
-//! 2. From the newest segment on, follow `previous` down to the floor. A segment whose checkpoint
-//!    is not whole was begun and not finished. The first frame, in the order of sequences, that
-//!    is not whole ends the log, if no frame anywhere says that it was durable; else it is damage.
-//! 3. Replay what is left, oldest first; of a damaged frame its table, which the next frame
-//!    repeats. Each segment counts up to the sequence at which the next one continues: what lies
-//!    above it was cut by an earlier recovery and is void.
+//! 2. Follow `previous` from the newest segment down to the floor. A segment whose checkpoint is
+//!    not intact was started but never finished. The first frame, in sequence order, that is not
+//!    intact ends the log, unless some frame attests that frame. An attested frame that is not
+//!    intact is damage.
+//! 3. Replay the remaining frames, oldest first. For a damaged frame, replay its table, which the
+//!    next frame repeats. Each segment is valid up to the sequence at which the next segment
+//!    continues. An earlier recovery cut off any higher sequences, so those are invalid.
 //! 4. Look for each shard's snapshot.
-//! 5. Remove unfinished and unnamed snapshot files. Open a fresh segment, with sequences 2^20 above
-//!    all ever seen, whose checkpoint restates everything and names the last frame kept. Nothing is
-//!    ever written behind a tail. The frames behind the checkpoint state what the entries are whose
-//!    payloads are lost.
+//! 5. Remove unfinished and unreferenced snapshot files. Open a fresh segment, whose sequences
+//!    start 2^20 above the highest ever seen. Its checkpoint repeats all metadata and names the
+//!    last frame kept. Recovery never appends to the tail of an old segment. The frames after the
+//!    checkpoint record the identities of the entries whose payloads are lost.
 //!
-//! Every segment is synced before it is read: what recovery relies on can't be lost afterwards. Up
-//! to step 5 nothing is changed, so that a node that refuses what was found leaves it as it is.
+//! Recovery syncs every segment before reading it, so data that recovery relies on cannot be lost
+//! afterwards. Steps 1 to 4 change nothing, so a node that rejects the result leaves the disk
+//! unchanged.
 //!
-//! A read that fails costs payloads at most: where it would cost more, recovery stops before it has
-//! written anything, since the same place may be readable another time.
+//! A failed read costs at most payloads. If the failure would cost more, recovery stops before
+//! writing anything, because the same block may be readable later.
 //!
-//! Invariants: whatever was reported durable comes back, or is named as damaged or lost; no part
-//! of a frame and nothing behind an unknown frame comes back, except what a later checkpoint
-//! restates. What is lost stays lost, also for the next recovery, until the host has a new replica
-//! begin there. The one exception is decay of the very last frames that no later frame attests,
-//! which looks like a torn write; the driver's seal keeps that window at 12 ms.
+//! Invariants:
+//!
+//! - Recovery returns everything that was reported durable, or reports the data as damaged or lost.
+//! - Recovery returns no partial frame. Recovery returns nothing that follows a completely
+//!   unreadable frame, except state that a later checkpoint repeats.
+//! - A lost shard stays lost, across recoveries too, until the host starts a new replica in its
+//!   place.
+//!
+//! The one exception is corruption of the very last frames, which no later frame attests. Such
+//! corruption looks like a torn write. The driver's seal limits that window to 12 ms.
 //!
 //! Sources: [Protocol-Aware Recovery, FAST'18] for telling a crash from damage.
 
@@ -49,45 +56,46 @@ use crate::shelf::Shelf;
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotReader, StoredSnapshot};
 use crate::table::read_table;
 
-/// How far sequences jump at a recovery: more than any number of frames in flight at a crash.
+/// The gap in sequences after a recovery. Exceeds any number of frames in flight at a crash.
 const SEQUENCE_JUMP: u64 = 1 << 20;
 
-/// What was found on the disk of a lane.
+/// The state that recovery found on the disk of a lane.
 ///
-/// A replica in [`RecoveredLane::shards`] has kept every promise: it may vote and acknowledge by
-/// identity at once, whatever its [`Recovered::damaged`] names. One in [`RecoveredLane::lost`] may
-/// have forgotten some and takes no part under its replica id (P4).
+/// A replica in [`RecoveredLane::shards`] has kept its term, its vote and the identity of every
+/// acknowledged entry. Such a replica may vote and acknowledge by identity at once, even if
+/// [`Recovered::damaged`] lists entries. A replica in [`RecoveredLane::lost`] may have forgotten
+/// some of that state, and must not take part under its replica id (P4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredLane {
     /// The last durable state of the node itself.
     pub node_state: Option<Vec<u8>>,
-    /// Each shard's part. A snapshot of index 0 has no configuration: the shard never had one.
+    /// Each shard's state. A snapshot at index 0 has no configuration: the shard never had one.
     pub shards: BTreeMap<ShardId, Recovered>,
-    /// The shards whose replica here may have forgotten a promise, each with what is left: the
-    /// beginning of the log of a new replica ([`Log::renew_shard`]).
+    /// The shards whose local replica may have forgotten a term, vote or acknowledged entry. The
+    /// remaining state of each becomes the start of a new replica's log ([`Log::renew_shard`]).
     pub lost: BTreeMap<ShardId, Recovered>,
-    /// Frames were lost and no checkpoint came after them: there may have been other shards, and a
-    /// newer state of the node. It stays so until the node's state is written again.
+    /// Whether frames were lost with no checkpoint after them. Other shards and a newer node state
+    /// may then have existed. The flag stays set until the node's state is written again.
     pub incomplete: bool,
-    /// The snapshot file that each shard's log begins at, lost shards' too, as far as it is there
-    /// and its frame can be read. Its chunks are checked when they are read.
+    /// The snapshot file at which each shard's log begins, lost shards included. Lists only files
+    /// that exist and whose header and footer are valid. Chunks are verified when read.
     pub snapshots: BTreeMap<ShardId, SnapshotFile>,
-    /// The same, with the lists of their chunks.
+    /// The same snapshots, with their chunk lists.
     stored: Vec<StoredSnapshot>,
-    /// Snapshots that are missing or damaged. Such a replica knows what it promised and votes and
-    /// acknowledges; it has no state to apply anything to until a newer snapshot is installed.
+    /// Snapshots that are missing or damaged. Such a replica still has its Raft state, and votes
+    /// and acknowledges. The replica cannot apply entries until a newer snapshot is installed.
     pub lost_snapshots: BTreeMap<ShardId, SnapshotError>,
-    /// There was no log here: nothing was ever made durable.
+    /// Whether the disk had no log: nothing was ever made durable.
     pub fresh: bool,
-    /// Every frame up to here was durable. Whoever was told of a later one before this start has
-    /// met a newer image of this disk (P4); later sequences begin 2^20 above.
+    /// Every frame up to this sequence was durable. If a peer heard of a later frame before this
+    /// start, the disk has been rolled back (P4). New sequences begin 2^20 higher.
     pub durable_through: u64,
-    /// How it went.
+    /// Details of the recovery, for the operator.
     pub report: RecoveryReport,
 }
 
 impl RecoveredLane {
-    /// For a host that can't have anything repaired: what is damaged or lost, in words.
+    /// Fails with a description of all damage and losses, for a host that cannot repair them.
     pub fn check_whole(&self) -> Result<(), String> {
         let mut wrong: Vec<String> = self.report.damage.iter().map(ToString::to_string).collect();
         wrong.extend(self.lost.keys().map(|shard| format!("shard {} is lost", shard.0)));
@@ -106,7 +114,7 @@ impl RecoveredLane {
     }
 }
 
-/// How a recovery went, for the operator's log.
+/// A summary of a recovery, for the operator's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// Segments read.
@@ -115,40 +123,41 @@ pub struct RecoveryReport {
     pub frames: u64,
     /// The sequence of the last frame kept; 0 if there is none.
     pub last_sequence: u64,
-    /// The unfinished end that was cut off.
+    /// The torn tail that was cut off.
     pub cut: Option<Cut>,
-    /// Acknowledged frames that can't be read, oldest first, also those that cost nothing.
+    /// Acknowledged frames that can't be read, oldest first, including those that caused no loss.
     pub damage: Vec<DamagedFrame>,
     /// Unfinished and unneeded snapshot files that were removed.
     pub removed: Vec<String>,
 }
 
-/// An unfinished, never acknowledged end of a log.
+/// The torn, never acknowledged tail of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// The segment's file.
     pub file: String,
-    /// Where it begins, in bytes.
+    /// The byte offset at which the tail begins.
     pub offset: u64,
-    /// The sequence of the first frame that is gone.
+    /// The sequence of the first discarded frame.
     pub sequence: u64,
-    /// What is wrong there.
+    /// The reason why that frame is invalid.
     pub reason: String,
 }
 
-/// A log that was read, and not changed yet. Who can't go on with what was there drops it, and the
-/// next attempt finds the same.
+/// A log that has been read but not yet changed. A caller that cannot accept the recovered state
+/// drops this value, and the next attempt finds the same state.
 #[derive(Debug)]
 pub struct Recovery {
     log: Log,
-    /// Snapshot files that nothing needs.
+    /// Snapshot files that are no longer needed.
     unneeded: Vec<String>,
 }
 
 impl Recovery {
-    /// Reads the log of a lane, and gives back what was there. `seed` must be random and secret:
-    /// the nonces that tell this log's frames from anything else derive from it. After an error the
-    /// node must not start.
+    /// Reads the log of a lane and returns the recovered state.
+    ///
+    /// `seed` must be random and secret, because the nonces that identify this log's frames derive
+    /// from the seed. After an error the node must not start.
     pub fn read(
         disk: &mut dyn Disk,
         options: Options,
@@ -168,8 +177,7 @@ impl Recovery {
         Ok((Self { log, unneeded }, lane))
     }
 
-    /// Removes what nothing needs, and opens a fresh segment. After an error the node must not
-    /// start.
+    /// Removes unneeded files and opens a fresh segment. After an error the node must not start.
     pub fn begin(self, disk: &mut dyn Disk) -> Result<Log, RecoverError> {
         let Self { mut log, unneeded } = self;
         for name in &unneeded {
@@ -182,7 +190,8 @@ impl Recovery {
 }
 
 impl Log {
-    /// [`Recovery::read`] and [`Recovery::begin`], for who goes on with whatever was there.
+    /// Runs [`Recovery::read`] and [`Recovery::begin`], for callers that accept any recovered
+    /// state.
     pub fn recover(
         disk: &mut dyn Disk,
         options: Options,
@@ -192,7 +201,7 @@ impl Log {
         Ok((recovery.begin(disk)?, lane))
     }
 
-    /// Opens the fresh segment and states what was found damaged.
+    /// Opens the fresh segment and records the holes that recovery found.
     fn begin(&mut self, disk: &mut dyn Disk) -> Result<(), RecoverError> {
         self.state_all_holes();
         self.prepare_first(disk)?;
@@ -212,7 +221,7 @@ impl Log {
     }
 }
 
-/// What a recovery would find on a disk; nothing is changed, and nothing made sure of.
+/// Returns the state that a recovery would find, without changing any file or opening a segment.
 pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
     let survey = Survey::take(disk)?;
     let (_, replay, mut lane) = read(disk, &mut Search::new(&survey))?;
@@ -220,7 +229,7 @@ pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
     Ok(lane)
 }
 
-/// Steps 2 to 4, without the shards.
+/// Runs steps 2 to 4. The shards stay in the replay, not yet in the returned lane.
 fn read(
     disk: &mut dyn Disk,
     search: &mut Search<'_>,
@@ -251,7 +260,7 @@ fn read(
     Ok((chain, replay, lane))
 }
 
-/// Sorts the shards into those that kept every promise and those that are lost.
+/// Sorts the replayed shards into `lane.shards` and `lane.lost`, and returns their logs.
 fn hand_over(
     replay: Replay,
     live: &mut Live,
@@ -267,7 +276,7 @@ fn hand_over(
     logs
 }
 
-/// Without a segment that counts there must be no sign that there ever was one.
+/// Checks that a disk without a valid segment shows no sign of an earlier log.
 fn check_blank(survey: &Survey, chain: &Chain) -> Result<(), RecoverError> {
     if let Some(reason) = &chain.missing_after {
         return Err(RecoverError::Unreadable(reason.clone()));
@@ -278,7 +287,7 @@ fn check_blank(survey: &Survey, chain: &Chain) -> Result<(), RecoverError> {
     }
 }
 
-/// Reading the chain's frames, and what is found damaged.
+/// Replays the chain's frames and collects the damage found.
 #[derive(Default)]
 struct Reading {
     replay: Replay,
@@ -327,8 +336,8 @@ impl Reading {
         match &slot.content {
             Content::Unknown => {
                 self.note(found, slot, None);
-                // A checkpoint only restates what the frames before it said, if it is one frame: it
-                // is where there is a next one.
+                // A checkpoint only repeats the state of earlier frames. The slot is known to hold
+                // just the checkpoint if it spans one sequence and another frame follows.
                 let only_restates = is_checkpoint && slot.last == slot.first && slot.last < last;
                 if only_restates && self.replay.is_complete() {
                     self.replay.table = None;
@@ -386,7 +395,8 @@ impl Reading {
     }
 }
 
-/// A medium on which something can be read at one moment and not at the next has to be left alone.
+/// Fails if a frame that was readable during the scan is now unreadable. Recovery must not write to
+/// such an unreliable medium.
 fn check_still_whole(bytes: &[u8], found: &Found, slot: &Slot) -> Result<(), RecoverError> {
     if read_frame(&bytes[slot.offset as usize..], slot.offset, found.id()).is_ok() {
         Ok(())
@@ -401,7 +411,7 @@ fn inconsistent(at: &(String, u64), detail: String) -> RecoverError {
     RecoverError::Inconsistent { file: at.0.clone(), offset: at.1, detail }
 }
 
-/// The shards of a table, and in words what the frame holds of them.
+/// Returns the shards in a table, and a description of their records.
 fn describe_table(table: &[u8], entries_max: u64) -> (Vec<ShardId>, String) {
     let mut shards = BTreeSet::new();
     let mut words = String::new();
@@ -444,11 +454,12 @@ fn find_snapshots(
     Ok(())
 }
 
-/// The snapshot files that no log begins at; one that is damaged stays until a newer one has taken
-/// its place.
+/// Returns the snapshot files that no shard's log needs. A damaged snapshot stays until a newer one
+/// replaces it.
 fn unneeded(survey: &Survey, replay: &Replay) -> Vec<String> {
     if replay.in_doubt {
-        // A log that is not known may begin at one of them: whoever looks may need it.
+        // An unknown shard's log may begin at one of these files, and an operator may need that
+        // file.
         return Vec::new();
     }
     let files = replay.shards.values().filter_map(|log| log.file.as_ref());
@@ -457,7 +468,7 @@ fn unneeded(survey: &Survey, replay: &Replay) -> Vec<String> {
     survey.temporary.iter().chain(unneeded).cloned().collect()
 }
 
-/// The log that goes on behind the chain.
+/// Builds the log that continues after the chain.
 fn build(
     options: Options,
     seed: u64,
@@ -474,7 +485,7 @@ fn build(
     let blank = survey.found.is_empty() && search.highest_sequence == 0;
     let highest = search.highest_sequence.max(chain.last_kept());
     let sequence = if blank { 0 } else { highest + SEQUENCE_JUMP };
-    // The seed alone may repeat (a replayed run); with the sequence no nonce comes twice.
+    // The seed may repeat (in a replayed run). Mixing in the sequence keeps nonces unique.
     let mut random = SplitMix64::new(seed ^ SplitMix64::new(sequence).draw());
     let log = survey.found.first().map_or_else(|| random.draw().max(1), |found| found.header.log);
     let segments = chain_segments(survey, chain, &options, log, search.highest_number);
@@ -496,7 +507,7 @@ fn build(
     Log::from_parts(options, parts)
 }
 
-/// Where the frames are that are known to be damaged.
+/// The locations of the frames that are known to be damaged.
 fn bad_frames(survey: &Survey, chain: &Chain) -> BTreeSet<Place> {
     let mut places = BTreeSet::new();
     for link in &chain.links {
@@ -507,7 +518,7 @@ fn bad_frames(survey: &Survey, chain: &Chain) -> BTreeSet<Place> {
     places
 }
 
-/// The chain as the log keeps it, and all other segment files as free ones.
+/// Builds the log's segment list from the chain. All other segment files become free files.
 fn chain_segments(
     survey: &Survey,
     chain: &Chain,
@@ -535,8 +546,8 @@ fn chain_segments(
         let others = survey.others.iter().filter(move |other| other.claim.is_some() == has_frames);
         others.map(|other| (other.file.as_str().into(), other.size))
     };
-    // What shows that something is lost is the last to be written over: that is known only once the
-    // first frame is there.
+    // Files that are evidence of a loss are reused last, because the log records the loss only once
+    // its first new frame is durable.
     for (name, bytes) in others(false).chain(dead).chain(others(true)) {
         segments.release(FreeFile { name, bytes });
     }

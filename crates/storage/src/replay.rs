@@ -1,17 +1,17 @@
-//! Replaying the frames of a chain: what each shard's log is after them.
+//! Replays the frames of a chain to rebuild each shard's log.
 //!
-//! Replay begins at the checkpoint of the oldest segment that is needed. What lies in segments
-//! before it is dead by then, so a log may have a gap at its beginning while it is replayed; at
-//! the end none may be left. Later checkpoints are compared with what was replayed.
+//! Replay begins at the checkpoint of the oldest needed segment. Earlier segments hold only dead
+//! data, so a shard's log may have a gap at its start during replay. No gap may remain at the end.
+//! Replay compares each later checkpoint with the replayed state.
 //!
-//! Of a damaged frame the table is replayed: its entries are in the log and their payloads are
-//! lost. Behind a frame of which nothing is known every shard is in *doubt*, until a checkpoint
-//! says what its log was: by log matching [Raft §5.3] what was replayed agrees with that if both
-//! have the same last entry, else it is dropped. Whoever is in doubt at the end, or lacks entries
-//! since a doubt, is lost (P4).
+//! For a damaged frame, replay uses the table: the entries are in the log, but their payloads are
+//! lost. After a completely unreadable frame, every shard is *in doubt* until a checkpoint
+//! describes its log. By log matching [Raft §5.3], the replayed entries agree with the checkpoint
+//! if both have the same last entry. Otherwise replay drops the entries. A shard is lost (P4) if it
+//! is still in doubt at the end, or lacks entries after having been in doubt.
 //!
-//! Invariant: a shard's `entries` are of one log, at any moment: behind a doubt they are dropped
-//! unless what follows joins them.
+//! Invariant: a shard's `entries` always belong to one Raft log. After an unreadable frame, replay
+//! drops them unless the next entries continue them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,13 +25,13 @@ use crate::live::{Extent, Live, Place, ShardLog};
 use crate::snapshot::SnapshotFile;
 use crate::table::{Identities, Record, ShardCheckpoint, read_table};
 
-/// One frame as far as it is known.
+/// The readable parts of one frame.
 pub(crate) struct Frame<'a> {
     pub(crate) table: &'a [u8],
-    /// `None` if it is damaged.
+    /// `None` if the body is damaged.
     pub(crate) body: Option<&'a [u8]>,
     pub(crate) is_checkpoint: bool,
-    /// The most entries it can have.
+    /// The maximum number of entries in the frame.
     pub(crate) entries_max: u64,
 }
 
@@ -42,13 +42,14 @@ pub(crate) struct Replay {
     pub(crate) shards: BTreeMap<ShardId, ReplayedShard>,
     /// Frames read.
     pub(crate) frames: u64,
-    /// The table of the last frame, if it is known.
+    /// The table of the last frame, if known.
     pub(crate) table: Option<Vec<u8>>,
-    /// There may be shards that are not known, and a newer state of the node.
+    /// Whether unreadable frames may hide unknown shards and a newer node state.
     pub(crate) in_doubt: bool,
-    /// As above, as an earlier recovery found, and the node has not written its state since.
+    /// Whether an earlier recovery ended in doubt and the node has not written its state since.
     pub(crate) incomplete: bool,
-    /// Some shard is lost by what can't be read now, and not by what an earlier recovery found.
+    /// Whether data that is unreadable now has cost a shard. Earlier recoveries' losses don't
+    /// count.
     pub(crate) loses: bool,
 }
 
@@ -61,19 +62,19 @@ pub(crate) struct ReplayedShard {
     last: (Index, Term),
     entries: Entries,
     in_doubt: bool,
-    /// It was in doubt once: what is missing is lost.
+    /// Whether the shard was ever in doubt. If so, missing entries make the shard lost.
     was_in_doubt: bool,
-    /// What was carried since the doubt began: entries of the log as it was then, whatever stood
-    /// before. All that has happened to them since is known.
+    /// The entries carried since the doubt began. These belonged to the log when carried, whatever
+    /// the unreadable frames held. Replay has seen every later change to them.
     carried: BTreeMap<Index, (Entry, Spot)>,
     pub(crate) lost: bool,
 }
 
-/// How the log contradicts itself.
+/// A description of an inconsistency in the log.
 type Contradiction = String;
 
 impl Replay {
-    /// Takes one frame.
+    /// Replays one frame.
     pub(crate) fn frame(&mut self, frame: &Frame<'_>, place: Place) -> Result<(), Contradiction> {
         let records =
             read_table(frame.table, frame.entries_max).ok_or("the table makes no sense")?;
@@ -94,12 +95,12 @@ impl Replay {
         Ok(())
     }
 
-    /// Whether it has begun, and is in no doubt.
+    /// Whether replay has begun and is not in doubt.
     pub(crate) fn is_complete(&self) -> bool {
         self.frames > 0 && !self.in_doubt
     }
 
-    /// Here stood frames of which nothing is known.
+    /// Records completely unreadable frames, which put every shard in doubt.
     pub(crate) fn doubt(&mut self) {
         self.in_doubt = true;
         self.table = None;
@@ -167,14 +168,15 @@ impl Replay {
         found.ok_or_else(|| format!("a record of shard {} behind its removal", shard.0))
     }
 
-    /// A checkpoint begins the replay, ends a doubt, or says what is known already.
+    /// Replays a checkpoint, which starts the replay, ends a doubt, or must match the replayed
+    /// state.
     fn checkpoint(&mut self, table: &[Record<'_>], begins: bool) -> Result<(), Contradiction> {
         let mut named = BTreeSet::new();
         for said in table {
             let Record::Checkpoint(said) = said else { continue };
             named.insert(said.shard);
-            // Only a recovery finds something lost, and its checkpoint says so; the frames that it
-            // found damaged may be gone since. The next one may have found less.
+            // Only recovery marks a shard as lost, and its checkpoint records the mark. The damaged
+            // frames may be gone by now, and the next recovery may have found less.
             let given_up = said.lost && self.shards.contains_key(&said.shard);
             if begins || self.in_doubt || given_up {
                 let log = self.shards.entry(said.shard).or_default();
@@ -196,7 +198,7 @@ impl Replay {
         Ok(())
     }
 
-    /// At the end: what is incomplete although there never was a doubt contradicts itself.
+    /// Checks the final state. A gap in a shard that was never in doubt is an inconsistency.
     pub(crate) fn check(&mut self) -> Result<(), Contradiction> {
         for (shard, log) in &mut self.shards {
             log.check_terms().map_err(|what| format!("shard {}: {what}", shard.0))?;
@@ -222,7 +224,7 @@ impl Replay {
     }
 }
 
-/// Gives each of these entries, with its payload, or without if there are none.
+/// Calls `give` for each entry. Payloads are empty if the frame's body is damaged.
 fn each(
     identities: &Identities,
     payloads: &mut Option<Payloads<'_>>,
@@ -240,7 +242,7 @@ fn each(
 }
 
 impl ReplayedShard {
-    /// Entries from `first` on take the place of what is there.
+    /// Truncates the log so that new entries can be appended from `first` on.
     fn make_way(
         &mut self,
         shard: ShardId,
@@ -269,7 +271,8 @@ impl ReplayedShard {
         self.entries.push(entry, spot);
     }
 
-    /// Entries of the log stand elsewhere now. A copy without its payload replaces none with it.
+    /// Moves existing entries to a new location. A copy without a payload never replaces an intact
+    /// one.
     fn carry(
         &mut self,
         shard: ShardId,
@@ -296,7 +299,7 @@ impl ReplayedShard {
                 Some((_, old)) if old.whole && !spot.whole => {}
                 Some((old, _)) => {
                     if !spot.whole {
-                        // A table knows better than who found the damage and could read none.
+                        // Keep the kind from the original table: a hole's kind may be a guess.
                         entry.kind = old.kind;
                     }
                     self.entries.replace(entry, spot);
@@ -334,7 +337,8 @@ impl ReplayedShard {
         Ok(())
     }
 
-    /// What was replayed counts as far as it is of the log that the checkpoint speaks of.
+    /// Adopts a checkpoint's state. Keeps only the replayed entries that belong to the checkpoint's
+    /// log.
     fn adopt(&mut self, said: &ShardCheckpoint, after_doubt: bool) {
         let (last, term) = said.last;
         if self.term_at(last) == Some(term) {
@@ -356,7 +360,7 @@ impl ReplayedShard {
         self.was_in_doubt = after_doubt;
     }
 
-    /// The terms rise along the log, up to the replica's own.
+    /// Checks that terms never decrease along the log, and do not exceed the replica's term.
     fn check_terms(&self) -> Result<(), Contradiction> {
         let mut term = self.snapshot.term;
         for entry in self.entries.iter() {
@@ -377,7 +381,7 @@ impl ReplayedShard {
         }
     }
 
-    /// The first index that should be there and is not.
+    /// The first missing index, if any.
     fn first_gap(&self) -> Option<Index> {
         let mut expected = self.snapshot.index.next();
         for entry in self.entries.iter() {
@@ -389,7 +393,7 @@ impl ReplayedShard {
         (expected <= self.last.0).then_some(expected)
     }
 
-    /// The term at an index, where it is known.
+    /// The term at an index, if known.
     fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.snapshot.index {
             return Some(self.snapshot.term);
@@ -411,7 +415,7 @@ impl ReplayedShard {
         }
     }
 
-    /// What the core gets and what the log remembers.
+    /// Returns the recovered state for the Raft core, and the log's bookkeeping for the shard.
     pub(crate) fn finish(self, live: &mut Live) -> (Recovered, ShardLog) {
         let (hard_state, snapshot) = (self.hard_state, self.snapshot);
         let mut log = ShardLog::begin(hard_state, snapshot.clone(), self.file);
@@ -441,8 +445,8 @@ mod tests {
 
     use super::*;
 
-    /// An older segment, in which the last entry stood, is gone: the checkpoint behind a doubt is
-    /// of the same log all the same, and what was carried before the doubt counts.
+    /// The older segment that held the last entry is gone. The checkpoint after the unreadable
+    /// frames still describes the same log, so entries carried before those frames stay valid.
     #[test]
     fn what_was_carried_before_a_doubt_counts_though_the_last_entry_is_not_there_yet() {
         let said = ShardCheckpoint {

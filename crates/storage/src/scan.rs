@@ -1,8 +1,8 @@
-//! Reading one segment: what stands in it, frame by frame, and what it attests.
+//! Scans one segment frame by frame, and finds the highest sequence that the segment attests.
 //!
-//! A frame that can't be read does not hide those behind it: the next header of this segment is
-//! looked for, block by block, since nobody can write one who does not know the nonce. What a
-//! damaged frame said is in its own table or, repeated, in the next frame.
+//! An unreadable frame does not hide later frames: the scan searches block by block for the
+//! segment's next header. The search is safe because forging a header requires the secret nonce. A
+//! damaged frame's metadata comes from its own table or from the copy in the next frame.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,73 +28,73 @@ impl Found {
     }
 }
 
-/// What tells the frames of a segment with a file of `bytes` bytes.
+/// Builds the id of a segment whose file is `bytes` bytes long.
 pub(crate) fn segment_id(nonce: u64, number: u64, bytes: u64) -> SegmentId {
     SegmentId { nonce, number, entries_max: bytes / crate::format::ENTRY_HEAD as u64 }
 }
 
-/// What is known of frames.
+/// The readable part of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     Whole,
-    /// The payloads are lost; this is the table.
+    /// The payloads are lost, and only this table survives.
     Table(Vec<u8>),
-    /// Nothing.
+    /// Nothing is readable.
     Unknown,
 }
 
-/// Where a frame is, or several of which nothing is known.
+/// One frame of a segment, or a run of completely unreadable frames.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     pub(crate) offset: u64,
-    /// The sequences.
+    /// The first sequence; `last` is inclusive.
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) content: Content,
-    /// What is wrong, if it is not whole.
+    /// A description of the damage, if the frame is not intact.
     pub(crate) reason: &'static str,
 }
 
-/// What a segment holds.
+/// The content of a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
-    /// In the order of their sequences, without a gap.
+    /// The frames in sequence order, without gaps.
     pub(crate) slots: Vec<Slot>,
-    /// Where the next frame would begin.
+    /// The offset at which the next frame would begin.
     pub(crate) end_offset: u64,
-    /// The sequence it would have.
+    /// The sequence that the next frame would have.
     pub(crate) end_sequence: u64,
-    /// The file is too short: of what stood behind nothing is known.
+    /// Whether the file is truncated, so that its missing tail is unknown.
     is_short: bool,
     /// Blocks that can't be read, by number.
     unreadable: BTreeSet<usize>,
-    /// All of the file, for whoever reads it next and soon.
+    /// The file's content, cached for replay.
     pub(crate) image: Option<Image>,
     /// The table of the last frame before this segment, if the checkpoint repeats it.
     pub(crate) repeated: Option<Vec<u8>>,
-    /// The highest sequence that some frame here says is durable.
+    /// The highest sequence that a frame of this segment attests.
     pub(crate) attests: u64,
     pub(crate) highest_sequence: u64,
     pub(crate) floor: u64,
 }
 
-/// What the header blocks of a file say.
+/// The state of a file's header blocks.
 pub(crate) enum Head {
-    /// It was never used.
+    /// The file was never used.
     Blank,
-    /// It is, or was, this segment.
+    /// The file is, or was, this segment.
     Segment(SegmentHeader),
-    /// It has a format this code does not know.
+    /// The file has an unknown format version.
     Version(u32),
     /// Neither copy can be read.
     Unreadable,
 }
 
-/// Reads both copies of a segment's header. If they differ, a new life of the file was begun and
-/// torn; the newer one counts, since the older one was over by then.
+/// Reads both copies of a segment's header. The copies differ if a crash tore the first write to a
+/// reused file. The newer copy wins, because the older segment was dead by then.
 pub(crate) fn read_head(disk: &mut dyn Disk, file: &str, size: u64) -> Head {
     let length = size.min(SEGMENT_HEAD) as usize;
-    // Where neither copy can be read, the frames are still asked.
+    // Not an error: even without a readable header, recovery examines the file's frames.
     let Ok(image) = Image::read(disk, file, 0, length) else { return Head::Unreadable };
     let copies: Vec<_> = image.bytes.chunks(BLOCK).map(SegmentHeader::decode).collect();
     let mut best: Option<SegmentHeader> = None;
@@ -138,14 +138,14 @@ pub(crate) fn scan(disk: &mut dyn Disk, found: &Found) -> Result<Scan, DiskError
 }
 
 impl Scan {
-    /// Whether frames may have stood from `offset` on of which there is no sign: what can't be read
-    /// there may have been one, and may have attested what looks torn.
+    /// Whether truncation or unreadable blocks may hide frames from `offset` on. A hidden frame may
+    /// have attested a frame that looks torn.
     pub(crate) fn is_unsure_from(&self, offset: u64) -> bool {
         let blocks = offset as usize / BLOCK..=self.end_offset as usize / BLOCK;
         self.is_short || self.unreadable.range(blocks).next().is_some()
     }
 
-    /// The last frame, and those before it, are damaged beyond what this segment can tell.
+    /// Records that the frames from the end of the scan through `sequence` are missing.
     pub(crate) fn lacks_through(&mut self, sequence: u64) {
         self.slots.push(Slot {
             offset: self.end_offset,
@@ -157,8 +157,8 @@ impl Scan {
         self.end_sequence = sequence + 1;
     }
 
-    /// The first frame that no other frame attests and that is not whole: sequence, offset, what
-    /// is wrong there.
+    /// Returns the sequence, offset and flaw of the first frame that is neither attested nor
+    /// intact.
     pub(crate) fn first_doubtful(&self, attested: u64) -> Option<(u64, u64, &'static str)> {
         let slot = self
             .slots
@@ -167,7 +167,7 @@ impl Scan {
         Some((slot.first.max(attested + 1), slot.offset, slot.reason))
     }
 
-    /// Frame `sequence` is the last that counts, and `table` is its, if it is known at all.
+    /// Drops the frames after `sequence`. `table` is the table of frame `sequence`, if known.
     pub(crate) fn end_at(&mut self, sequence: u64, table: Option<&[u8]>) {
         let kept = self.slots.partition_point(|slot| slot.first <= sequence);
         if let Some(void) = self.slots.get(kept) {
@@ -207,7 +207,8 @@ impl Scan {
             && frame_length(header).is_some()
     }
 
-    /// The next readable header behind a frame without one. Every frame takes a block at least.
+    /// Finds the next valid header after a frame that has none. Every frame takes at least one
+    /// block.
     fn next_header(&self, bytes: &[u8], of: SegmentId) -> Option<(u64, FrameHeader)> {
         let start = self.end_offset as usize;
         (start + BLOCK..bytes.len()).step_by(BLOCK).find_map(|at| {
@@ -241,7 +242,7 @@ impl Scan {
         self.end_sequence += 1;
     }
 
-    /// The table of the last frame so far is said elsewhere.
+    /// Supplies the table of the last frame so far from a copy in a later frame.
     fn learn_table(&mut self, table: Option<&[u8]>) {
         let Some(table) = table else { return };
         let Some(slot) = self.slots.last_mut().filter(|slot| slot.content == Content::Unknown)
@@ -259,7 +260,7 @@ impl Scan {
     }
 }
 
-/// What the frames in a file without a readable header say about themselves.
+/// A summary of the frame headers in a file without a readable segment header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) segment: u64,
@@ -269,14 +270,14 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Some of these frames were acknowledged.
+    /// Whether some of these frames were acknowledged.
     pub(crate) fn is_attested(&self) -> bool {
         self.attests >= self.first_sequence
     }
 }
 
-/// Looks for frames of the newest segment in a file whose header can't be read; also says whether
-/// all places where there may be any could be read.
+/// Looks for frames of the newest segment in a file whose header can't be read. Also returns
+/// whether every block that could hold a frame was readable.
 pub(crate) fn read_claim(
     disk: &mut dyn Disk,
     file: &str,

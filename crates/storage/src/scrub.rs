@@ -1,33 +1,35 @@
-//! Reading what is cold, to see whether it still can be read.
+//! Scrubbing reads cold data to detect corruption.
 
 use crate::disk::Disk;
 use crate::frame::{SegmentId, read_frame};
 use crate::load::{BadFrame, bad_frame, next_frame, read_bytes};
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotReader};
 
-/// A part of the log or of a snapshot to look at; after [`crate::Chore::run`] what is wrong there.
+/// A part of the log or of a snapshot to verify. Holds the damage found after
+/// [`crate::Chore::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrub {
     pub(crate) target: Target,
-    /// About how many bytes to read.
+    /// The approximate number of bytes to read.
     pub(crate) bytes_max: u64,
 }
 
-/// What to look at.
+/// The data to verify.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Segment {
         file: String,
         id: SegmentId,
-        /// Where the first frame to read begins; after the run, where to go on.
+        /// The offset of the first frame to read. After the run, the offset at which to resume.
         next: u64,
-        /// Where its frames end.
+        /// The offset at which the segment's frames end.
         end: u64,
         bad: Vec<BadFrame>,
     },
     Snapshot {
         file: Box<SnapshotFile>,
-        /// The first chunk to read; after the run, where to go on; `None` at the end.
+        /// The first chunk to read. After the run, the chunk at which to resume, or `None` at the
+        /// end.
         next: Option<u32>,
         error: Option<SnapshotError>,
     },
@@ -52,7 +54,7 @@ impl Scrub {
     }
 }
 
-/// Reads one frame; gives back where the next one begins.
+/// Verifies one frame and returns the offset of the next frame.
 fn look_at_frame(
     disk: &mut dyn Disk,
     file: &str,
@@ -70,7 +72,7 @@ fn look_at_frame(
     next
 }
 
-/// Reads chunks; gives back the next one, `None` at the end.
+/// Verifies chunks and returns the next chunk's number, or `None` at the end.
 fn look_at_chunks(
     disk: &mut dyn Disk,
     file: &SnapshotFile,

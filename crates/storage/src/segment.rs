@@ -1,7 +1,8 @@
-//! Which segments there are: the chain that is the log, and files that wait to be used.
+//! Tracks the segment files: the chain that forms the log, and the free files.
 //!
-//! Invariants: the chain's numbers and sequences rise; its last segment is the one written to;
-//! a file is in the chain, free, being prepared or being removed, and in only one of these.
+//! Invariants: segment numbers and sequences increase along the chain. The last segment is the
+//! active one. Each file is in exactly one state: in the chain, free, being prepared or being
+//! removed.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub(crate) struct Segment {
     pub(crate) nonce: u64,
     pub(crate) bytes: u64,
     pub(crate) first_sequence: u64,
-    /// How much of it is written, in bytes.
+    /// The number of bytes written.
     pub(crate) written: u64,
 }
 
@@ -29,45 +30,44 @@ pub(crate) struct FreeFile {
     pub(crate) bytes: u64,
 }
 
-/// The segments and the files behind them.
+/// The log's segments and their files.
 #[derive(Clone, Debug)]
 pub(crate) struct Segments {
-    /// What all segments of this log name.
+    /// The log's id, which every segment header records.
     pub(crate) log: u64,
     pub(crate) chain: VecDeque<Segment>,
     free: Vec<FreeFile>,
     preparing: BTreeSet<String>,
-    /// The last file that was to be prepared could not be.
+    /// Whether the last attempt to prepare a file failed.
     pub(crate) prepare_failed: bool,
-    /// Files to remove for which no chore was given out yet.
+    /// Files to remove for which no chore has been issued yet.
     pub(crate) removals: Vec<String>,
     last_file: u64,
     /// The number of the next segment.
     pub(crate) next_number: u64,
     standard_bytes: u64,
     spares: usize,
-    /// While there are fewer files than this in all, those that a snapshot frees wait to be used
-    /// again.
+    /// While the total number of files is below this limit, freed files are kept for reuse.
     kept: usize,
-    /// So many bytes of files may be made ready; the rest of the disk is for snapshots.
+    /// The bytes of files that may still be prepared. The rest of the disk is for snapshots.
     pub(crate) allowance: u64,
-    /// The active segment, and for how many seconds it has been that.
+    /// The active segment's number, and the seconds since that segment became active.
     at_rest: (u64, u32),
 }
 
-/// A shorter file is not made for want of room, bytes: it would be full after a few votes.
+/// The smallest file to create on a full disk, in bytes. A few votes would fill a smaller one.
 const BYTES_MIN: u64 = 64 << 10;
 
-/// A segment of which so much is left takes no more clients' writes, bytes, if it is the last one.
+/// The last usable segment accepts no client writes once fewer than this many bytes remain.
 const LAST_BYTES: u64 = 512 << 10;
 
-/// A log that has begun no segment for so long is at rest.
+/// A log that has begun no segment for this many seconds is idle.
 const REST_SECONDS: u32 = 300;
 
 const PREFIX: &str = "segment-";
 const SUFFIX: &str = ".log";
 
-/// The number in a segment file's name, if it is one. It is not the segment's number.
+/// Parses the number in a segment file's name. The file number is not the segment number.
 pub(crate) fn file_number(name: &str) -> Option<u64> {
     name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
 }
@@ -77,7 +77,8 @@ fn file_name(number: u64) -> String {
 }
 
 impl Segments {
-    /// No segments yet. The numbers of the next file and of the next segment follow these.
+    /// Creates an empty list. File and segment numbers continue after `last_file` and
+    /// `last_number`.
     pub(crate) fn new(options: &Options, log: u64, last_file: u64, last_number: u64) -> Self {
         let least = SEGMENT_HEAD as usize + 2 * BLOCK;
         let standard_bytes = whole_blocks((options.segment_bytes as usize).max(least)) as u64;
@@ -109,7 +110,7 @@ impl Segments {
         self.chain.back_mut().expect("recovery opens a segment")
     }
 
-    /// A file of at least `needed` bytes, and whether it must be created first.
+    /// Returns a file of at least `needed` bytes, and whether the file must be created first.
     pub(crate) fn take_file(&mut self, needed: u64) -> (FreeFile, bool) {
         if let Some(at) = self.free.iter().position(|file| file.bytes >= needed) {
             return (self.free.swap_remove(at), false);
@@ -118,9 +119,11 @@ impl Segments {
         (FreeFile { name: self.new_name().into(), bytes }, true)
     }
 
-    /// Makes a file for the segment that a recovery opens, if none is ready. On a full disk it
-    /// takes a small part of what there is: a node without room for entries still votes and answers
-    /// reads (P15), and until there is room for a snapshot each further recovery needs a file too.
+    /// Creates a file for the segment that recovery opens, if no free file exists.
+    ///
+    /// On a nearly full disk the file takes only a small part of the free space. A node without
+    /// space for entries still votes and answers reads (P15). Until a snapshot fits, each further
+    /// recovery needs a file too.
     pub(crate) fn prepare_first(&mut self, disk: &mut dyn Disk) -> Result<(), DiskError> {
         if !self.free.is_empty() {
             return Ok(());
@@ -141,9 +144,10 @@ impl Segments {
         Ok(())
     }
 
-    /// Takes a file nothing needs any more: kept for reuse, or queued for removal. A snapshot frees
-    /// several at once, and the log soon grows as long again: to fill new ones with zeros would be
-    /// as much work for the disk as the log itself.
+    /// Keeps an unneeded file for reuse, or queues the file for removal.
+    ///
+    /// A snapshot frees several files at once, and the log soon grows back. Zero-filling new files
+    /// would cost as much disk IO as writing the log itself.
     pub(crate) fn release(&mut self, file: FreeFile) {
         let few = self.free.len() <= self.spares || self.chain.len() + self.free.len() < self.kept;
         if file.bytes == self.standard_bytes && few {
@@ -153,14 +157,14 @@ impl Segments {
         }
     }
 
-    /// The disk is full: from now on no more files wait than have to.
+    /// Handles a full disk: from now on, keeps only the required spare files.
     pub(crate) fn give_back(&mut self) {
         self.kept = 0;
         self.trim();
     }
 
-    /// A second has passed: a log that has been at rest for long leaves to others the room that it
-    /// may need when it grows.
+    /// Counts one second. A log that has been idle for long removes its surplus free files, so that
+    /// others can use the space.
     pub(crate) fn note_second(&mut self) {
         let active = self.active().number;
         let (segment, seconds) = self.at_rest;
@@ -183,8 +187,8 @@ impl Segments {
         }
     }
 
-    /// The name and size of a file to prepare, if too few wait, or to see whether there is room
-    /// again.
+    /// Returns the name and size of a file to prepare, either because too few spares exist or to
+    /// probe whether the disk has space again.
     pub(crate) fn next_to_prepare(&mut self) -> Option<(String, u64)> {
         let tries = self.lacks_room() && self.preparing.is_empty();
         if self.free.len() + self.preparing.len() >= self.spares && !tries {
@@ -200,7 +204,7 @@ impl Segments {
         Some((name, self.standard_bytes))
     }
 
-    /// A file was prepared, or (`there` is false) could not be.
+    /// Records that a file was prepared, or that preparing failed if `there` is false.
     pub(crate) fn prepared(&mut self, name: &str, bytes: u64, there: bool) {
         let expected = self.preparing.remove(name);
         assert!(expected, "{name} was asked for");
@@ -210,29 +214,30 @@ impl Segments {
         }
     }
 
-    /// Bytes of all files: the chain's, free ones, and those to be removed not counted.
+    /// The total size of the chain and the free files, in bytes. Excludes files queued for removal.
     pub(crate) fn disk_bytes(&self) -> u64 {
         let chain: u64 = self.chain.iter().map(|segment| segment.bytes).sum();
         chain + self.free.iter().map(|file| file.bytes).sum::<u64>()
     }
 
-    /// Whether no file can be prepared, and the last one that is ready must not be begun.
+    /// Whether no file can be prepared and the last free file must stay unused.
     pub(crate) fn lacks_room(&self) -> bool {
         self.prepare_failed && !self.may_begin_another()
     }
 
-    /// Whether a segment can be begun and a file is left: the next recovery opens a segment too.
+    /// Whether a free file would remain after beginning a segment. The next recovery needs that
+    /// file.
     pub(crate) fn may_begin_another(&self) -> bool {
         self.free.len() >= 2
     }
 
-    /// Whether that is so, and what is left of the segment written to is for what can't be refused.
+    /// Whether the log lacks room and only the reserve remains in the active segment.
     pub(crate) fn is_exhausted(&self) -> bool {
         let active = self.active();
         self.lacks_room() && active.bytes - active.written < self.reserve_bytes()
     }
 
-    /// The end of the segment written to that is kept for what can't be refused, bytes.
+    /// The bytes at the end of the active segment reserved for writes that cannot be rejected.
     pub(crate) fn reserve_bytes(&self) -> u64 {
         LAST_BYTES.min(self.active().bytes / 4)
     }
@@ -242,7 +247,7 @@ impl Segments {
         self.standard_bytes
     }
 
-    /// Bytes of files that only wait to be used again: [`Segments::give_back`] gives them back.
+    /// The size of the surplus free files in bytes. [`Segments::give_back`] frees them.
     pub(crate) fn needless_bytes(&self) -> u64 {
         self.free.iter().skip(self.spares).map(|file| file.bytes).sum()
     }

@@ -1,8 +1,12 @@
-//! Which snapshot files there are, which of them counts, and which may go.
+//! The registry of snapshot files: tracks the current ones, and decides when a file may be removed.
 //!
-//! Invariants: the file that a shard's log begins at is on the shelf; a snapshot goes only when a
-//! durable and attested frame names a newer one, and nobody holds it; its file is removed when no
-//! snapshot on the shelf has chunks in it. An older snapshot never replaces a newer one.
+//! Invariants:
+//!
+//! - The snapshot at which a shard's log begins is on the shelf.
+//! - A snapshot leaves only when a durable and attested frame names a newer one, and no reader
+//!   holds the snapshot.
+//! - A file is removed once no snapshot on the shelf has chunks in that file.
+//! - An older snapshot never replaces a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +18,15 @@ use crate::snapshot::{SnapshotFile, StoredSnapshot};
 /// The durable snapshot files of a lane.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shelf {
-    /// Per shard, in the order of their indexes: the one its log begins at, and newer ones.
+    /// Per shard, in index order: the snapshot at which the log begins, and any newer ones.
     current: BTreeMap<ShardId, Vec<StoredSnapshot>>,
-    /// Files that no log will need once the frame of that sequence is attested.
+    /// Snapshots that become unneeded once the frame with the paired sequence is attested.
     retired: Vec<(u64, StoredSnapshot)>,
     holds: BTreeMap<String, u32>,
 }
 
 impl Shelf {
-    /// Takes a durable file. Gives back a name to remove if it is not needed.
+    /// Registers a durable file. Returns the file's name for removal if the file is not needed.
     pub(crate) fn register(&mut self, new: StoredSnapshot, begins_at: Index) -> Option<String> {
         let file = &new.file;
         let needed = self.needed();
@@ -40,12 +44,12 @@ impl Shelf {
         None
     }
 
-    /// Puts the file a recovered log begins at on the shelf.
+    /// Registers the snapshot at which a recovered log begins.
     pub(crate) fn restore(&mut self, found: StoredSnapshot) {
         self.current.insert(found.file.shard, vec![found]);
     }
 
-    /// The file that stands for `meta`.
+    /// The file of the snapshot with the index and term of `meta`.
     pub(crate) fn find(&self, shard: ShardId, meta: &SnapshotMeta) -> Option<&SnapshotFile> {
         let mut files = self.current.get(&shard)?.iter().map(|stored| &stored.file);
         files.find(|file| file.meta.index == meta.index && file.meta.term == meta.term)
@@ -56,7 +60,7 @@ impl Shelf {
         self.current.get(&shard)?.last()
     }
 
-    /// The file at exactly that index, also if it is retired but still there.
+    /// The file at exactly this index, including a retired file that still exists.
     pub(crate) fn at(&self, shard: ShardId, index: Index) -> Option<&SnapshotFile> {
         let current = self.current.get(&shard).into_iter().flatten();
         let all = current.chain(self.retired.iter().map(|(_, stored)| stored));
@@ -65,21 +69,21 @@ impl Shelf {
             .find(|file| file.meta.index == index)
     }
 
-    /// The log of `shard` begins at `index` from frame `sequence` on: older files are retired.
+    /// Retires a shard's snapshots below `index`, where its log begins as of frame `sequence`.
     pub(crate) fn retire_below(&mut self, shard: ShardId, index: Index, sequence: u64) {
         let files = self.current.entry(shard).or_default();
         let keep = files.partition_point(|stored| stored.file.meta.index < index);
         self.retired.extend(files.drain(..keep).map(|stored| (sequence, stored)));
     }
 
-    /// The shard leaves with frame `sequence`.
+    /// Retires all snapshots of a shard that frame `sequence` removes.
     pub(crate) fn retire_all(&mut self, shard: ShardId, sequence: u64) {
         let files = self.current.remove(&shard).unwrap_or_default();
         self.retired.extend(files.into_iter().map(|stored| (sequence, stored)));
     }
 
-    /// The names of files that may be removed now, since the last snapshot with chunks in them
-    /// leaves the shelf.
+    /// Drops the retired snapshots that are due, and returns the files that no snapshot needs any
+    /// more.
     pub(crate) fn removable(&mut self, attested_through: u64) -> Vec<String> {
         let holds = &self.holds;
         let due = |(sequence, stored): &mut (u64, StoredSnapshot)| {
@@ -121,7 +125,7 @@ impl Shelf {
         all.flat_map(names).collect()
     }
 
-    /// Keeps a file until it is released as often as it was held.
+    /// Protects a file from removal until every hold is released.
     pub(crate) fn hold(&mut self, name: &str) {
         *self.holds.entry(name.to_string()).or_default() += 1;
     }
@@ -135,7 +139,7 @@ impl Shelf {
         }
     }
 
-    /// Gives up a file that no log begins at.
+    /// Retires a snapshot at which no log begins.
     pub(crate) fn discard(&mut self, shard: ShardId, index: Index, begins_at: Index) {
         assert!(index > begins_at, "the snapshot a log begins at is not discarded");
         let files = self.current.entry(shard).or_default();

@@ -1,13 +1,13 @@
-//! Snapshot files: chunks that can be written as they come and read by number.
+//! Snapshot files: chunks that are written as a stream and read by number.
 //!
-//! A file is written under a `.tmp` name, synced, renamed, and its directory synced, before
-//! anything names it; from then on it is never changed. Its name is used once. Its bytes are in
-//! `docs/internals/storage-format.md`.
+//! The driver writes a file under a `.tmp` name, syncs it, renames it and syncs the directory. Only
+//! then may anything refer to the file, which is immutable from then on. File names are never
+//! reused. The format is in `docs/internals/storage-format.md`.
 //!
-//! A snapshot need not be whole in one file: a chunk whose slots have not changed since the former
-//! snapshot is *kept* where it is, and the new file only names it (module `keep`). Such a file
-//! names its *bases*, always the files in which the chunks lie, so there are no chains to follow.
-//! Whoever reads a snapshot by [`SnapshotReader`] sees no difference.
+//! Snapshots are incremental. A chunk whose slots have not changed since the previous snapshot is
+//! *kept* in its old file, and the new file only refers to the chunk (module `keep`). The older
+//! files are the snapshot's *bases*. A reference always names the file that stores the chunk, so
+//! there are no chains to follow. [`SnapshotReader`] hides the difference from its callers.
 
 mod copy;
 mod index;
@@ -30,7 +30,7 @@ use thiserror::Error;
 use crate::disk::DiskError;
 use crate::format::{FORMAT_VERSION, Put, checksum};
 
-/// The most bytes one chunk may have.
+/// The maximum size of a chunk in bytes.
 pub const MAX_CHUNK_BYTES: usize = 64 << 20;
 
 const MAGIC: [u8; 8] = *b"FLOTSNAP";
@@ -39,64 +39,64 @@ const HEAD: usize = 32;
 const TRAILER: usize = 36;
 const CHUNK_HEAD: usize = 12;
 
-/// The end of the names of snapshot files.
+/// The suffix of snapshot file names.
 const FINAL_SUFFIX: &str = ".snap";
-/// What a name has behind it until the file is complete.
+/// The additional suffix of an unfinished file.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
 /// A complete snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Whose state it is.
+    /// The shard whose state the file holds.
     pub shard: ShardId,
-    /// What it stands for.
+    /// The snapshot's last index, term and configuration.
     pub meta: SnapshotMeta,
-    /// Its final name.
+    /// The final file name.
     pub name: String,
-    /// Its size in bytes.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// CRC-64/NVMe of its header and of the list of its chunks, which has a CRC of each.
+    /// CRC-64/NVMe of the header and the chunk list, which includes each chunk's CRC.
     pub digest: u64,
-    /// Older files of the same shard that some of its chunks lie in.
+    /// Older files of the same shard that store some of the snapshot's chunks.
     pub bases: Vec<Base>,
 }
 
-/// A snapshot file that a later one names chunks of.
+/// A snapshot file whose chunks a later snapshot reuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
-    /// What it stood for.
+    /// The last log index that the base covers.
     pub index: Index,
-    /// Its id.
+    /// The file's id.
     pub id: u64,
-    /// Its size in bytes.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// Size of the chunks that lie in it, bytes.
+    /// The total size of the chunks stored in the file, in bytes.
     pub chunk_bytes: u64,
 }
 
-/// A complete snapshot file with the list of its chunks, by which the next one can build on it.
+/// A complete snapshot file with its chunk list, which the next snapshot needs to reuse chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredSnapshot {
-    /// Which file it is.
+    /// The file.
     pub file: SnapshotFile,
     pub(crate) id: u64,
     pub(crate) chunks: Arc<[Chunk]>,
 }
 
 impl SnapshotFile {
-    /// The name it has until it is complete and synced.
+    /// The file's name until the file is complete and synced.
     pub fn temporary_name(&self) -> String {
         format!("{}{UNFINISHED_SUFFIX}", self.name)
     }
 
-    /// The names of all files that it needs, its own first.
+    /// The names of all files that the snapshot needs, its own file first.
     pub fn names(&self) -> impl Iterator<Item = String> + '_ {
         let bases = self.bases.iter().map(|base| name_of(self.shard, base.index, base.id));
         std::iter::once(self.name.clone()).chain(bases)
     }
 }
 
-/// Why a snapshot file can't be used.
+/// The reason why a snapshot file can't be used.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum SnapshotError {
     /// The disk failed, or the file is not there.
@@ -104,25 +104,25 @@ pub enum SnapshotError {
     Disk {
         /// The file.
         name: String,
-        /// What the disk said.
+        /// The disk's error.
         error: DiskError,
     },
-    /// Another version of this program wrote it.
+    /// The file has another format version.
     #[error("{name} has format version {found}, this program knows version {FORMAT_VERSION}")]
     Version {
         /// The file.
         name: String,
-        /// The version it has.
+        /// The file's format version.
         found: u32,
     },
-    /// The content is not what was written.
+    /// The content is corrupt.
     #[error("{name} is damaged at offset {offset}: {detail}")]
     Damaged {
         /// The file.
         name: String,
-        /// Where, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         detail: String,
     },
 }
@@ -131,7 +131,7 @@ fn name_of(shard: ShardId, index: Index, id: u64) -> String {
     format!("shard-{}-{:020}-{id:016x}{FINAL_SUFFIX}", shard.0, index.0)
 }
 
-/// Whether a file has the name of a complete snapshot: others are not the log's, and stay.
+/// Whether `name` is the name of a complete snapshot. The log leaves foreign files alone.
 pub(crate) fn is_snapshot(name: &str) -> bool {
     let named = || {
         let mut parts = name.strip_prefix("shard-")?.strip_suffix(FINAL_SUFFIX)?.split('-');

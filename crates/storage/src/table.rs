@@ -1,10 +1,10 @@
-//! The table of a frame: everything a frame says but the payloads of its entries.
+//! A frame's table: all of the frame's content except the payloads of its entries.
 //!
-//! Each frame repeats the table of the one before it, so that a damaged frame costs payloads and
-//! nothing else: no vote, no term, no truncation, no identity, no snapshot, no state of the node.
+//! Each frame repeats the previous frame's table, so a damaged frame loses only payloads. Votes,
+//! terms, truncations, entry identities, snapshot references and the node's state all survive.
 //!
-//! Invariant: a table that was read names at most as many entries as its segment has room for, so
-//! its ranges can be walked.
+//! Invariant: a decoded table lists at most as many entries as fit in its segment, so iterating
+//! over its ranges is bounded.
 
 use flotilla_raft::{Entry, EntryKind, HardState, Index, SnapshotMeta, Term};
 use flotilla_shard::ShardId;
@@ -26,7 +26,7 @@ const RENEWED: u8 = 8;
 const CHECKPOINT: u8 = 9;
 const INCOMPLETE: u8 = 10;
 
-/// What a checkpoint says of one shard.
+/// One shard's state in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardCheckpoint {
     pub(crate) shard: ShardId,
@@ -34,11 +34,11 @@ pub(crate) struct ShardCheckpoint {
     pub(crate) last: (Index, Term),
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) file: Option<SnapshotFile>,
-    /// This replica forgot something that it had promised (P4).
+    /// Whether this replica forgot a term, vote or acknowledged entry (P4).
     pub(crate) lost: bool,
 }
 
-/// What an entry is, without its payload.
+/// An entry's index, term and kind.
 pub(crate) type Identity = (Index, Term, EntryKind);
 
 /// Contiguous entries without their payloads.
@@ -57,7 +57,7 @@ struct Run {
 }
 
 impl Identities {
-    /// Of entries that follow each other; not empty.
+    /// Collects the identities of contiguous entries. `entries` must not be empty.
     pub(crate) fn of(entries: impl IntoIterator<Item = Identity>) -> Self {
         let mut entries = entries.into_iter();
         let (first, term, kind) = entries.next().expect("there is an entry");
@@ -79,7 +79,7 @@ impl Identities {
         self.runs.last().expect("there is a run").last
     }
 
-    /// Each entry.
+    /// Iterates over the identities.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Identity> {
         let mut first = self.first.0;
         self.runs.iter().flat_map(move |run| {
@@ -123,62 +123,62 @@ fn runs_length(runs: usize) -> usize {
     12 + 17 * runs
 }
 
-/// Puts the state of the node itself.
+/// Encodes the node's own state.
 pub(crate) fn put_node(out: &mut Vec<u8>, state: &[u8]) {
     out.put_u8(NODE);
     out.put_u32(u32::try_from(state.len()).expect("what a node remembers is small"));
     out.put(state);
 }
 
-/// Puts that a newer state of the node, and shards, may have been lost.
+/// Encodes the marker that shards and a newer node state may have been lost.
 pub(crate) fn put_incomplete(out: &mut Vec<u8>) {
     out.put_u8(INCOMPLETE);
 }
 
-/// Puts term and vote of a shard; what follows is about this shard.
+/// Encodes a shard's term and vote. The following records belong to this shard.
 pub(crate) fn put_state(out: &mut Vec<u8>, shard: ShardId, hard_state: &HardState) {
     out.put_u8(STATE);
     out.put_u32(shard.0);
     put_hard_state(out, hard_state);
 }
 
-/// Puts what the entries are that replace everything from the first of them on.
+/// Encodes the identities of entries that replace the log from their first index on.
 pub(crate) fn put_entries(out: &mut Vec<u8>, previous_term: Term, entries: &[Entry]) {
     out.put_u8(ENTRIES);
     out.put_u64(previous_term.0);
     put_entry_runs(out, entries);
 }
 
-/// Puts what the entries are that stand here from now on.
+/// Encodes the identities of entries that move to this frame.
 pub(crate) fn put_carry(out: &mut Vec<u8>, entries: &[Entry]) {
     out.put_u8(CARRY);
     put_entry_runs(out, entries);
 }
 
-/// Puts what the entries are whose payloads are lost.
+/// Encodes the identities of entries whose payloads are lost.
 pub(crate) fn put_holes(out: &mut Vec<u8>, identities: &Identities) {
     out.put_u8(HOLES);
     identities.put(out);
 }
 
-/// Puts the snapshot that the shard's log begins at.
+/// Encodes the snapshot at which the shard's log begins.
 pub(crate) fn put_reset(out: &mut Vec<u8>, keeps_later: bool, file: &SnapshotFile) {
     out.put_u8(RESET);
     out.put_u8(u8::from(keeps_later));
     put_snapshot(out, &file.meta, Some(file));
 }
 
-/// Puts that the shard has left this node.
+/// Encodes the marker that the shard has left this node.
 pub(crate) fn put_removed(out: &mut Vec<u8>) {
     out.put_u8(REMOVED);
 }
 
-/// Puts that what is left of a lost shard is a new replica's.
+/// Encodes the marker that a lost shard's remaining log belongs to a new replica.
 pub(crate) fn put_renewed(out: &mut Vec<u8>) {
     out.put_u8(RENEWED);
 }
 
-/// Puts all that is known of a shard.
+/// Encodes a shard's checkpoint record.
 pub(crate) fn put_checkpoint(out: &mut Vec<u8>, said: &ShardCheckpoint) {
     put_state(out, said.shard, &said.hard_state);
     out.put_u8(CHECKPOINT);
@@ -188,7 +188,7 @@ pub(crate) fn put_checkpoint(out: &mut Vec<u8>, said: &ShardCheckpoint) {
     put_snapshot(out, &said.snapshot, said.file.as_ref());
 }
 
-/// The size of a frame to be.
+/// The size of a frame, computed before encoding.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Measure {
     pub(crate) table: usize,
@@ -243,7 +243,7 @@ impl Measure {
 
 /// One record of a table.
 ///
-/// What is seldom there and large is boxed, so that the records of a table take little memory.
+/// Large, rare variants are boxed to keep records small in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record<'a> {
     Node(&'a [u8]),
@@ -259,7 +259,7 @@ pub(crate) enum Record<'a> {
 }
 
 impl Record<'_> {
-    /// Which shard it is about; `None` for what is the node's own.
+    /// The record's shard; `None` for a record about the node itself.
     pub(crate) fn shard(&self) -> Option<ShardId> {
         match self {
             Self::Node(_) | Self::Incomplete => None,
@@ -274,7 +274,7 @@ impl Record<'_> {
         }
     }
 
-    /// In words, without the shard; nothing for what every turn says.
+    /// Describes the record, without its shard. Returns `None` for `State` and `Incomplete`.
     pub(crate) fn describe(&self) -> Option<String> {
         let entries = |identities: &Identities| {
             format!("entries {} to {}", identities.first, identities.last())
@@ -293,10 +293,11 @@ impl Record<'_> {
     }
 }
 
-/// About the length of a record, bytes, of those that most tables consist of.
+/// The approximate length of a typical record, in bytes.
 const RECORD_LENGTH: usize = 32;
 
-/// Reads a table; `None` if it makes no sense or names more than `entries_max` entries.
+/// Decodes a table. Returns `None` if the table is malformed or lists more than `entries_max`
+/// entries.
 pub(crate) fn read_table(table: &[u8], entries_max: u64) -> Option<Vec<Record<'_>>> {
     let mut reader = Reader { take: Take(table), entries_left: entries_max, state: None };
     let mut records = Vec::with_capacity(table.len() / RECORD_LENGTH);
@@ -309,7 +310,7 @@ pub(crate) fn read_table(table: &[u8], entries_max: u64) -> Option<Vec<Record<'_
 struct Reader<'a> {
     take: Take<'a>,
     entries_left: u64,
-    /// The shard that records are about.
+    /// The shard to which the next records belong.
     state: Option<(ShardId, HardState)>,
 }
 

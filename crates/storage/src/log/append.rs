@@ -1,6 +1,6 @@
-//! Encoding a turn into a frame, and beginning a segment when the present one is full.
+//! Encodes a turn as a frame, and begins a new segment when the active one is full.
 //!
-//! A new segment's head, its checkpoint and the frame that did not fit are one write.
+//! The new segment's header, its checkpoint and the frame that did not fit form one write.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::shelf::Shelf;
 use crate::snapshot::SnapshotFile;
 use crate::table::{Measure, ShardCheckpoint};
 
-/// What one frame is made of.
+/// The content of one frame.
 #[derive(Default)]
 pub(super) struct Turn<'a> {
     pub(super) node_state: Option<&'a [u8]>,
@@ -105,14 +105,14 @@ impl Log {
         }
         self.previous_table = Some(frame.finish(self.header(place, flags)));
         self.spare_table = previous;
-        // One that was begun while others were under way attests none of those.
+        // A frame that is built while others are in flight attests none of them.
         let is_empty = measure.body == 0 && measure.table == 0;
         self.last_is_empty = is_empty && self.in_flight.is_empty();
         self.account(&mut out);
         out
     }
 
-    /// What is left of a lost shard belongs to a new replica, which promised nothing.
+    /// Gives the remaining log of a lost shard to a new replica, which has cast no vote.
     fn renew(&mut self, frame: &mut FrameEncoder<'_>, shard: ShardId) {
         let log = self.shards.get_mut(&shard).filter(|log| log.lost);
         let log = log.expect("only what is lost begins anew");
@@ -187,7 +187,7 @@ impl Log {
         }
     }
 
-    /// Completes a write whose last frame has this log's sequence.
+    /// Updates the bookkeeping for a write whose last frame has the log's current sequence.
     fn account(&mut self, out: &mut FrameWrite) {
         out.sequence = self.sequence;
         self.last_kept = self.sequence;
@@ -209,7 +209,7 @@ impl Log {
         }
     }
 
-    /// A write with room for a frame of that measure, perhaps begun with a new segment's head.
+    /// Starts a write with room for a frame of the measured size. Begins a new segment if needed.
     fn open_for(&mut self, measure: Measure) -> FrameWrite {
         let length = measure.frame_length(self.previous_length());
         let full = !self.fits(length);
@@ -223,7 +223,7 @@ impl Log {
         FrameWrite { sequence: 0, file, offset, data, create: None }
     }
 
-    /// Whether a frame with nothing in it begins no segment.
+    /// Whether an empty frame can be written without beginning a segment.
     pub(super) fn fits_empty_frame(&self) -> bool {
         let length = Measure::default().frame_length(self.previous_length());
         !self.wants_segment && self.fits(length)
@@ -234,7 +234,7 @@ impl Log {
         active.written + length as u64 <= active.bytes
     }
 
-    /// A new segment with nothing but its checkpoint: what recovery writes.
+    /// Begins a segment that holds only its checkpoint. Recovery makes this write.
     pub(crate) fn open_segment(&mut self) -> FrameWrite {
         let mut out = self.begin_segment(None);
         self.last_is_empty = true;
@@ -322,12 +322,12 @@ impl Log {
         self.spare_table = previous;
     }
 
-    /// How long the table is that the next frame repeats.
+    /// The length of the table that the next frame repeats.
     fn previous_length(&self) -> usize {
         self.previous_table.as_ref().map_or(0, Vec::len)
     }
 
-    /// The table that the next frame repeats, and the flag if nobody knows it.
+    /// Takes the table that the next frame repeats, with the header flag for an unknown table.
     fn take_previous_table(&mut self) -> (Vec<u8>, u32) {
         match self.previous_table.take() {
             Some(table) => (table, 0),

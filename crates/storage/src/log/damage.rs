@@ -1,7 +1,8 @@
-//! Damage that is found while the log is in use: named, told once, and fenced in.
+//! Damage found at run time. The log identifies the damage, reports it once, and isolates it.
 //!
-//! Its entries become holes, whose identity is stated anew behind the checkpoint of a new segment:
-//! from then on nothing depends on the damaged frame, whatever else of it goes bad.
+//! The entries of a damaged frame become holes. The log records their identities again after the
+//! checkpoint of a new segment. From then on nothing depends on the damaged frame, even if more of
+//! that frame decays.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,21 +16,21 @@ use crate::live::Place;
 use crate::load::BadFrame;
 use crate::snapshot::{SnapshotError, SnapshotFile};
 
-/// Something on disk that can't be read any more.
+/// Data on disk that has become unreadable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// A frame of the log.
     Frame {
-        /// Which, for the operator.
+        /// A description of the frame, for the operator.
         frame: DamagedFrame,
         /// The entries whose payloads are lost on this disk.
         entries: BTreeMap<ShardId, Vec<Index>>,
     },
-    /// A snapshot. It stands for what the node has in memory, so a new one takes its place.
+    /// A snapshot. The node has the same state in memory, and writes a replacement.
     Snapshot {
-        /// Which.
+        /// The damaged file.
         file: SnapshotFile,
-        /// What is wrong.
+        /// The error from reading the file.
         error: SnapshotError,
     },
 }
@@ -49,7 +50,7 @@ impl fmt::Display for Damage {
 }
 
 impl Log {
-    /// A frame of a segment can't be read.
+    /// Handles an unreadable frame: turns its live entries into holes and queues a report.
     pub(super) fn puncture(&mut self, segment: u64, file: &str, bad: &BadFrame) {
         let place = Place { segment, offset: bad.offset };
         let needed = self.segments.chain.iter().any(|known| known.number == segment);
@@ -58,7 +59,7 @@ impl Log {
         }
         let mut entries = BTreeMap::new();
         for (&shard, log) in &mut self.shards {
-            // Where the kind is not known the entry may be a configuration.
+            // An entry of unknown kind may be a configuration change, so assume that kind.
             let kind =
                 |index| bad.kinds.get(&(shard, index)).copied().unwrap_or(EntryKind::Configuration);
             let holes = log.puncture(place, kind);

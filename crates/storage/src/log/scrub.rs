@@ -1,6 +1,8 @@
-//! Which part to look at next of what is written and at rest: each segment, then each shard's
-//! snapshot, then again from the start. A round looks at what was there when it began: a log that
-//! grows faster than it is read would never let it come to the snapshots.
+//! Schedules scrubbing, the background verification of data at rest.
+//!
+//! A round reads each segment and then each shard's snapshot, after which the next round starts. A
+//! round covers only the frames that existed at its start. Otherwise a log that grows faster than
+//! the scrubber reads would keep the scrubber from ever reaching the snapshots.
 
 use flotilla_shard::ShardId;
 
@@ -12,10 +14,10 @@ use crate::scan::segment_id;
 use crate::scrub::{Scrub, Target};
 use crate::segment::Segment;
 
-/// How far the present round has come.
+/// The position of the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// At this offset of this segment, or of the next one that is there.
+    /// At this offset of this segment, or at the next existing segment.
     Segments(Place),
     /// At this chunk of this shard's snapshot, or of the next shard that has one.
     Snapshots(ShardId, u32),
@@ -25,7 +27,7 @@ pub(super) enum Round {
 #[derive(Clone, Debug)]
 pub(super) struct Scrubber {
     round: Round,
-    /// Where the log ended when the round began.
+    /// The end of the log when the round began.
     until: Place,
     /// The segment that is being read.
     pub(super) reading: Option<u64>,
@@ -44,15 +46,17 @@ impl Default for Scrubber {
 }
 
 impl Log {
-    /// The next part to look at, about `bytes_max` bytes of it; `None` while one is being looked
-    /// at, and once at the end of each round. The caller asks once a second.
+    /// Returns a chore that verifies about the next `bytes_max` bytes.
+    ///
+    /// Returns `None` while a scrub is running, and once at the end of each round. The driver calls
+    /// this once a second.
     pub fn scrub(&mut self, bytes_max: u64) -> Option<Chore> {
         self.segments.note_second();
         if self.scrubber.is_busy {
             return None;
         }
         if self.scrubber.round == START {
-            // The segment that is written to is at rest while nothing is on its way there.
+            // The active segment is at rest only while no write is in flight.
             let active = self.segments.active();
             let offset = if self.in_flight.is_empty() { active.written } else { 0 };
             self.scrubber.until = Place { segment: active.number, offset };
@@ -73,7 +77,7 @@ impl Log {
         None
     }
 
-    /// How often everything was looked at since the start.
+    /// The number of scrub rounds completed since startup.
     pub fn scrub_rounds(&self) -> u64 {
         self.scrubber.rounds
     }
@@ -118,7 +122,7 @@ impl Log {
         Some(Target::Snapshot { file, next, error: None })
     }
 
-    /// A part was looked at.
+    /// Takes the result of a scrub.
     pub(super) fn scrubbed(&mut self, scrub: &Scrub) {
         self.scrubber.is_busy = false;
         match &scrub.target {
@@ -137,7 +141,7 @@ impl Log {
                     None => Round::Snapshots(ShardId(file.shard.0.saturating_add(1)), 0),
                 };
                 let Some(error) = error.clone() else { return };
-                // The bad chunk may lie in a file that it is built on, and others with it.
+                // The bad chunk may be in a base file, so mark all of the snapshot's files.
                 let is_new = self.bad_snapshots.insert(file.name.clone());
                 self.bad_snapshots.extend(file.names());
                 if is_new {

@@ -1,4 +1,4 @@
-//! A copy of a snapshot that needs no other file, for a backup.
+//! A self-contained copy of a snapshot, for backups.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{CHUNK_HEAD, SnapshotError, SnapshotReader, TRAILER, chunk_checksum};
 use crate::disk::Disk;
 use crate::format::Put;
 
-/// Gives out the bytes of such a copy, piece by piece; their number is known before.
+/// Streams a self-contained copy of a snapshot in pieces. The total size is known in advance.
 #[derive(Debug)]
 pub struct SnapshotCopy {
     reader: SnapshotReader,
@@ -19,7 +19,7 @@ pub struct SnapshotCopy {
 }
 
 impl SnapshotCopy {
-    /// A copy of this snapshot, whose files must stay meanwhile ([`crate::Log::hold_snapshot`]).
+    /// Starts a copy. The caller must hold the snapshot's files ([`crate::Log::hold_snapshot`]).
     pub fn new(reader: SnapshotReader) -> Self {
         let stored = reader.stored();
         let header = header(stored.file.shard, &stored.file.meta, stored.id);

@@ -1,4 +1,4 @@
-//! The list of a snapshot's chunks: where each lies, and how it is known again.
+//! A snapshot's chunk list: the location and checksum of each chunk.
 
 use flotilla_raft::Index;
 use flotilla_shard::Slot;
@@ -6,31 +6,32 @@ use flotilla_shard::Slot;
 use super::{Base, CHUNK_HEAD, END_MAGIC, MAX_CHUNK_BYTES, TRAILER, crc64};
 use crate::format::{Put, Take, checksum};
 
-/// The first slot of a chunk that has no keys; its last one is 0.
+/// The value stored as first slot for a chunk without keys. The last slot is then 0.
 const NO_SLOTS: u16 = u16::MAX;
 
 /// A chunk of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Chunk {
-    /// 0: it lies in the snapshot's own file; else in the base of that number, from 1.
+    /// The file that stores the chunk: 0 for the snapshot's own file, else the base's number, from
+    /// 1.
     pub(super) file: u16,
-    /// The first and the last slot that it has keys of, if it has keys.
+    /// The first and the last slot of the chunk's keys, if the chunk has keys.
     pub(super) slots: Option<(Slot, Slot)>,
-    /// Which one it is of those that lie in that file, from 0.
+    /// The chunk's number within that file, from 0.
     pub(super) number: u32,
-    /// Where it begins in that file, bytes.
+    /// The byte offset in that file.
     pub(super) offset: u64,
-    /// Length of its content and of what is stored, bytes.
+    /// The uncompressed length and the stored length, in bytes.
     pub(super) lengths: (u32, u32),
-    /// CRC-64/NVMe of what is stored.
+    /// CRC-64/NVMe of the stored bytes.
     pub(super) crc: u64,
 }
 
 impl Chunk {
-    /// Size of its entry in the footer, bytes.
+    /// The size of a chunk's entry in the footer, in bytes.
     pub(super) const ENTRY_BYTES: u64 = 34;
 
-    /// What it takes in its file, bytes.
+    /// The chunk's size in its file, including its header, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         CHUNK_HEAD as u64 + u64::from(self.lengths.1)
     }
@@ -57,10 +58,10 @@ impl Chunk {
 }
 
 impl Base {
-    /// Size of what [`Base::put`] puts.
+    /// The length of the output of [`Base::put`].
     pub(crate) const BYTES: usize = 32;
 
-    /// Puts it, [`Base::BYTES`] bytes.
+    /// Encodes the base in [`Base::BYTES`] bytes.
     pub(crate) fn put(&self, out: &mut impl Put) {
         out.put_u64(self.index.0);
         out.put_u64(self.id);
@@ -68,21 +69,21 @@ impl Base {
         out.put_u64(self.chunk_bytes);
     }
 
-    /// Reads what [`Base::put`] put.
+    /// Decodes the output of [`Base::put`].
     pub(crate) fn take(take: &mut Take<'_>) -> Option<Self> {
         let (index, id) = (Index(take.u64()?), take.u64()?);
         Some(Self { index, id, bytes: take.u64()?, chunk_bytes: take.u64()? })
     }
 }
 
-/// What stands behind the chunks in a file.
+/// The lists that follow the chunks in a file.
 pub(super) struct Footer {
     pub(super) bases: Vec<Base>,
     pub(super) chunks: Vec<Chunk>,
     pub(super) digest: u64,
 }
 
-/// The lengths that the trailer names.
+/// The numbers of chunks and bases, as recorded in the trailer.
 pub(super) struct Counts {
     pub(super) chunks: u32,
     pub(super) bases: u32,
@@ -105,7 +106,7 @@ impl Counts {
 }
 
 impl Footer {
-    /// Footer and trailer of a file with this header; gives the digest as well.
+    /// Encodes the footer and trailer of a file with this header. Also returns the digest.
     pub(super) fn encode(
         header: &[u8],
         id: u64,
@@ -130,7 +131,7 @@ impl Footer {
         (out, digest)
     }
 
-    /// Reads footer and trailer, whose checksum and digest must be right.
+    /// Decodes the footer and trailer, and verifies their checksum and digest.
     pub(super) fn decode(header: &[u8], counts: &Counts, bytes: &[u8]) -> Option<Self> {
         let (footer, trailer) = bytes.split_at_checked(bytes.len().checked_sub(TRAILER)?)?;
         let covered = bytes.len() - 12;
@@ -146,8 +147,8 @@ impl Footer {
         take.is_empty().then_some(Self { bases, chunks, digest })
     }
 
-    /// Whether all chunks lie where chunks can lie: own ones one behind the other, from the end of
-    /// the header to the footer.
+    /// Whether all chunk locations and lengths are plausible. The file's own chunks must be
+    /// contiguous from the end of the header to the footer.
     pub(super) fn is_possible(&self, header_end: u64, footer_at: u64) -> bool {
         let (mut at, mut number) = (header_end, 0);
         for chunk in &self.chunks {

@@ -1,12 +1,14 @@
-//! Which chunks of the former snapshot a new one takes over.
+//! Chooses the chunks of the previous snapshot that a new snapshot reuses.
 //!
-//! Those none of whose slots has changed, with two exceptions that bound disk and number of files:
-//! a file of whose chunks less than two thirds would still be needed is given up, so that all
-//! chunks of a shard on disk are at most half as large again as those of its newest snapshot; and
-//! so are all but the [`BASES_MAX`] files of which most is needed.
+//! A chunk is reused if none of its slots has changed. Two exceptions bound the disk space and the
+//! number of files:
 //!
-//! A slot larger than a chunk lies in several, and one of them may begin or end with another slot:
-//! what is tied together so is kept together.
+//! - A file is dropped if less than two thirds of its chunk bytes are still needed. A shard's
+//!   chunks on disk thus take at most 1.5 times the size of its newest snapshot.
+//! - Only the [`BASES_MAX`] files with the most needed bytes are kept.
+//!
+//! A slot larger than a chunk spans several chunks, and one of these may begin or end with another
+//! slot. Chunks that share a slot are reused together or not at all.
 
 use flotilla_shard::{SLOTS, Slot};
 
@@ -14,28 +16,28 @@ use super::StoredSnapshot;
 use super::index::Chunk;
 use crate::snapshot::Base;
 
-/// The most files that a snapshot names besides its own.
+/// The maximum number of base files of a snapshot.
 const BASES_MAX: usize = 8;
 
-/// Chunks taken over, in the order of their slots, with the files that they lie in.
+/// The reused chunks in slot order, and the files that store them.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     pub(super) bases: Vec<Base>,
     pub(super) chunks: Vec<Chunk>,
 }
 
-/// A file that has chunks of the former snapshot.
+/// A file that stores chunks of the previous snapshot.
 struct Source {
     base: Base,
-    /// Bytes of it that could be kept.
+    /// The bytes of the file that could be reused.
     needed: u64,
-    /// Its number among the new snapshot's bases, if it is one.
+    /// The file's number among the new snapshot's bases, if chosen as a base.
     number: Option<u16>,
 }
 
 impl Kept {
-    /// What to keep of `former` if these slots (ranges, ascending, both ends included) have not
-    /// changed since.
+    /// Chooses the chunks of `former` to reuse. `unchanged` lists the slots that have not changed
+    /// since, as ascending inclusive ranges.
     pub(super) fn choose(former: &StoredSnapshot, unchanged: &[(Slot, Slot)]) -> Self {
         let mut sources = sources(former);
         let runs: Vec<&[Chunk]> = unchanged_runs(&former.chunks, unchanged);
@@ -51,7 +53,7 @@ impl Kept {
             source.number = Some(bases.len() as u16);
         }
         let number = |chunk: &Chunk| sources[usize::from(chunk.file)].number;
-        // A run whose chunks lie in several files is kept only if all of these are.
+        // A run that spans several files is kept only if all those files are kept.
         let whole = runs.into_iter().filter(|run| run.iter().all(|chunk| number(chunk).is_some()));
         let chunks: Vec<Chunk> = whole
             .flatten()
@@ -76,7 +78,7 @@ fn sources(former: &StoredSnapshot) -> Vec<Source> {
     bases.map(|base| Source { base, needed: 0, number: None }).collect()
 }
 
-/// The runs of chunks that share slots, those without a changed slot.
+/// Groups the chunks that share slots into runs, and returns the runs without a changed slot.
 fn unchanged_runs<'a>(chunks: &'a [Chunk], unchanged: &[(Slot, Slot)]) -> Vec<&'a [Chunk]> {
     let with_keys = chunks.chunk_by(|a, b| a.slots.is_some() == b.slots.is_some());
     let with_keys = with_keys.filter(|chunks| chunks[0].slots.is_some());
@@ -103,8 +105,8 @@ mod tests {
     use super::*;
     use crate::snapshot::SnapshotFile;
 
-    /// A snapshot whose chunks of 100 bytes lie in these files and have keys of these slots; the
-    /// bases have so many bytes of chunks.
+    /// Builds a snapshot of 100-byte chunks, each given as (file, first slot, last slot). `bases`
+    /// gives the chunk bytes of each base.
     fn former(chunks: &[(u16, u16, u16)], bases: &[u64]) -> StoredSnapshot {
         let chunk = |&(file, first, last): &(u16, u16, u16)| Chunk {
             file,

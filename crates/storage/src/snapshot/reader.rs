@@ -1,4 +1,4 @@
-//! Reading a snapshot, wherever its chunks lie.
+//! Reads a snapshot from its own file and its bases.
 
 use flotilla_raft::{Index, SnapshotMeta};
 use flotilla_shard::{ShardId, Slot};
@@ -15,7 +15,7 @@ use crate::format::{FORMAT_VERSION, Take, checksum, take_meta};
 #[derive(Clone, Debug)]
 pub struct SnapshotReader {
     stored: StoredSnapshot,
-    /// Names and ids of the files that chunks lie in, by the number in their entries.
+    /// The names and ids of the files that store chunks, indexed by a chunk's file number.
     files: Vec<(String, u64)>,
 }
 
@@ -33,7 +33,7 @@ impl SnapshotReader {
         Ok((stored.file.meta.clone(), Self { stored, files }))
     }
 
-    /// Opens the file that a log names, and no other.
+    /// Opens the file that a log refers to, and checks that the file matches the reference.
     pub fn open_file(disk: &mut dyn Disk, file: &SnapshotFile) -> Result<Self, SnapshotError> {
         let (_, reader) = Self::open(disk, &file.name)?;
         if reader.stored.file == *file { Ok(reader) } else { Err(reader.is_not(file)) }
@@ -47,7 +47,7 @@ impl SnapshotReader {
         content.map(Some)
     }
 
-    /// A chunk as it is stored, with its head; its checksums are right.
+    /// Reads a chunk as stored, including its header, and verifies its checksums.
     pub(super) fn read_stored(
         &self,
         disk: &mut dyn Disk,
@@ -64,48 +64,48 @@ impl SnapshotReader {
         Source { disk, name }.damaged(chunk.offset, &detail)
     }
 
-    /// Reads all chunks; an error says what is damaged. The digest of the whole was checked when
-    /// the file was opened: it is of the CRCs of the chunks.
+    /// Reads and verifies all chunks. An error names the damage. Opening the file has already
+    /// verified the digest, which covers the chunks' CRCs.
     pub fn verify(&self, disk: &mut dyn Disk) -> Result<(), SnapshotError> {
         (0..self.chunks()).try_for_each(|number| self.read(disk, number).map(drop))
     }
 
-    /// How many chunks there are.
+    /// The number of chunks.
     pub fn chunks(&self) -> u32 {
         self.stored.chunks.len() as u32
     }
 
-    /// The first and the last slot of which chunk `number` has keys, if it has keys.
+    /// The first and the last slot of the keys in chunk `number`, if the chunk has keys.
     pub fn slots(&self, number: u32) -> Option<(Slot, Slot)> {
         self.stored.chunks.get(number as usize)?.slots
     }
 
-    /// Whose state it is.
+    /// The shard whose state the snapshot holds.
     pub fn shard(&self) -> ShardId {
         self.stored.file.shard
     }
 
-    /// The index that it stands for.
+    /// The last log index that the snapshot covers.
     pub fn index(&self) -> Index {
         self.stored.file.meta.index
     }
 
-    /// Which file this is.
+    /// The description of the snapshot's file.
     pub fn file(&self) -> SnapshotFile {
         self.stored.file.clone()
     }
 
-    /// The digest of the whole: two files of one digest have the same chunks.
+    /// The snapshot's digest. Two files with the same digest have the same chunks.
     pub fn digest(&self) -> u64 {
         self.stored.file.digest
     }
 
-    /// The file with the list of its chunks, as [`super::SnapshotWriter::finish`] gave it.
+    /// The file with its chunk list, as [`super::SnapshotWriter::finish`] returned them.
     pub fn stored(&self) -> &StoredSnapshot {
         &self.stored
     }
 
-    /// The error that this is not the file that the log names.
+    /// Builds the error for a file that does not match the log's reference.
     pub(crate) fn is_not(&self, file: &SnapshotFile) -> SnapshotError {
         let found = &self.stored.file;
         let detail = format!(
@@ -117,7 +117,7 @@ impl SnapshotReader {
     }
 }
 
-/// Whether a stored chunk's checksums are right.
+/// Whether a stored chunk's checksums are valid.
 fn is_whole(bytes: &[u8], id: u64, chunk: &Chunk) -> bool {
     let Some((head, stored)) = bytes.split_at_checked(CHUNK_HEAD) else { return false };
     let mut take = Take(head);
@@ -129,7 +129,7 @@ fn is_whole(bytes: &[u8], id: u64, chunk: &Chunk) -> bool {
         && crc.finalize() == chunk.crc
 }
 
-/// The content of a stored chunk, if it can be had.
+/// Decompresses a stored chunk if needed. Returns `None` if decompression fails.
 fn content_of(bytes: &[u8], chunk: &Chunk) -> Option<Vec<u8>> {
     let stored = &bytes[CHUNK_HEAD..];
     if chunk.lengths.0 == chunk.lengths.1 {
@@ -188,7 +188,7 @@ impl Source<'_> {
         Ok(StoredSnapshot { file, id, chunks: chunks.into() })
     }
 
-    /// Whether this is the file that another one names as its base.
+    /// Checks that this file is the base that another snapshot refers to.
     fn check_base(mut self, shard: ShardId, base: &Base) -> Result<(), SnapshotError> {
         let bytes = self.size()?;
         self.check_version(bytes)?;
@@ -197,7 +197,7 @@ impl Source<'_> {
         if same { Ok(()) } else { Err(self.damaged(0, "it is not the base that another names")) }
     }
 
-    /// Shard and meta, and the bytes of the header.
+    /// Reads the header. Returns the shard, the metadata and the header's bytes.
     fn read_header(
         &mut self,
         id: u64,
@@ -213,8 +213,9 @@ impl Source<'_> {
         read_header_fields(&head, id).map(|(shard, meta)| (shard, meta, head)).ok_or(unreadable)
     }
 
-    /// Another version's file is not taken for a damaged one: in all versions the header has magic,
-    /// version, checksum and length at these places. Version 1 left the version unchecked.
+    /// Distinguishes a file of another format version from a damaged file. In all versions the
+    /// header has magic, version, checksum and length at the same offsets. The checksum of version
+    /// 1 did not cover the version field.
     fn check_version(&mut self, bytes: u64) -> Result<(), SnapshotError> {
         let Ok(head) = self.read(0, (HEAD as u64).min(bytes)) else { return Ok(()) };
         let mut take = Take(&head);

@@ -16,17 +16,17 @@ pub struct SnapshotWriter {
     id: u64,
     name: String,
     header: Vec<u8>,
-    /// Chunks of the former snapshot that are still to take their places, the first one last.
+    /// Reused chunks of the previous snapshot that are not in `chunks` yet, in reverse order.
     waiting: Kept,
     chunks: Vec<Chunk>,
-    /// How many of the chunks lie in this file.
+    /// The number of chunks stored in this file.
     own: u32,
     bytes: u64,
 }
 
 impl SnapshotWriter {
-    /// Begins a file; `id` must never have been used in this directory. The second value is the
-    /// temporary name to write it under. [`crate::Log::snapshot_writer`] chooses the id.
+    /// Begins a file, and also returns its temporary name. `id` must never have been used in this
+    /// directory. [`crate::Log::snapshot_writer`] chooses the id.
     pub fn new(shard: ShardId, meta: SnapshotMeta, id: u64) -> (Self, String) {
         let name = name_of(shard, meta.index, id);
         let temporary = format!("{name}.tmp");
@@ -36,9 +36,10 @@ impl SnapshotWriter {
         (writer, temporary)
     }
 
-    /// Builds on the former snapshot of the shard, as far as slots are `unchanged` since (ranges,
-    /// ascending, both ends included). Gives back the slots that must not be written, as ranges.
-    /// Comes before the first chunk.
+    /// Reuses chunks of the shard's previous snapshot. Must be called before the first chunk.
+    ///
+    /// `unchanged` lists the slots that have not changed since, as ascending inclusive ranges.
+    /// Returns the ranges of slots that the caller must not write.
     pub fn build_on(
         &mut self,
         former: &StoredSnapshot,
@@ -52,9 +53,11 @@ impl SnapshotWriter {
         kept
     }
 
-    /// The bytes to append for the next chunk, at most [`MAX_CHUNK_BYTES`] of content. It has keys
-    /// of these slots, or of none; chunks with keys come in the order of their slots, and none has
-    /// keys on both sides of a slot that is kept. After them comes one chunk without keys.
+    /// Encodes the next chunk, of at most [`MAX_CHUNK_BYTES`] of content, and returns the bytes to
+    /// append.
+    ///
+    /// `slots` is the slot range of the chunk's keys, if any. Chunks with keys must come in slot
+    /// order, and none may span a reused slot. One chunk without keys follows them.
     pub fn chunk(&mut self, content: &[u8], slots: Option<(Slot, Slot)>) -> Vec<u8> {
         assert!(content.len() <= MAX_CHUNK_BYTES, "a chunk is bounded");
         if let Some((first, _)) = slots {
@@ -78,7 +81,7 @@ impl SnapshotWriter {
         out
     }
 
-    /// The last bytes to append, and what the file then is.
+    /// Returns the last bytes to append, and the description of the finished file.
     pub fn finish(mut self) -> (Vec<u8>, StoredSnapshot) {
         let mut out = self.header_if_first();
         self.place_all_kept();
@@ -104,7 +107,7 @@ impl SnapshotWriter {
         }
     }
 
-    /// What is left of the kept chunks goes between the last one with keys and the one behind it.
+    /// Inserts the remaining reused chunks between the last chunk with keys and the final chunk.
     fn place_all_kept(&mut self) {
         let behind = self.chunks.pop_if(|chunk| chunk.slots.is_none());
         self.chunks.extend(self.waiting.chunks.drain(..).rev());
@@ -116,7 +119,7 @@ impl SnapshotWriter {
     }
 }
 
-/// The header of a file.
+/// Encodes the header of a snapshot file.
 pub(super) fn header(shard: ShardId, meta: &SnapshotMeta, id: u64) -> Vec<u8> {
     let mut rest = Vec::new();
     put_meta(&mut rest, meta);
