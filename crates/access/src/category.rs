@@ -27,7 +27,7 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// The category of this name, in any case and without its `@`.
+/// Looks up a category by name, ignoring case. The name has no leading `@`.
 pub fn category(name: &[u8]) -> Option<&'static str> {
     CATEGORIES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
@@ -38,7 +38,7 @@ pub fn commands_of(category: &str) -> impl Iterator<Item = &'static Spec> {
     every.filter(move |spec| is_of(spec, category))
 }
 
-/// Whether a command is of a category.
+/// Whether a command belongs to a category.
 pub(crate) fn is_of(spec: &Spec, category: &str) -> bool {
     spec.acl_categories.iter().any(|own| own.strip_prefix('@') == Some(category))
 }

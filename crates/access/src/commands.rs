@@ -1,8 +1,7 @@
-//! Which commands a user may run: a set over the numbers of the command table, and the rules that
-//! made it.
+//! A user's command permissions: a set of command table ids, and the rules that built the set.
 //!
-//! The rules are kept since they say more than the set: `+@read` also counts for commands that a
-//! later version brings. Of two rules about the same, only the later one is kept.
+//! The rules are stored because they carry more information than the set: `+@read` also applies to
+//! commands that a later version adds. A later rule replaces an earlier one with the same name.
 
 use flotilla_kv::command::{all, by_full_name};
 use flotilla_kv::permissions::CommandSet;
@@ -11,12 +10,12 @@ use crate::category::{category, is_of};
 use crate::error::RuleError;
 use crate::missing_commands::is_rule_of_redis;
 
-/// What is done with rules about commands and categories that this version does not know.
+/// The policy for rules that name a command or category unknown to this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// They are an error: somebody has just typed them. Commands of Redis are exempt.
+    /// Reject the rule, because a client has just sent it. Redis's own commands are exempt.
     Refused,
-    /// They are kept without an effect: another version knows them.
+    /// Keep the rule without effect, because another version knows the name.
     Kept,
 }
 
@@ -25,9 +24,9 @@ pub(crate) enum Unknown {
 pub(crate) struct Commands {
     /// The commands that the rules allow.
     pub(crate) allowed: CommandSet,
-    /// Whether the rules begin with `+@all`, so that commands are allowed that come later.
+    /// Whether the rules begin with `+@all`, which also allows the commands of later versions.
     begins_with_all: bool,
-    /// The rules behind that.
+    /// The rules after the initial `+@all` or `-@all`.
     rules: Vec<Rule>,
 }
 
@@ -49,7 +48,7 @@ impl Commands {
         Self { allowed: CommandSet::all(), begins_with_all: true, ..Self::none() }
     }
 
-    /// Follows a rule; `name` stands behind its `+` or `-`.
+    /// Applies a rule. `name` is the text after the `+` or `-`.
     pub(crate) fn apply(
         &mut self,
         allows: bool,
@@ -70,7 +69,7 @@ impl Commands {
         Ok(())
     }
 
-    /// The rules that give this set, from the first on.
+    /// Appends the rules that produce this set, in order.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(if self.begins_with_all { b"+@all" } else { b"-@all" });
         for rule in &self.rules {
@@ -79,7 +78,7 @@ impl Commands {
         }
     }
 
-    /// Changes the set by a rule in lower case.
+    /// Updates the set for a rule whose name is in lower case.
     fn change(&mut self, allows: bool, name: &[u8]) -> Result<(), RuleError> {
         if let Some(name) = name.strip_prefix(b"@") {
             let category = category(name).ok_or(RuleError::UnknownCommand)?;
@@ -109,7 +108,7 @@ impl Commands {
         Ok(())
     }
 
-    /// Keeps a rule, in place of earlier ones about the same or a part of it.
+    /// Stores a rule, and drops earlier rules for the same name or for its `name|…` forms.
     fn remember(&mut self, allows: bool, name: Vec<u8>) {
         let is_part = |rest: &[u8]| rest.first().is_none_or(|byte| *byte == b'|');
         self.rules.retain(|rule| !rule.name.strip_prefix(&name[..]).is_some_and(is_part));
@@ -149,7 +148,7 @@ mod tests {
         }
     }
 
-    /// As after an upgrade of another node.
+    /// Such rules arrive when another node has been upgraded.
     #[test]
     fn rules_of_a_later_version_are_kept_without_an_effect() {
         let mut commands = Commands::none();

@@ -1,26 +1,26 @@
-//! Why rules are refused, in Redis's words.
+//! Errors for invalid ACL rules, with Redis's messages.
 
 use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
 use flotilla_kv::permissions::PATTERN_BYTES_MAX;
 
-/// What is wrong with one rule.
+/// The reason why a rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RuleError {
-    /// `+` or `-` and a name that no command, subcommand or category has.
+    /// The name after `+` or `-` is not a command, subcommand or category.
     #[error("Unknown command or category name in ACL")]
     UnknownCommand,
-    /// No rule looks like this, or a pattern has white space in it.
+    /// The rule is malformed, or a pattern contains white space.
     #[error("Syntax error")]
     Syntax,
-    /// A pattern of keys, where all keys are allowed already.
+    /// A key pattern was added although all keys are already allowed.
     #[error(
         "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
          have any effect. Try 'resetkeys' to start with an empty list of patterns"
     )]
     KeysAfterAll,
-    /// A pattern of channels, where all channels are allowed already.
+    /// A channel pattern was added although all channels are already allowed.
     #[error(
         "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does \
          not have any effect. Try 'resetchannels' to start with an empty list of channels"
@@ -29,46 +29,46 @@ pub enum RuleError {
     /// The user does not have the password that is to be removed.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
-    /// What follows `#` or `!` is no SHA-256.
+    /// The text after `#` or `!` is not a SHA-256 hash.
     #[error(
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
          characters"
     )]
     BadHash,
-    /// A third part, as in `+config|get|maxmemory`.
+    /// The name has a third part, as in `+config|get|maxmemory`.
     #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgumentOfSubcommand,
-    /// A pattern that would take long to match.
+    /// The pattern is so long that matching would be slow.
     #[error("A pattern has at most {PATTERN_BYTES_MAX} bytes")]
     LongPattern,
 }
 
-/// Why the rules of a request were refused. None of them counts then.
+/// The reason why a request's rules were rejected. None of the rules takes effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RulesError {
     /// A selector that is never closed.
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
     Unmatched(String),
-    /// One rule is wrong.
+    /// One rule is invalid.
     #[error("Error in ACL SETUSER modifier '{rule}': {error}")]
     Rule {
-        /// As it was given, without passwords.
+        /// The rule as given, with passwords redacted.
         rule: String,
-        /// What is wrong with it.
+        /// The reason.
         error: RuleError,
     },
-    /// More than a user may have.
+    /// The user's rules would exceed the size limit.
     #[error("The rules of a user have at most {0} bytes")]
     TooLong(usize),
 }
 
-/// The first bytes of rules about passwords.
+/// The prefix characters of password rules.
 const SECRET_SIGNS: &[u8] = b"><#!";
-/// The first bytes of rules about commands, keys and channels, and the end of a selector.
+/// The prefix characters of command, key and channel rules, and the end of a selector.
 const OPEN_SIGNS: &[u8] = b"+-~%&)";
 
-/// A rule as an error repeats it, with possible passwords redacted. A word without a sign may be a
-/// password whose `>` was forgotten.
+/// Formats a rule for an error message, with possible passwords redacted. A word without a prefix
+/// character may be a password whose `>` was forgotten.
 pub(crate) fn without_passwords(rule: &[u8]) -> String {
     // A password may contain spaces.
     let is_password = rule.first().is_some_and(|sign| SECRET_SIGNS.contains(sign));

@@ -1,6 +1,7 @@
-//! What a node gives by HTTP, and to whom.
+//! Authorization of a node's HTTP requests.
 //!
-//! The same users count there. Whoever names none is `default`, if that user needs no password.
+//! HTTP uses the same ACL users. A request without credentials runs as `default`, if that user
+//! needs no password.
 
 use std::sync::Arc;
 
@@ -10,26 +11,26 @@ use flotilla_kv::command::resolve;
 use crate::user::User;
 use crate::users::Users;
 
-/// What somebody wants by HTTP.
+/// The resource that an HTTP client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// What `FLOTILLA STATUS` says.
+    /// The output of `FLOTILLA STATUS`.
     Status,
-    /// A copy of all keys: what `DUMP` gives, of any of them.
+    /// A copy of all keys. Requires permission to run `DUMP` on every key.
     Copy,
 }
 
-/// Why it is not given.
+/// The reason why an HTTP request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Withheld {
-    /// A user has to be named, with the right password.
+    /// The request lacks a valid user name and password.
     NotLoggedIn,
-    /// The user may not have it.
+    /// The user lacks permission for the resource.
     NotAllowed,
 }
 
 impl Users {
-    /// Whether somebody may have something, who has named this user and password or nobody.
+    /// Authorizes an HTTP request. `login` holds the request's user name and password, if any.
     pub fn check_http(
         &self,
         login: Option<(&[u8], &[u8])>,

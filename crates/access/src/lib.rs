@@ -1,8 +1,8 @@
-//! Users, passwords and rules: who may run which command with which keys and channels.
+//! ACLs: users, passwords, and the commands, keys and channels that each user may use.
 //!
-//! These are the access control lists of Redis 7, as a state without connections, network, clock or
-//! randomness. [`Users`] has the users by name; [`User::with_rules`] follows the rules of `ACL
-//! SETUSER`, and [`User::check`] says whether a request may be done.
+//! This crate implements the access control lists of Redis 7 as pure state, without connections,
+//! network, clock or randomness. [`Users`] holds the users by name. [`User::with_rules`] applies
+//! the rules of `ACL SETUSER`, and [`User::check`] authorizes a request.
 //!
 //! ```
 //! use flotilla_access::{Denied, Users};
@@ -27,16 +27,18 @@
 //! ```
 //!
 //! # Invariants
-//! - Only the SHA-256 of a password is kept. Neither is in an error or in `Debug` output.
-//! - The rules that describe a user make the same user again.
-//! - A user who may do everything costs one branch. For others a command is a bit in a set, and a
-//!   key is compared with the patterns.
+//! - Only the SHA-256 of a password is stored. Neither the password nor its hash appears in an
+//!   error or in `Debug` output.
+//! - Applying the rules that describe a user recreates the same user.
+//! - Checking an unrestricted user costs one branch. For other users, the check tests the command's
+//!   bit in a set and matches each key against the patterns.
 //!
 //! # Differences from Redis
-//! - `ACL SETUSER` tells no passwords in errors, nor words without a sign, which may be passwords.
-//! - The rules about commands are described as they were given, in their order. Redis 7.0 finds
-//!   others that allow the same.
-//! - A rule about a command of Redis that Flotilla lacks is kept, and has no effect.
+//! - Errors of `ACL SETUSER` redact passwords. The errors also redact words without a prefix
+//!   character, which may be passwords.
+//! - Command rules are reported as given, in their original order. Redis 7.0 computes a different
+//!   but equivalent list.
+//! - A rule for a Redis command that Flotilla lacks is kept, and has no effect.
 //! - `%~pattern`, which allows nothing, is a syntax error.
 //! - A user has at most 64 KiB of rules, and a pattern 1 KiB.
 

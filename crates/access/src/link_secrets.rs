@@ -1,20 +1,20 @@
-//! The shared secret with which nodes prove to each other that they belong together.
+//! The shared secret with which the nodes of a cluster authenticate each other.
 
 use std::fmt;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha256};
 
-/// The length of a proof, bytes.
+/// The length of a proof in bytes.
 pub const PROOF_BYTES: usize = 32;
 
-/// The secrets that a node accepts. It proves itself with the first; a second one is valid while
-/// the operator changes the secret. Only their hashes are kept.
+/// The secrets that a node accepts. The node signs with the first secret, and also accepts a second
+/// one while the operator rotates the secret. Only the hashes of the secrets are stored.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct LinkSecrets(Vec<[u8; 32]>);
 
 impl LinkSecrets {
-    /// From the secrets as the operator wrote them.
+    /// Hashes the secrets that the operator configured.
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Self {
         Self(secrets.into_iter().map(|secret| Sha256::digest(secret).into()).collect())
     }
@@ -24,7 +24,7 @@ impl LinkSecrets {
         self.0.is_empty()
     }
 
-    /// The HMAC-SHA-256 of the parts, one after the other [RFC 2104]; `None` without a secret.
+    /// The HMAC-SHA-256 of the concatenated parts [RFC 2104]; `None` without a secret.
     pub fn prove(&self, parts: &[&[u8]]) -> Option<[u8; PROOF_BYTES]> {
         self.0.first().map(|key| mac(key, parts).finalize().into_bytes().into())
     }

@@ -1,44 +1,44 @@
-//! What was denied lately, for `ACL LOG`.
+//! The log of recent denials, for `ACL LOG`.
 
 use std::collections::VecDeque;
 
-/// As many entries are kept, the newest ones.
+/// The maximum number of entries. The log keeps the newest.
 pub const ENTRIES_MAX: usize = 128;
 
-/// The same denied again within this time counts in the same entry, milliseconds.
+/// An identical denial within this many milliseconds is merged into the existing entry.
 const SAME_WITHIN_MS: u64 = 60_000;
 
-/// Among so many of the newest entries the same one is looked for.
+/// The number of newest entries that are searched for an identical denial.
 const LOOKED_AT: usize = 10;
 
-/// A key or a channel may be long, and an entry has no more bytes of it.
+/// An entry truncates a key or channel name to this many bytes.
 const OBJECT_BYTES_MAX: usize = 1 << 10;
 
-/// Entries, the newest first.
+/// The entries of `ACL LOG`, newest first.
 #[derive(Clone, Debug, Default)]
 pub struct AccessLog {
     entries: VecDeque<Entry>,
-    /// How many there were since the node was started.
+    /// The number of entries created since the node started.
     count: u64,
 }
 
-/// What was denied.
+/// The kind of object that was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// A command.
     Command,
-    /// A key of it.
+    /// A key of a command.
     Key,
-    /// A channel of it.
+    /// A channel of a command.
     Channel,
-    /// A log-in.
+    /// An authentication attempt.
     Auth,
 }
 
-/// Where it was asked for.
+/// The context of the denied request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// By a client, alone.
+    /// A client's own command, outside transactions and scripts.
     TopLevel,
     /// In a transaction.
     Multi,
@@ -46,46 +46,47 @@ pub enum Place {
     Lua,
 }
 
-/// Something that a client was denied.
+/// A denied request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// What it was.
+    /// The kind of object that was denied.
     pub reason: Reason,
-    /// Where it was asked for.
+    /// The context of the request.
     pub place: Place,
-    /// The name of the command, key or channel; `AUTH` for a log-in.
+    /// The name of the command, key or channel; `AUTH` for an authentication attempt.
     pub object: Vec<u8>,
-    /// Who has asked.
+    /// The user name.
     pub user: Vec<u8>,
-    /// How often, one after the other.
+    /// The number of consecutive identical denials.
     pub count: u64,
 }
 
-/// One thing that was denied, once or several times.
+/// A log entry for one denial, or for several identical ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its number on this node, from 0.
+    /// The entry's id on this node, from 0.
     pub id: u64,
-    /// How often it was denied.
+    /// The number of denials.
     pub count: u64,
-    /// What it was.
+    /// The kind of object that was denied.
     pub reason: Reason,
-    /// Where it was asked for.
+    /// The context of the request.
     pub place: Place,
-    /// The name of the command, key or channel; `AUTH` for a log-in.
+    /// The name of the command, key or channel; `AUTH` for an authentication attempt.
     pub object: Vec<u8>,
-    /// Who has asked.
+    /// The user name.
     pub user: Vec<u8>,
-    /// The client's line of `CLIENT LIST`, the last one's.
+    /// The `CLIENT LIST` line of the most recently denied client.
     pub client: String,
-    /// When it was denied first, Unix time in milliseconds.
+    /// The time of the first denial, in Unix milliseconds.
     pub first_ms: u64,
-    /// When it was denied last.
+    /// The time of the last denial, in Unix milliseconds.
     pub last_ms: u64,
 }
 
 impl AccessLog {
-    /// Something was denied to this client, the last time at this Unix time, milliseconds.
+    /// Records a denial for `client`. `now_ms` is the time of the last occurrence, in Unix
+    /// milliseconds.
     pub fn add(&mut self, denial: Denial, client: String, now_ms: u64) {
         let Denial { reason, place, mut object, user, count } = denial;
         object.truncate(OBJECT_BYTES_MAX);
@@ -115,12 +116,12 @@ impl AccessLog {
         self.entries.truncate(ENTRIES_MAX);
     }
 
-    /// The entries, the newest first.
+    /// The entries, newest first.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    /// Forgets them all.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries = VecDeque::new();
     }

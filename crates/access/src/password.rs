@@ -1,10 +1,10 @@
-//! Passwords, of which only the SHA-256 is kept, as Redis does.
+//! Password hashes. As in Redis, only the SHA-256 of a password is stored.
 
 use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-/// The SHA-256 of a password. Its digits are secret too: only [`PasswordHash::hex`] gives them.
+/// The SHA-256 of a password. The hash is secret too: only [`PasswordHash::hex`] reveals its value.
 #[derive(Clone, Copy, Eq)]
 pub struct PasswordHash([u8; 32]);
 
@@ -24,14 +24,14 @@ impl PasswordHash {
         Some(Self(hash))
     }
 
-    /// Its 64 digits.
+    /// The hash as 64 hexadecimal digits.
     pub fn hex(&self) -> String {
         hex(self.0)
     }
 }
 
 impl PartialEq for PasswordHash {
-    /// Takes the same time wherever the first difference is.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         let differences = self.0.iter().zip(&other.0).fold(0, |all, (a, b)| all | (a ^ b));
         std::hint::black_box(differences) == 0
@@ -44,7 +44,7 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// Two lower-case digits for each byte.
+/// Encodes bytes as lower-case hexadecimal digits.
 pub(crate) fn hex(bytes: impl IntoIterator<Item = u8>) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let halves = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 15]);

@@ -1,4 +1,4 @@
-//! Patterns of keys and channels, as rules write them.
+//! Parses and formats the key and channel patterns of ACL rules.
 
 use flotilla_kv::command::KeyUse;
 use flotilla_kv::permissions::{KeyPattern, Pattern};
@@ -19,7 +19,7 @@ pub(crate) fn key_pattern(rule: &[u8]) -> Result<KeyPattern, RuleError> {
     Ok(KeyPattern { pattern: pattern(text)?, allowed })
 }
 
-/// Appends the rule that gives a key pattern.
+/// Appends the rule for a key pattern.
 pub(crate) fn describe_keys(keys: &KeyPattern, out: &mut Vec<u8>) {
     out.extend_from_slice(match (keys.allowed.reads, keys.allowed.writes) {
         (true, false) => b"%R~",
@@ -29,7 +29,7 @@ pub(crate) fn describe_keys(keys: &KeyPattern, out: &mut Vec<u8>) {
     out.extend_from_slice(keys.pattern.text());
 }
 
-/// What stands between `%` and `~`, and what follows.
+/// Parses the flags between `%` and `~`. Also returns the pattern that follows.
 fn permission(rest: &[u8]) -> Result<(KeyUse, &[u8]), RuleError> {
     let mut allowed = KeyUse::default();
     for (at, byte) in rest.iter().enumerate() {
@@ -43,12 +43,12 @@ fn permission(rest: &[u8]) -> Result<(KeyUse, &[u8]), RuleError> {
     Err(RuleError::Syntax)
 }
 
-/// A name or pattern, if it can stand in a line of rules.
+/// Rejects a name or pattern that cannot be written in a space-separated line of rules.
 fn checked(text: &[u8]) -> Result<&[u8], RuleError> {
     if has_spaces(text) { Err(RuleError::Syntax) } else { Ok(text) }
 }
 
-/// Whether there is white space, or a zero byte.
+/// Whether `text` contains white space or a zero byte.
 pub(crate) fn has_spaces(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }

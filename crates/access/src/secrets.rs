@@ -1,4 +1,4 @@
-//! Passwords that nobody can guess, for `ACL GENPASS`.
+//! Generates unguessable passwords for `ACL GENPASS`.
 
 use std::cell::Cell;
 use std::fmt;
@@ -10,26 +10,26 @@ use crate::password::hex;
 /// Hexadecimal digits in one hash.
 const DIGITS: usize = 64;
 
-/// A source of passwords. All that it gives follows from one secret, and that from none of them.
+/// A password generator. All output derives from one secret seed, and no output reveals the seed.
 #[derive(Clone)]
 pub struct Secrets {
     seed: [u8; 32],
-    /// How many it has given.
+    /// The number of passwords generated so far.
     given: Cell<u64>,
 }
 
 impl Secrets {
-    /// From bytes that are random and known to nobody else.
+    /// Creates a generator. `seed` must be random and secret.
     pub fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: Cell::new(0) }
     }
 
-    /// A second source for another purpose, whose results tell nothing of this one's.
+    /// Derives a generator for another purpose. Its output reveals nothing about this generator's.
     pub fn fork(&self, purpose: &str) -> Self {
         Self::new(Sha256::new_with_prefix(purpose).chain_update(self.seed).finalize().into())
     }
 
-    /// Another password of so many hexadecimal digits.
+    /// Generates a new password of `digits` hexadecimal digits.
     pub fn password(&self, digits: usize) -> String {
         let number = self.given.replace(self.given.get() + 1);
         let part = |part: usize| {

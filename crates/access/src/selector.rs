@@ -1,7 +1,7 @@
-//! One set of permissions: commands, with the keys and channels that they may name.
+//! An ACL selector: a set of commands, with the keys and channels that these commands may access.
 //!
-//! A user has one of its own and any number of others, each in brackets. A request has to be
-//! allowed by one of them as a whole.
+//! A user has one root selector and any number of additional selectors, each in parentheses. A
+//! single selector must allow the whole request.
 
 use flotilla_kv::permissions::Grant;
 
@@ -18,17 +18,17 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// Nothing is allowed.
+    /// A selector that allows nothing.
     pub(crate) fn none() -> Self {
         Self { commands: Commands::none(), names: Grant::default() }
     }
 
-    /// Everything is.
+    /// A selector that allows everything.
     pub(crate) fn every() -> Self {
         Self { commands: Commands::every(), names: Grant::everything() }
     }
 
-    /// Follows a rule.
+    /// Applies a rule.
     pub(crate) fn apply(&mut self, rule: &[u8], unknown: Unknown) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"allkeys" | b"~*" => (self.names.has_all_keys, self.names.keys) = (true, Vec::new()),
@@ -85,7 +85,7 @@ impl Selector {
         grant
     }
 
-    /// What `ACL GETUSER` says of it.
+    /// Describes the selector for `ACL GETUSER`.
     pub(crate) fn description(&self) -> SelectorDescription {
         let mut commands = Vec::new();
         self.commands.describe(&mut commands);
@@ -96,7 +96,7 @@ impl Selector {
         }
     }
 
-    /// The rules that give it, in one line.
+    /// Appends the rules that recreate the selector, as one line.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         let SelectorDescription { commands, keys, channels } = self.description();
         let reset: &[u8] = if self.names.has_all_channels { b"" } else { b"resetchannels" };
@@ -126,13 +126,13 @@ impl Selector {
     }
 }
 
-/// A set of permissions in the words of `ACL GETUSER`.
+/// A selector as `ACL GETUSER` reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SelectorDescription {
-    /// Its rules about commands.
+    /// The command rules.
     pub commands: Vec<u8>,
-    /// Its patterns of keys.
+    /// The key patterns.
     pub keys: Vec<u8>,
-    /// Its patterns of channels.
+    /// The channel patterns.
     pub channels: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! One user: passwords and what it may do.
+//! An ACL user: passwords and permissions.
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{KeyUse, Spec};
@@ -10,23 +10,23 @@ use crate::error::{RuleError, RulesError, without_passwords};
 use crate::password::PasswordHash;
 use crate::selector::{Selector, SelectorDescription};
 
-/// The rules of a user, written out, have no more bytes: every node keeps them ready.
+/// The maximum size of a user's rules as text, in bytes. Every node keeps the rules in memory.
 pub const RULES_BYTES_MAX: usize = 64 << 10;
 
-/// A user. Its `Debug` output has no password.
+/// An ACL user. The `Debug` output contains no password.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
     name: Vec<u8>,
     is_on: bool,
     needs_no_password: bool,
-    /// Whether what it gives to `RESTORE` is checked; nothing if no rule has said so.
+    /// The `sanitize-payload` flag for `RESTORE`; `None` if no rule has set the flag.
     sanitizes: Option<bool>,
     passwords: Vec<PasswordHash>,
-    /// Its own permissions.
+    /// The root selector.
     root: Selector,
-    /// Those that stand in brackets.
+    /// The additional selectors, written in parentheses.
     others: Vec<Selector>,
-    /// Whether a check can be left out: its own permissions are everything.
+    /// Whether the root selector allows everything, so that checks can be skipped.
     may_everything: bool,
     /// The permissions of all selectors.
     permissions: Permissions,
@@ -35,7 +35,7 @@ pub struct User {
 }
 
 impl User {
-    /// A user as `ACL SETUSER` makes it before it follows rules: it may do nothing.
+    /// Creates a user without permissions, as `ACL SETUSER` does before applying rules.
     pub fn new(name: &[u8]) -> Self {
         Self {
             name: name.to_vec(),
@@ -52,7 +52,7 @@ impl User {
         .resolved()
     }
 
-    /// A user who may do everything: with this password, or with any if there is none.
+    /// Creates an unrestricted user. If `password` is `None`, the user accepts any password.
     pub fn unlimited(name: &[u8], password: Option<PasswordHash>) -> Self {
         Self {
             is_on: true,
@@ -75,7 +75,7 @@ impl User {
         self
     }
 
-    /// The same user after more rules. All of them count, or after an error none.
+    /// Returns a copy of the user with `rules` applied. After an error, no rule takes effect.
     pub fn with_rules<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a [u8]>,
@@ -83,7 +83,7 @@ impl User {
         self.changed(rules, Unknown::Refused)
     }
 
-    /// A user with the rules that [`User::rules`] gives, those of later versions too.
+    /// Rebuilds a user from the output of [`User::rules`]. Accepts the rules of later versions too.
     pub fn from_rules(name: &[u8], rules: &[u8]) -> Result<Self, RulesError> {
         Self::new(name).changed(rules.split(|byte| *byte == b' '), Unknown::Kept)
     }
@@ -147,35 +147,35 @@ impl User {
         Ok(())
     }
 
-    /// Its name.
+    /// The user name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// Whether it may log in at all.
+    /// Whether the user is enabled and may log in.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Whether it may log in with any password, or as `default` without saying so.
+    /// Whether the user accepts any password. The `default` user then needs no `AUTH` at all.
     pub fn needs_no_password(&self) -> bool {
         self.needs_no_password
     }
 
-    /// Whether it may log in with this password.
+    /// Whether the user may log in with this password.
     pub fn accepts(&self, password: &PasswordHash) -> bool {
-        // All are looked at: how long it takes does not tell which one it was.
+        // Compare all hashes, so that timing does not reveal which password matched.
         let known = self.passwords.iter().filter(|known| *known == password).count();
         self.is_on && (self.needs_no_password || known > 0)
     }
 
-    /// Whether [`User::check`] allows everything, so that it need not be asked.
+    /// Whether [`User::check`] allows everything, so that callers can skip the check.
     #[inline]
     pub fn may_everything(&self) -> bool {
         self.may_everything
     }
 
-    /// Whether it may do a request of this command; else the reason that says most.
+    /// Authorizes a request. A denial carries the most specific reason.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
         if self.may_everything { Ok(()) } else { self.permissions.check(spec, args) }
     }
@@ -185,12 +185,12 @@ impl User {
         if self.may_everything { None } else { self.permissions.sort_error(spec, args) }
     }
 
-    /// Whether it may do a request and read every key besides.
+    /// Whether the user may run the request and also read every key.
     pub(crate) fn may_with_all_keys(&self, spec: &Spec, args: Args<'_>) -> bool {
         self.permissions.allows_with_all_keys(spec, args)
     }
 
-    /// Whether it may hear a channel, or the channels of a pattern.
+    /// Whether the user may subscribe to a channel or a channel pattern.
     pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
         self.permissions.allows_channel(name, is_pattern)
     }
@@ -206,14 +206,14 @@ impl User {
         (!self.may_everything).then_some(Named { sha1: *sha1, text: Some(bytes) })
     }
 
-    /// What `ACL GETUSER` says of it.
+    /// Describes the user for `ACL GETUSER`.
     pub fn description(&self) -> UserDescription {
         let passwords = self.passwords.iter().map(PasswordHash::hex).collect();
         let others = self.others.iter().map(Selector::description).collect();
         UserDescription { flags: self.flags(), passwords, root: self.root.description(), others }
     }
 
-    /// The rules that make it from a new user, in one line, as `ACL LIST` shows them.
+    /// The rules that recreate the user, as the single line that `ACL LIST` shows.
     pub fn rules(&self) -> Vec<u8> {
         let mut out = self.flags().join(" ").into_bytes();
         for password in &self.passwords {
@@ -239,25 +239,25 @@ impl User {
     }
 }
 
-/// A user in the words of `ACL GETUSER`. It has the hashes of the passwords, so it has no `Debug`.
+/// A user as `ACL GETUSER` reports it. Has no `Debug`, because the type holds password hashes.
 #[expect(missing_debug_implementations, reason = "the hashes of passwords are secret")]
 pub struct UserDescription {
-    /// `on` or `off`, `nopass`, and about `RESTORE`.
+    /// The flags: `on` or `off`, `nopass`, and `sanitize-payload` or `skip-sanitize-payload`.
     pub flags: Vec<&'static str>,
-    /// The hashes of its passwords, as digits.
+    /// The password hashes in hexadecimal.
     pub passwords: Vec<String>,
-    /// Its own permissions.
+    /// The root selector.
     pub root: SelectorDescription,
-    /// Those in brackets.
+    /// The additional selectors.
     pub others: Vec<SelectorDescription>,
 }
 
-/// A hash that somebody has typed.
+/// Parses a password hash from a rule.
 fn hash(digits: &[u8]) -> Result<PasswordHash, RuleError> {
     PasswordHash::from_hex(digits).ok_or(RuleError::BadHash)
 }
 
-/// Rules, those of a selector in one piece: its brackets may stand in several arguments.
+/// Joins the arguments of each selector into one rule. Parentheses may span several arguments.
 fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, RulesError> {
     let mut joined: Vec<Vec<u8>> = Vec::new();
     let mut open = None;

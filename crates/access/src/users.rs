@@ -1,4 +1,4 @@
-//! All users by name, and the text that they are kept as.
+//! All ACL users by name, and their text format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,50 +11,50 @@ use crate::password::PasswordHash;
 use crate::pattern::has_spaces;
 use crate::user::User;
 
-/// The name of the user that a connection has before it says another one.
+/// The name of a connection's user until the client authenticates as another user.
 pub const DEFAULT: &[u8] = b"default";
 
 /// The users of a cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Users {
-    /// Those that somebody has set up.
+    /// The users that were configured explicitly.
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
-    /// The user `default` as long as it is not one of them.
+    /// The built-in `default` user, in effect while `by_name` has no user of that name.
     first: Arc<User>,
 }
 
 impl Default for Users {
-    /// Only `default`, which may do everything without a password.
+    /// Creates only the `default` user, unrestricted and without a password.
     fn default() -> Self {
         Self::new(None)
     }
 }
 
 impl Users {
-    /// Only `default`, which may do everything, with this password if there is one.
+    /// Creates only the `default` user, unrestricted and with the given password, if any.
     pub fn new(password: Option<PasswordHash>) -> Self {
         let first = Arc::new(User::unlimited(DEFAULT, password));
         Self { by_name: BTreeMap::new(), first }
     }
 
-    /// The user of a name.
+    /// Looks up a user by name.
     pub fn find(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.by_name.get(name).or_else(|| (name == DEFAULT).then_some(&self.first))
     }
 
-    /// The user that a connection has before it says another one.
+    /// The user of a connection until the client authenticates as another user.
     pub fn default_user(&self) -> &Arc<User> {
         self.by_name.get(DEFAULT).unwrap_or(&self.first)
     }
 
-    /// The user who may log in with this name and password.
+    /// Returns the user if the name and password permit a login.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
-        // Made for unknown names too: how long it takes does not tell whether there is the user.
+        // Hash for unknown names too, so that timing does not reveal whether the user exists.
         let password = PasswordHash::of(password);
         self.find(name).filter(|user| user.accepts(&password))
     }
 
-    /// All of them, by name.
+    /// All users, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
         let (before, behind) = (..DEFAULT.to_vec(), DEFAULT.to_vec()..);
         let first = (!self.by_name.contains_key(DEFAULT)).then_some(&self.first);
@@ -62,7 +62,7 @@ impl Users {
         before.map(|(_, user)| user).chain(first).chain(behind.map(|(_, user)| user))
     }
 
-    /// The user that `ACL SETUSER` makes with these rules from the one there is, or from a new one.
+    /// Returns the result of `ACL SETUSER`: the existing user, or a new one, with `rules` applied.
     pub fn changed<'a>(
         &self,
         name: &[u8],
@@ -74,25 +74,25 @@ impl Users {
         }
     }
 
-    /// A user takes the place of the one who had its name.
+    /// Inserts a user, replacing any user of the same name.
     pub fn set(&mut self, user: User) {
         self.by_name.insert(user.name().to_vec(), Arc::new(user));
     }
 
-    /// Nobody has this name any more; `default` is what it was at first. Gives whether there was
-    /// such a user.
+    /// Removes a user, or resets `default` to its initial state. Returns whether such a user was
+    /// configured.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         self.by_name.remove(name).is_some()
     }
 
-    /// The users that somebody has set up as a users file of Redis, a line each.
+    /// Formats the configured users as a Redis ACL file, one line per user.
     pub fn to_text(&self) -> Vec<u8> {
         let lines = self.by_name.values().map(|user| line(user));
         lines.flat_map(|line| [line, b"\n".to_vec()]).flatten().collect()
     }
 
-    /// Reads a users file in place of all that were set up; rules that only other versions know are
-    /// kept and have no effect. After an error nothing has changed.
+    /// Replaces all configured users with those of an ACL file. Rules that only other versions know
+    /// are kept and have no effect. An error leaves the users unchanged.
     pub fn read_text(&mut self, text: &[u8]) -> Result<(), TextError> {
         let mut by_name = BTreeMap::new();
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
@@ -120,39 +120,39 @@ impl Users {
     }
 }
 
-/// A user as `ACL LIST` and a users file write it.
+/// Formats a user as a line of `ACL LIST` or of an ACL file.
 pub fn line(user: &User) -> Vec<u8> {
     [b"user ", user.name(), b" ", &user.rules()].concat()
 }
 
-/// Whether a user may have this name: it stands in lines between spaces.
+/// Whether `name` is a valid user name. The name must fit in a space-separated line.
 pub fn is_name(name: &[u8]) -> bool {
     !has_spaces(name)
 }
 
-/// What is wrong with a users file.
+/// An error in an ACL file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("line {line}: {what}")]
 pub struct TextError {
-    /// Counted from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// The error in that line.
     pub what: LineError,
 }
 
-/// What is wrong with a line of a users file.
+/// An error in one line of an ACL file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LineError {
-    /// It is about something else.
+    /// The line does not start with `user`.
     #[error("should start with user keyword followed by the username")]
     NoUser,
-    /// The name can't be one.
+    /// The user name is invalid.
     #[error("the username contains invalid characters")]
     BadName,
-    /// There was such a line before.
+    /// An earlier line defines the same user.
     #[error("Duplicate user '{0}' found")]
     Twice(String),
-    /// A rule is wrong.
+    /// A rule is invalid.
     #[error(transparent)]
     Rules(RulesError),
 }
