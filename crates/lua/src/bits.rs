@@ -1,4 +1,4 @@
-//! The library `bit`: operations on integers of 32 bits, as LuaBitOp documents them.
+//! The `bit` library: operations on 32-bit integers, as LuaBitOp documents them.
 
 use std::ffi::CStr;
 
@@ -22,8 +22,8 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
 
 /// The lowest 32 bits of an argument, rounded to the nearest integer.
 fn bits(lua: &Lua, argument: i32) -> Result<u32, Fault> {
-    // The sum has the integer in the lowest bits of its fraction, in two's complement. Beyond 2^51
-    // the result has no meaning, but it is that of LuaBitOp.
+    // Adding this constant leaves the integer in the low mantissa bits, in two's complement. Beyond
+    // 2^51 the result is meaningless, but matches LuaBitOp.
     const SHIFT: f64 = 6_755_399_441_055_744.0;
     Ok((lua.check_number(argument)? + SHIFT).to_bits() as u32)
 }

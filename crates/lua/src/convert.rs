@@ -1,4 +1,4 @@
-//! Replies as values of Lua, and values of Lua as replies.
+//! Converts replies to Lua values, and Lua values to replies.
 //!
 //! | reply | after `redis.setresp(3)` | otherwise |
 //! |---|---|---|
@@ -17,7 +17,7 @@ use flotilla_resp::{Value, encode};
 
 use crate::vm::{Fault, Kind, Lua};
 
-/// How deeply tables may be nested in a reply.
+/// The maximum nesting depth of tables in a reply.
 const MAX_DEPTH: usize = 128;
 
 /// Pushes the reply of a command.
@@ -121,24 +121,24 @@ pub(crate) fn push_tagged(lua: &mut Lua, tag: &str, text: &[u8]) -> Result<(), F
     lua.set_field(-2, tag)
 }
 
-/// Makes the reply of a script from what it returned.
+/// Converts a script's return value to a reply.
 pub(crate) struct Replies<'a> {
     lua: &'a mut Lua,
     bytes: usize,
 }
 
 impl<'a> Replies<'a> {
-    /// Takes the values from the stack of `lua`.
+    /// Creates a converter that takes values from the stack of `lua`.
     pub(crate) fn new(lua: &'a mut Lua) -> Self {
         Self { lua, bytes: 0 }
     }
 
-    /// Pops a value and gives it as a reply.
+    /// Pops a value and converts it to a reply.
     pub(crate) fn take(&mut self, depth: usize) -> Result<Value, Fault> {
         self.lua.charge(10)?;
         self.lua.reserve(8)?;
         self.bytes += size_of::<Value>() + self.lua.bytes(-1).map_or(0, <[u8]>::len);
-        // A table may be in the reply many times.
+        // The same table may occur many times in the reply, so bound the reply's size.
         self.lua.room(self.bytes)?;
         let value = match self.lua.kind(-1) {
             Kind::String => Value::Bulk(self.lua.bytes(-1).unwrap_or_default().to_vec()),
@@ -200,7 +200,7 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Pops a table and gives its fields; without `values`, all values are null.
+    /// Pops a table and returns its key-value pairs. If `values` is false, all values are null.
     fn pairs(&mut self, depth: usize, values: bool) -> Result<Vec<(Value, Value)>, Fault> {
         let table = self.lua.absolute(-1);
         let mut pairs = Vec::new();
@@ -220,7 +220,7 @@ impl<'a> Replies<'a> {
         Ok(pairs)
     }
 
-    /// Pushes a field of the table on top if it has this type.
+    /// Pushes a field of the table on top of the stack, if the field has type `kind`.
     fn push(&mut self, name: &str, kind: Kind) -> Result<bool, Fault> {
         self.lua.push_field(-1, name)?;
         let found = self.lua.kind(-1) == kind;
@@ -249,13 +249,13 @@ impl<'a> Replies<'a> {
     }
 }
 
-/// A number without its fraction, as C on x86 converts it: the least integer if it is out of range.
+/// Truncates a number to an integer as C does on x86: a number out of range becomes `i64::MIN`.
 fn integer(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     if (-END..END).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// A text that fits on one line of the protocol.
+/// Replaces line breaks with spaces, so that the text fits on one RESP line.
 pub(crate) fn line(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace(['\r', '\n'], " ")
 }

@@ -1,7 +1,9 @@
 //! The behaviour of the engine at a feature level.
 
-/// Feature levels at which scripts behave alike. Log entries are replayed, so a released dialect
-/// keeps its replies, its order of `pairs` and its counted work; only security fixes change it.
+/// A group of feature levels at which scripts behave identically.
+///
+/// Log entries are replayed, so a released dialect keeps its replies, its `pairs` order and its
+/// counted work. Only security fixes change a released dialect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Dialect {
     /// Levels 0 and 1.

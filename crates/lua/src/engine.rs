@@ -10,15 +10,16 @@ use crate::functions::Library;
 use crate::interpreter::Interpreter;
 use crate::vm::Call;
 
-/// How much one script may do.
+/// The resource limits of one script.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Instructions of Lua's virtual machine, and as many for the work of library functions.
+    /// The budget in Lua VM instructions. The work of library functions is charged in the same
+    /// unit.
     pub instructions: u64,
-    /// Bytes that the script may hold at one time, with those that Lua has not yet collected.
-    /// Memory is touched only when a script uses it, and is given back after the run.
+    /// The bytes that a script may hold at one time, including uncollected garbage. The engine
+    /// touches memory only when a script uses it, and releases the memory after the run.
     pub memory_bytes: usize,
-    /// The same at feature levels 0 and 1.
+    /// The memory limit at feature levels 0 and 1.
     pub level_1_memory_bytes: usize,
 }
 
@@ -37,13 +38,13 @@ pub enum Limit {
     Memory,
 }
 
-/// Why there is no engine.
+/// The reason why an engine could not be created.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The system gives no memory.
+    /// The operating system refused to map memory.
     #[error("no memory for Lua: {0}")]
     Memory(std::io::Error),
-    /// The limit leaves scripts no memory at all.
+    /// The memory limit is too low for any script.
     #[error("the memory limit of Lua has to be at least {LEAST_MEMORY_BYTES} bytes")]
     Limit,
 }
@@ -58,13 +59,13 @@ pub struct Run<'a> {
     /// The allocation that holds `script`, if the caller keeps one. The engine then recognizes the
     /// script by its address, and compares no texts.
     pub owner: Option<&'a Arc<[u8]>>,
-    /// The name of the function, as it was registered; `None` for a script.
+    /// The registered name of the function; `None` for a script.
     pub function: Option<&'a str>,
     /// The elements of `KEYS`, or of the function's first argument.
     pub keys: &'a [&'a [u8]],
     /// The elements of `ARGV`, or of the function's second argument.
     pub args: &'a [&'a [u8]],
-    /// What `math.random` begins with.
+    /// The seed of `math.random`.
     pub seed: u32,
     /// The feature level of the log entry. Results and counted work of a level never change.
     pub level: u8,
@@ -73,7 +74,7 @@ pub struct Run<'a> {
     pub instructions: Option<u64>,
 }
 
-/// Runs scripts one after the other. None sees anything of those before it.
+/// Runs scripts one at a time, each isolated from all earlier ones.
 pub struct Engine {
     /// Indexed by dialect.
     interpreters: [Interpreter; 2],
@@ -83,7 +84,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine whose scripts have these limits.
+    /// Creates an engine whose scripts have these limits.
     pub fn new(limits: Limits) -> Result<Self, Error> {
         if limits.memory_bytes.min(limits.level_1_memory_bytes) < LEAST_MEMORY_BYTES {
             return Err(Error::Limit);
@@ -117,13 +118,13 @@ impl Engine {
         self.library_at(code, 1)
     }
 
-    /// Runs a script and gives its reply. `call` executes the commands of the script.
+    /// Runs a script and returns its reply. `call` executes the script's commands.
     ///
-    /// The reply is one of RESP3, and so may be those of `call`. For a client of RESP2 the reply is
-    /// encoded and then downgraded, as that of any command.
+    /// The reply is a RESP3 value, and `call` may return RESP3 values too. For a RESP2 client, the
+    /// caller encodes the reply and then downgrades it, as for any other command.
     ///
     /// # Panics
-    /// If `call` panics; the engine can be used again after that.
+    /// If `call` panics. The engine remains usable afterwards.
     pub fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
         self.with_interpreter(run.level, run.instructions, |interpreter| interpreter.run(run, call))
     }
@@ -147,15 +148,17 @@ impl Engine {
         self.interpreters[self.last as usize].machine.spent()
     }
 
-    /// The part of [`Engine::spent`] that stands for compiling the script or loading its library.
-    /// Every run counts this work, although the engine does it only for a script that it has not
-    /// kept: replicas keep different scripts.
+    /// The part of [`Engine::spent`] that is charged for compiling the script or loading its
+    /// library.
+    ///
+    /// The engine does this work only on a cache miss. Every run is charged for it nonetheless,
+    /// because replicas cache different scripts.
     pub fn spent_loading(&self) -> u64 {
         self.interpreters[self.last as usize].loading_work
     }
 
-    /// The limit that has ended the last run, if one did. The reply of that run is an error, and
-    /// the script has executed no command since it reached the limit.
+    /// The limit that ended the last run, if any. The reply of such a run is an error, and the
+    /// script executed no command after reaching the limit.
     ///
     /// At levels 0 and 1 a refused allocation is an ordinary error, which a script can catch.
     pub fn stopped(&self) -> Option<Limit> {

@@ -1,13 +1,13 @@
-//! The first line of a script, if it begins with `#!`.
+//! Parses a script's shebang line (`#!`).
 
-/// What a script says of itself in a first line such as `#!lua flags=no-writes,allow-stale`.
+/// The flags that a script declares in a shebang such as `#!lua flags=no-writes,allow-stale`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// The script executes no commands that write.
+    /// The script executes no write commands.
     pub no_writes: bool,
-    /// The script may run when memory is short.
+    /// The script may run when the node is out of memory.
     pub allow_oom: bool,
-    /// The script may run where data can be out of date.
+    /// The script may run on stale data.
     pub allow_stale: bool,
     /// The script can't run in a cluster.
     pub no_cluster: bool,
@@ -16,7 +16,7 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Reads the flags; `None` if the script has no such line. Fails with the error reply.
+    /// Parses the flags; `None` if the script has no shebang. Fails with the error reply.
     pub fn of(script: &[u8]) -> Result<Option<Self>, String> {
         if !script.starts_with(b"#!") {
             return Ok(None);
@@ -43,7 +43,7 @@ impl Flags {
         Ok(Some(flags))
     }
 
-    /// Sets the flag of this name; says whether there is one.
+    /// Sets the flag with this name. Returns false if the name is unknown.
     pub(crate) fn set(&mut self, name: &str) -> bool {
         let flag = match name {
             "no-writes" => &mut self.no_writes,
@@ -57,7 +57,7 @@ impl Flags {
         true
     }
 
-    /// The names of those that are set.
+    /// The names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.no_writes, "no-writes"),

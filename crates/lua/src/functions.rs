@@ -1,45 +1,45 @@
-//! Function libraries: `redis.register_function`, and what the first line of a library says.
+//! Function libraries: `redis.register_function`, and the metadata in a library's shebang line.
 
 use crate::dialect::Dialect;
 use crate::flags::Flags;
 use crate::vm::{Answer, Fault, Kind, Lua};
 
-/// A function library, as its code describes it.
+/// A function library, as declared by its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
-    /// Its name.
+    /// The library's name.
     pub name: String,
-    /// Its functions, in the order in which it registers them.
+    /// The library's functions, in registration order.
     pub functions: Vec<Function>,
 }
 
 /// A function of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Function {
-    /// Its name.
+    /// The function's name.
     pub name: String,
-    /// What it says of itself.
+    /// The function's description, if given.
     pub description: Option<Vec<u8>>,
-    /// What it may do.
+    /// The function's flags.
     pub flags: Flags,
 }
 
 const WRONG_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and \
                           must be at least one character long";
 
-/// The name in the first line of a library, such as `#!lua name=mine`. Fails with the error reply.
+/// Parses the name in a library's shebang, such as `#!lua name=mine`. Fails with the error reply.
 pub fn library_name(code: &[u8]) -> Result<String, String> {
     name_of_library(code, Dialect::Level2)
 }
 
-/// The same in a dialect: levels 0 and 1 allow no quotes around the name.
+/// Parses a library's name in a given dialect. Levels 0 and 1 allow no quotes around the name.
 pub(crate) fn name_of_library(code: &[u8], dialect: Dialect) -> Result<String, String> {
     let line = code.strip_prefix(b"#!").ok_or("ERR Missing library metadata")?;
     let end = line.iter().position(|&byte| byte == b'\n');
     let line = &line[..end.ok_or("ERR Invalid library metadata")?];
     let line = String::from_utf8_lossy(line);
     let engine = line.split_ascii_whitespace().next().unwrap_or_default();
-    // A blank before the engine leaves none.
+    // White space after `#!` makes the engine name empty.
     let engine = if line.starts_with(engine) { engine } else { "" };
     let mut name = None;
     for word in line[engine.len()..].split_ascii_whitespace() {
@@ -105,7 +105,7 @@ pub(crate) fn register(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Values(0))
 }
 
-/// What a function is registered with: its name, description and flags.
+/// The name, description and flags of a function being registered.
 type Registered = (Vec<u8>, Option<Vec<u8>>, Flags);
 
 /// Reads a table of named arguments, and pushes the callback.
@@ -118,7 +118,7 @@ fn named(lua: &mut Lua) -> Result<Registered, Fault> {
     }
     lua.reserve(8)?;
     let (mut name, mut description, mut flags) = (None, None, Flags::default());
-    // The place of the callback.
+    // A stack slot for the callback.
     lua.push_nil();
     lua.push_nil();
     while lua.next(1) {
@@ -171,7 +171,7 @@ fn named(lua: &mut Lua) -> Result<Registered, Fault> {
     Ok((name, description, flags))
 }
 
-/// The flags in the table on top.
+/// Parses the flags in the table on top of the stack.
 fn read_flags(lua: &mut Lua) -> Result<Flags, Fault> {
     let mut flags = Flags::default();
     for element in 1.. {
@@ -190,7 +190,7 @@ fn read_flags(lua: &mut Lua) -> Result<Flags, Fault> {
     Ok(flags)
 }
 
-/// A string, or the digits of a number.
+/// Returns a string value, or a number converted to a string.
 fn text(lua: &Lua, index: i32) -> Option<Vec<u8>> {
     lua.check_bytes(index).ok().map(std::borrow::Cow::into_owned)
 }

@@ -1,10 +1,10 @@
-//! The memory of a Lua state: one region that can be put back as it was.
+//! The heap of a Lua state: one memory region that can be saved and restored.
 //!
 //! - The region begins at a multiple of 4 GiB. Lua hashes tables and functions by the low 32 bits
 //!   of their addresses, so these hashes are the same in every process.
-//! - A block is never larger than its class, and free blocks wait in a list of their class.
-//! - [`Heap::image`] copies the used part; [`Heap::restore`] writes a copy back. After that, every
-//!   allocation gives the same addresses again, whatever ran in between.
+//! - Allocations are rounded up to a size class, and each class has a free list.
+//! - [`Heap::image`] copies the used part, and [`Heap::restore`] writes such a copy back. After a
+//!   restore, the same allocations return the same addresses, whatever ran in between.
 #![allow(unsafe_code, reason = "a region of raw memory that C code allocates from")]
 
 mod poison;
@@ -17,30 +17,30 @@ use rustix::mm::{
     Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect, munmap,
 };
 
-/// Of what the address of a region is a multiple.
+/// The alignment of a region's address.
 const ALIGNMENT: usize = 4 << 30;
 
-/// So many places are tried for a region.
+/// The maximum number of addresses to try for a region.
 const ATTEMPTS_MAX: usize = 10_000;
 
-/// The region becomes writable in steps of this size: some limits of the system count all writable
+/// The region becomes writable in steps of this size, because some system limits count all writable
 /// memory, used or not.
 const WRITABLE_STEP_BYTES: usize = 16 << 20;
 
 /// A multiple of the page size of every system.
 const PAGE_BYTES: usize = 1 << 16;
 
-/// Blocks are multiples of this up to [`SMALL`].
+/// Block sizes up to [`SMALL`] are multiples of this unit.
 const UNIT: usize = 16;
 const SMALL: usize = 1024;
 
-/// Classes of small blocks, and four for every doubling above them.
+/// The number of size classes: those of small blocks, and four for every doubling above them.
 const CLASSES: usize = SMALL / UNIT + 1 + 4 * 24;
 
-/// So many bytes that are allocated count as one instruction.
+/// The number of allocated bytes that count as one instruction.
 const BYTES_PER_WORK: u64 = 16;
 
-/// How many instructions a block counts as.
+/// The cost of allocating a block, in instructions.
 const BLOCK_WORK: u64 = 10;
 
 /// The bytes of the region that stay in memory between two runs.
@@ -49,11 +49,11 @@ const KEPT_BYTES: usize = 1 << 20;
 /// An image leaves out free blocks of at least this size.
 const SKIPPED_BYTES_MIN: usize = 256;
 
-/// The pages of a free block of this size go back to the system at once.
+/// The pages of a freed block of at least this size return to the system at once.
 const HUGE_BYTES: usize = 32 << 20;
 
-/// Under the sanitizer, so many forbidden bytes follow each block, and free blocks are not used
-/// again before so much of the region is.
+/// With the sanitizer, this many poisoned bytes follow each block. Freed blocks are then not reused
+/// until `QUARANTINE_BYTES` of the region are used.
 const GUARD_BYTES: usize = if poison::IS_ON { 32 } else { 0 };
 const QUARANTINE_BYTES: usize = 16 << 20;
 
@@ -64,13 +64,13 @@ pub(crate) struct Heap {
     /// The size of the region's writable part.
     writable_bytes: usize,
     state: State,
-    /// The highest end of used memory since the last time that memory was given back.
+    /// The high-water mark of used memory since memory was last returned to the system.
     high_bytes: usize,
     /// The bytes of the region that stay in memory after this run.
     kept_bytes: usize,
 }
 
-/// The beginning of a free block: the next one of its class.
+/// The header of a free block: a pointer to the next free block of its class.
 #[repr(C, packed)]
 struct Next(*mut u8);
 
@@ -80,17 +80,17 @@ struct State {
     free: [*mut u8; CLASSES],
     /// Everything from here to the end of the region was never used.
     end_bytes: usize,
-    /// The sum of what was asked for and not freed.
+    /// The total requested size of all live blocks.
     used_bytes: usize,
-    /// The sum of all that was ever asked for.
+    /// The total of all bytes ever requested.
     allocated_bytes: u64,
-    /// How many blocks were made.
+    /// The number of blocks ever allocated.
     allocated_blocks: u64,
 }
 
-/// The used part of a region, as it was at one moment.
+/// A snapshot of the used part of a region.
 pub(crate) struct Image {
-    /// The parts of the region that were copied, and their bytes one after the other.
+    /// The copied ranges of the region. `bytes` holds their content, concatenated.
     parts: Vec<Range<usize>>,
     bytes: Vec<u8>,
     /// The ranges outside any block, which are poisoned for the address sanitizer.
@@ -98,11 +98,11 @@ pub(crate) struct Image {
     state: State,
 }
 
-// SAFETY: its pointers are only used when it is written back, by the thread that has the heap.
+// SAFETY: the image's pointers are only used on restore, by the thread that owns the heap.
 unsafe impl Send for Image {}
 
 impl Image {
-    /// How much memory it takes.
+    /// The image's size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -111,7 +111,7 @@ impl Image {
 impl Heap {
     /// Reserves a region for a state that uses at most `limit_bytes`.
     pub(crate) fn new(limit_bytes: usize) -> io::Result<Self> {
-        // Blocks are rounded up, freed blocks only serve their class, and a table doubles.
+        // Leave slack: blocks are rounded up, freed blocks serve only their class, tables double.
         let region_bytes = limit_bytes.saturating_mul(8).saturating_add(64 << 20).min(ALIGNMENT);
         let region_bytes = region_bytes.next_multiple_of(PAGE_BYTES);
         let state = State {
@@ -137,13 +137,13 @@ impl Heap {
         self.state.used_bytes
     }
 
-    /// The bytes that the state ever asked for.
+    /// The total bytes that the state has ever requested.
     pub(crate) fn allocated_bytes(&self) -> u64 {
         self.state.allocated_bytes
     }
 
-    /// What all that is worth, in instructions: to make a block, to use its memory for the first
-    /// time, and to collect it.
+    /// The cost of all allocations so far, in instructions. Covers allocating each block, first
+    /// touching its memory, and collecting it.
     pub(crate) fn work(&self) -> u64 {
         self.state.allocated_bytes / BYTES_PER_WORK + self.state.allocated_blocks * BLOCK_WORK
     }
@@ -153,16 +153,16 @@ impl Heap {
         self.region_bytes - self.state.end_bytes
     }
 
-    /// Changes the size of a block, as `lua_Alloc` wants it; null if a block can't grow because the
-    /// region is full.
+    /// Resizes a block, with the semantics of `lua_Alloc`. Returns null if a block can't grow
+    /// because the region is full.
     ///
     /// # Safety
-    /// `block` is null or a block of this heap that was allocated with `old_bytes`.
+    /// `block` is null or a block of this heap that was allocated with `old` bytes.
     pub(crate) unsafe fn resize(&mut self, block: *mut u8, old: usize, new: usize) -> *mut u8 {
         if block.is_null() {
             return if new == 0 { ptr::null_mut() } else { self.allocate(new) };
         }
-        // Under the sanitizer every block moves, which shows pointers that should have followed.
+        // With the sanitizer every resize moves the block, which exposes stale pointers.
         if new != 0 && class(new) == class(old) && !poison::IS_ON {
             return self.resize_in_place(block, old, new);
         }
@@ -170,13 +170,13 @@ impl Heap {
         if new != 0 {
             moved = self.allocate(new);
             if moved.is_null() {
-                // Lua relies on shrinking, also where it has no handler for errors.
+                // Lua assumes that shrinking never fails, even where no error handler exists.
                 return if new < old { self.resize_in_place(block, old, new) } else { moved };
             }
-            // SAFETY: both blocks are at least this long, and a free block is no used one.
+            // SAFETY: both blocks are at least this long, and the new one can't overlap a live one.
             unsafe { ptr::copy_nonoverlapping(block, moved, old.min(new)) };
         }
-        // SAFETY: the block is one of this heap, with this size.
+        // SAFETY: the block belongs to this heap and has this size.
         unsafe { self.free(block, old) };
         moved
     }
@@ -201,7 +201,7 @@ impl Heap {
         }
     }
 
-    /// Gives the whole pages within a part of the region back to the system.
+    /// Returns the whole pages within a range of the region to the system.
     fn give_back(&mut self, part: Range<usize>) {
         let (start, end) =
             (part.start.next_multiple_of(PAGE_BYTES), part.end / PAGE_BYTES * PAGE_BYTES);
@@ -243,8 +243,8 @@ impl Heap {
         block
     }
 
-    /// Ends the process if the system refuses, as any failed allocation does: the script must not
-    /// see an error that other replicas don't have.
+    /// Extends the writable part of the region. If the system refuses, the process ends, as for any
+    /// failed allocation: the script must not see an error that other replicas don't see.
     #[cold]
     fn make_writable(&mut self) {
         let bytes = self.state.end_bytes.next_multiple_of(WRITABLE_STEP_BYTES);
@@ -255,7 +255,7 @@ impl Heap {
         changed.expect("the system has memory for the script");
     }
 
-    /// A copy of all memory as it is now, for [`Self::restore`].
+    /// Copies the current heap for [`Self::restore`].
     pub(crate) fn image(&self) -> Image {
         let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
         let forbidden = poison::forbidden(base, end);
@@ -271,8 +271,8 @@ impl Heap {
         Image { parts, bytes, forbidden, state: self.state.clone() }
     }
 
-    /// The used part of the region, without the insides of large free blocks. The compiler leaves
-    /// many of these, and every run would copy them.
+    /// The used ranges of the region, without the interior of large free blocks. The Lua compiler
+    /// leaves many such blocks, which every run would otherwise copy.
     fn parts_in_use(&self) -> Vec<Range<usize>> {
         let mut gaps = Vec::new();
         for class in class(SKIPPED_BYTES_MIN)..CLASSES {
@@ -290,7 +290,7 @@ impl Heap {
         starts.zip(ends).map(|(start, end)| start..end).collect()
     }
 
-    /// Puts all memory back as it was when the image was taken, of this heap.
+    /// Restores the heap from an image, which must have been taken of this heap.
     pub(crate) fn restore(&mut self, image: &Image) {
         let Image { parts, bytes, forbidden, state } = image;
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
@@ -298,7 +298,7 @@ impl Heap {
         let mut rest = &bytes[..];
         for part in parts {
             let copy = rest.split_off(..part.len()).expect("the image has the bytes of its parts");
-            // SAFETY: the copy was taken from this place.
+            // SAFETY: the copy was taken from this range of the region.
             unsafe { self.base.add(part.start).as_ptr().copy_from(copy.as_ptr(), copy.len()) };
         }
         poison::forbid_all(self.base.as_ptr(), forbidden);
@@ -306,7 +306,7 @@ impl Heap {
         self.kept_bytes = KEPT_BYTES.max(state.end_bytes.next_multiple_of(PAGE_BYTES));
     }
 
-    /// Gives back what lies above the image that was restored last. Blocks there are lost.
+    /// Returns the memory above the last restored image to the system. Blocks there become invalid.
     pub(crate) fn release(&mut self) {
         if self.high_bytes > self.kept_bytes {
             self.give_back(self.kept_bytes..self.region_bytes);
@@ -323,9 +323,10 @@ impl Drop for Heap {
     }
 }
 
-/// Reserves addresses that begin at a multiple of [`ALIGNMENT`]. Asks for one such place after the
-/// other, near the place that the system would choose: a larger mapping to cut the region from
-/// might exceed the process's limit of address space.
+/// Reserves address space that begins at a multiple of [`ALIGNMENT`].
+///
+/// Tries one aligned address after another, near the address that the system would choose. Cutting
+/// the region out of a larger mapping might exceed the process's address space limit.
 fn reserve(bytes: usize) -> io::Result<NonNull<u8>> {
     let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
     let (mut wanted, mut near) = (0, None);
@@ -337,7 +338,7 @@ fn reserve(bytes: usize) -> io::Result<NonNull<u8>> {
         if start.addr().is_multiple_of(ALIGNMENT) {
             return Ok(NonNull::new(start.cast()).expect("mapped memory is not at null"));
         }
-        // SAFETY: nobody knows of this mapping.
+        // SAFETY: nothing else refers to this mapping.
         unsafe { munmap(start, bytes) }?;
         let near = *near.get_or_insert(start.addr() / ALIGNMENT);
         let distance = attempt / 2;
@@ -348,7 +349,7 @@ fn reserve(bytes: usize) -> io::Result<NonNull<u8>> {
     Err(io::Error::other("no free range of addresses begins at a multiple of 4 GiB"))
 }
 
-/// The class of blocks that have room for so many bytes.
+/// The size class for a block of `bytes` bytes.
 fn class(bytes: usize) -> usize {
     if bytes <= SMALL {
         return bytes.div_ceil(UNIT);

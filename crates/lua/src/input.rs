@@ -1,4 +1,4 @@
-//! The string that `cmsgpack` or `struct` reads while it pushes values.
+//! The input string that `cmsgpack` or `struct` decodes while pushing values.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ const COPIED_BYTES_MAX: usize = 4096;
 pub(crate) enum Input {
     /// A copy.
     Copied(Vec<u8>),
-    /// The first value of the stack.
+    /// The string stays on the Lua stack, at index 1.
     OnStack,
 }
 
@@ -32,7 +32,7 @@ impl Input {
         Ok(Self::Copied(bytes))
     }
 
-    /// Pushes a part as a string.
+    /// Pushes a range of the input as a string.
     pub(crate) fn push(&self, lua: &mut Lua, part: Range<usize>) -> Result<(), Fault> {
         match self {
             Self::Copied(bytes) => lua.push_bytes(&bytes[part]),

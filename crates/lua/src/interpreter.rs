@@ -1,7 +1,8 @@
 //! The interpreter: one Lua state for many scripts.
 //!
-//! Every run begins with the memory that the state had right after it was made, or after the script
-//! was compiled: for scripts that come again this is kept. Nobody can tell the two apart.
+//! Every run starts from a memory image. The image is either that of the freshly created state or,
+//! for a recurring script, a cached image taken after compilation. A script cannot tell the two
+//! cases apart.
 
 use flotilla_resp::Value;
 
@@ -18,10 +19,10 @@ use crate::{bits, json, math, messagepack, random, redis, sha1_hex, standard, st
 /// Runs the scripts of one dialect.
 pub(crate) struct Interpreter {
     pub(crate) machine: Machine,
-    /// Before any script.
+    /// The state before any script was loaded.
     empty: Moment,
     kept: Kept,
-    /// The work before the last run's first instruction; 0 if the run did not get so far.
+    /// The work before the last run's first instruction; 0 if the run did not get that far.
     pub(crate) loading_work: u64,
 }
 
@@ -31,12 +32,12 @@ pub(crate) struct Program {
     /// The SHA-1 of a script in hexadecimal digits.
     sha1: String,
     flags: Flags,
-    /// Of a library.
+    /// The library's description; `None` for a script.
     library: Option<Library>,
 }
 
 impl Interpreter {
-    /// An interpreter whose scripts may hold so many bytes.
+    /// Creates an interpreter whose scripts may hold up to `memory_bytes`.
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let mut machine = Machine::new(dialect, memory_bytes)?;
         let (standard, more_json) = match dialect {
@@ -68,11 +69,11 @@ impl Interpreter {
         Ok(Self { machine, empty, kept: Kept::default(), loading_work: 0 })
     }
 
-    /// Runs a script and gives its reply.
+    /// Runs a script and returns its reply.
     pub(crate) fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
         self.loading_work = 0;
         if let Err(text) = self.begin(run) {
-            // A kept program of this script would stop at its first instruction, with this reply.
+            // If cached, this script would stop at its first instruction, with the same reply.
             let is_stopped = self.machine.stopped() == Some(Limit::Instructions)
                 && self.machine.lua().dialect() >= Dialect::Level2;
             return if is_stopped { self.refusal() } else { Value::Error(text) };
@@ -92,7 +93,7 @@ impl Interpreter {
         }
     }
 
-    /// Has the state as it is right after a script was compiled, or a library was loaded.
+    /// Brings the state to the point just after the script was compiled or the library was loaded.
     fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
         let is_library = run.function.is_some();
         if let Some(program) = self.kept.find(run) {
@@ -121,7 +122,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Leaves the function of a script on the stack.
+    /// Compiles a script and leaves its function on the stack.
     pub(crate) fn compile(&mut self, script: &[u8]) -> Result<Flags, String> {
         self.machine.restore(&self.empty);
         let flags = Flags::of(script)?.unwrap_or_default();
@@ -184,7 +185,7 @@ fn session_of(run: &Run<'_>, name: String, flags: Flags) -> Session {
     Session { name, random, is_read_only: flags.no_writes, ..Session::default() }
 }
 
-/// A text without its first line if that is no Lua; the other lines keep their numbers.
+/// Strips a shebang line, which is not Lua. The other lines keep their numbers.
 fn without_mark(text: &[u8]) -> &[u8] {
     let is_marked = text.starts_with(b"#!");
     let hidden = if is_marked { text.iter().position(|&byte| byte == b'\n') } else { None };

@@ -38,10 +38,10 @@ pub(crate) const LEVEL_2_FUNCTIONS: &[(&CStr, Function)] = &[
 /// A table is encoded as an array, even an empty one, if this field of its metatable is true.
 const ARRAY_MARK: &str = "__is_cjson_array";
 
-/// How deeply values may be nested at most, whatever the settings say.
+/// The maximum nesting depth, regardless of the settings.
 const MAX_DEPTH: usize = 1500;
 
-/// What scripts can set. Switches are numbers: 0 is off, 1 is on, 2 is `null`.
+/// The `cjson` settings that scripts can change. Switches are numbers: 0 off, 1 on, 2 `null`.
 pub(crate) struct Settings {
     sparse_convert: usize,
     sparse_ratio: usize,
@@ -103,7 +103,7 @@ fn new(lua: &mut Lua) -> Result<Answer, Fault> {
 
 type Field = fn(&mut Settings) -> &mut usize;
 
-/// Changes a number if there is an argument, and gives it.
+/// Returns a numeric setting, after updating it if an argument is given.
 fn limit(lua: &mut Lua, largest: i32, field: Field) -> Result<Answer, Fault> {
     check_count(lua, 1)?;
     change_number(lua, 1, 1, largest, field)?;
@@ -137,7 +137,7 @@ fn change_number(
     Ok(())
 }
 
-/// Changes a switch if there is an argument, and gives it.
+/// Returns a switch, after updating it if an argument is given.
 fn switch(lua: &mut Lua, options: &[&str], field: Field) -> Result<Answer, Fault> {
     check_count(lua, 1)?;
     change_switch(lua, options, field)?;
@@ -238,7 +238,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// The length of the table as an array; `None` if it has to be an object.
+    /// The table's length as an array; `None` if the table must be encoded as an object.
     fn array_length(&mut self) -> Result<Option<usize>, Fault> {
         let table = self.lua.absolute(-1);
         if self.lua.dialect() >= Dialect::Level2 && self.lua.push_metatable(table) {

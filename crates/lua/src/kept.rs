@@ -1,23 +1,22 @@
-//! Compiled scripts that are likely to be run again.
+//! An LRU cache of compiled scripts.
 
 use std::sync::Arc;
 
 use crate::engine::Run;
 use crate::interpreter::Program;
 
-/// Scripts that are kept, at most, and the memory that they take together, bytes.
+/// The maximum number of cached scripts, and their maximum total size in bytes.
 const PROGRAMS_MAX: usize = 64;
 const BYTES_MAX: usize = 16 << 20;
 
-/// So many scripts that ran last are remembered by their lengths and beginnings: whoever comes a
-/// second time is kept.
+/// The number of recent scripts whose hashes are remembered. A script is cached on its second run.
 const SEEN_MAX: usize = 64;
 
-/// Compiled scripts, those that were used last in front.
+/// Compiled scripts, most recently used first.
 #[derive(Default)]
 pub(crate) struct Kept {
     programs: Vec<Known>,
-    /// Words that stand for scripts which ran once, the latest at the end.
+    /// The hashes of scripts that ran once, newest last.
     seen: Vec<u64>,
 }
 
@@ -34,7 +33,7 @@ impl Known {
 }
 
 impl Kept {
-    /// The program of a run, if it is kept.
+    /// Returns the cached program for a run, if any.
     pub(crate) fn find(&mut self, run: &Run<'_>) -> Option<&Program> {
         let is_text = |text: &[u8]| std::ptr::eq(text, run.script) || text == run.script;
         let is_it = |it: &Known| it.is_library == run.function.is_some() && is_text(&it.text);
@@ -48,7 +47,7 @@ impl Kept {
         Some(&known.program)
     }
 
-    /// Whether a script is worth being kept: it ran a short while ago.
+    /// Whether a script ran recently and is thus worth caching. Otherwise remembers its hash.
     pub(crate) fn is_wanted(&mut self, text: &[u8]) -> bool {
         let word = word_of(text);
         if self.seen.contains(&word) {
@@ -61,7 +60,7 @@ impl Kept {
         false
     }
 
-    /// Keeps a program, in the place of those that were not used for the longest time.
+    /// Caches a program, and evicts the least recently used programs if needed.
     pub(crate) fn add(&mut self, text: &[u8], is_library: bool, program: Program) {
         let known = Known { text: text.into(), is_library, program };
         let mut bytes = known.len();
@@ -78,7 +77,7 @@ impl Kept {
     }
 }
 
-/// A word that other texts seldom have.
+/// A 64-bit non-cryptographic hash of a script.
 fn word_of(text: &[u8]) -> u64 {
     const ROOT: u64 = 0x9E37_79B9_7F4A_7C15;
     let words = text.chunks(8).map(|chunk| {

@@ -1,7 +1,7 @@
-//! Lua scripts as Redis 7.4 runs them in `EVAL`.
+//! Runs Lua scripts as Redis 7.4 does in `EVAL`.
 //!
-//! An [`Engine`] runs one script after the other. It knows nothing of keys or the network: a
-//! function executes the commands of a script.
+//! An [`Engine`] runs one script at a time. The engine has no access to keys or the network: a
+//! callback executes the script's commands.
 //!
 //! ```
 //! use flotilla_lua::{Engine, Limits, Run};
@@ -18,33 +18,32 @@
 //! # Ok::<(), flotilla_lua::Error>(())
 //! ```
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! - A script sees nothing of the scripts before it: every run begins with the same memory, byte by
-//!   byte.
-//! - The same script with the same arguments and replies gives the same result everywhere, on every
-//!   processor: its limits count instructions and bytes, never time; `math.random` begins with the
-//!   seed it is given; functions such as `math.sin` are computed here; `os.clock` follows the
-//!   counted work; `tostring` shows offsets in the heap. Whether a script is compiled or was kept
-//!   from an earlier run changes nothing.
-//! - A script ends: after its instructions, or with an error if it wants more memory than allowed.
-//!   All work counts: a library function, a copy of a long string or a walk over a table count as
-//!   many instructions as they are worth. An instruction takes 2 to 25 ns.
-//! - A [feature level](Run::level) keeps its replies and its counted work, since old log entries
-//!   are replayed. Only security fixes change a released level.
+//! - Scripts are isolated from earlier scripts: every run starts from byte-identical memory.
+//! - Scripts are deterministic: the same script, arguments and replies give the same result on
+//!   every node and processor. Limits count instructions and bytes, never time. `math.random`
+//!   starts from the given seed. This crate computes functions such as `math.sin` itself.
+//!   `os.clock` follows the counted work, and `tostring` shows heap offsets. A cached script
+//!   behaves exactly like a freshly compiled one.
+//! - Scripts terminate: a script fails when it exceeds its instruction budget or its memory limit.
+//!   All work is counted. Library functions, copies of long strings and table traversals are
+//!   charged the equivalent number of instructions. An instruction takes 2 to 25 ns.
+//! - The replies and the counted work of a [feature level](Run::level) never change, because old
+//!   log entries are replayed. Only security fixes change a released level.
 //!
-//! A script uses up to 1.5 MiB of the stack of the thread that runs it. With the default limits an
-//! engine reserves 4.6 GiB of addresses, and touches only what a script uses.
+//! A script uses up to 1.5 MiB of the calling thread's stack. With the default limits an engine
+//! reserves 4.6 GiB of address space, and touches only the pages that a script uses.
 //!
-//! # What differs from Redis
+//! # Differences from Redis
 //!
-//! - Functions of a library keep nothing from one call to the next: its code is as if just loaded.
-//! - `math.random` of a function begins with a seed in every call.
+//! - A library's functions keep no state between calls: each call sees a freshly loaded library.
+//! - In a function, `math.random` is seeded again for every call.
 //! - `collectgarbage` can collect and count, but not stop or tune the collector.
-//! - `redis.log` drops its messages. A string of more than 1,000 bytes is no number.
-//! - Simple strings and errors that are not UTF-8 come with replacement characters.
+//! - `redis.log` drops its messages. A string of more than 1,000 bytes never converts to a number.
+//! - Invalid UTF-8 in simple strings and errors becomes replacement characters.
 //! - Levels 0 and 1 follow Redis 7.0, without `cjson.new` and with at most 7,900 results of
-//!   `unpack`. There `tostring` shows no offsets, and `collectgarbage` does nothing.
+//!   `unpack`. At these levels `tostring` shows no offsets, and `collectgarbage` does nothing.
 //!
 //! `lua-5.1.5/README.md` lists the changes to Lua's C code and the security advisories.
 
@@ -74,7 +73,7 @@ pub use flags::Flags;
 pub use functions::{Function, Library, library_name};
 pub use vm::Command;
 
-/// The version of Redis that Flotilla gives as its own, to clients and from level 2 on to scripts.
+/// The Redis version that Flotilla reports to clients, and from level 2 on to scripts.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// The SHA-1 of a script.
@@ -83,7 +82,7 @@ pub fn sha1(script: &[u8]) -> [u8; 20] {
     sha1::Sha1::digest(script).into()
 }
 
-/// The SHA-1 of a script in hexadecimal digits, by which `EVALSHA` names it.
+/// The SHA-1 of a script in hexadecimal, which is the script's name in `EVALSHA`.
 pub fn sha1_hex(script: &[u8]) -> String {
     let digits = b"0123456789abcdef";
     let halves = sha1(script).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);

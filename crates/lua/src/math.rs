@@ -1,5 +1,5 @@
-//! The library `math`, with the same results on every processor: the functions of C's library
-//! differ in the last digit.
+//! The `math` library, with identical results on every processor. The C library's functions differ
+//! between platforms in the last digit.
 
 use std::ffi::CStr;
 
@@ -36,14 +36,14 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     (c"tanh", |lua| of_one(lua, libm::tanh)),
 ];
 
-/// How many instructions a function of this library takes, beyond its call.
+/// The cost of a `math` function in instructions, in addition to the call.
 const WORK: u64 = 10;
 
 const RADIANS_PER_DEGREE: f64 = std::f64::consts::PI / 180.0;
 
-/// What C's library on x86 gives where there is no result: its sign can be seen.
+/// The NaN that the C library returns on x86 for an undefined result. Scripts can see its sign.
 const NONE: f64 = f64::from_bits(0xFFF8_0000_0000_0000);
-/// The same of a few functions.
+/// The NaN without a sign bit, which a few C functions return instead.
 const UNSIGNED_NONE: f64 = f64::from_bits(0x7FF8_0000_0000_0000);
 
 fn of_one(lua: &mut Lua, function: impl Fn(f64) -> f64) -> Result<Answer, Fault> {
@@ -67,7 +67,7 @@ fn of_two(lua: &mut Lua, function: impl Fn(f64, f64) -> f64) -> Result<Answer, F
     Ok(Answer::Values(1))
 }
 
-/// The first of all arguments that none is better than.
+/// Returns the best argument according to `is_better`. The first one wins a tie.
 fn of_all(lua: &mut Lua, is_better: impl Fn(f64, f64) -> bool) -> Result<Answer, Fault> {
     let mut best = lua.check_number(1)?;
     for argument in 2..=lua.count() {

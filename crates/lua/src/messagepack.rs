@@ -21,7 +21,7 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     }),
 ];
 
-/// Tables below this depth are packed as nil.
+/// Tables that are nested deeper than this are packed as nil.
 const MAX_PACK_DEPTH: usize = 16;
 const MAX_UNPACK_DEPTH: usize = 1500;
 
@@ -70,7 +70,7 @@ fn pack_value(lua: &mut Lua, out: &mut Vec<u8>, depth: usize) -> Result<(), Faul
     Ok(())
 }
 
-/// Appends a length in two or four bytes behind the type for it.
+/// Appends the type byte `short` and a two-byte length, or `long` and a four-byte length.
 fn header(out: &mut Vec<u8>, length: usize, short: u8, long: u8) {
     if let Ok(length) = u16::try_from(length) {
         out.push(short);
@@ -152,7 +152,7 @@ fn pack_table(lua: &mut Lua, out: &mut Vec<u8>, depth: usize) -> Result<(), Faul
     Ok(())
 }
 
-/// Unpacks up to `limit` values, or all; with a limit, the next offset stands before them.
+/// Unpacks up to `limit` values, or all. With a limit, the next offset precedes the values.
 fn unpack(lua: &mut Lua, limit: Option<f64>, offset: f64) -> Result<Answer, Fault> {
     let length = lua.check_bytes(1)?.len();
     if offset < 0.0 || limit.is_some_and(|limit| limit < 0.0) {
@@ -167,7 +167,7 @@ fn unpack(lua: &mut Lua, limit: Option<f64>, offset: f64) -> Result<Answer, Faul
     }
     let limit = limit.filter(|&limit| limit > 0.0 || offset > 0.0);
     let input = Input::take(lua, 1)?;
-    // The place of the next offset.
+    // A stack slot for the next offset.
     lua.push_nil();
     let mut reader = Reader { lua, input, rest: offset as usize..length };
     let mut count = 0;
@@ -232,7 +232,7 @@ impl Reader<'_> {
             0xD0 => f64::from(self.unsigned(1)? as i8),
             0xD1 => f64::from(self.unsigned(2)? as i16),
             0xD2 => f64::from(self.unsigned(4)? as i32),
-            // Redis reads the unsigned ones as signed too.
+            // Redis also reads unsigned 64-bit integers as signed.
             0xCF | 0xD3 => self.unsigned(8)? as i64 as f64,
             0xD9..=0xDB => {
                 let length = self.unsigned(1 << (kind - 0xD9))? as usize;

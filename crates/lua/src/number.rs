@@ -1,12 +1,12 @@
-//! Numbers as text.
+//! Formats numbers as text.
 
 use std::io::{Cursor, Write as _};
 
 use flotilla_resp::encode;
 use smallvec::SmallVec;
 
-/// A number as an argument of a command, as Redis 7.4 writes it: an integer up to 2^62 with all its
-/// digits, and any other number with the fewest digits that read back the same.
+/// Formats a number as a command argument, as Redis 7.4 does. An integer up to 2^62 keeps all its
+/// digits. Any other number gets the shortest form that round-trips.
 pub(crate) fn argument(number: f64) -> SmallVec<[u8; 32]> {
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
         let mut digits = Cursor::new([0; 20]);
@@ -21,7 +21,7 @@ pub(crate) fn argument(number: f64) -> SmallVec<[u8; 32]> {
     line[1..].trim_ascii_end().into()
 }
 
-/// A number as C's `printf` writes it with `%.{precision}g`.
+/// Formats a number as C's `printf` does with `%.{precision}g`.
 pub(crate) fn format(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();

@@ -7,13 +7,13 @@ use crate::vm::{Answer, Fault, Function, Lua};
 pub(crate) const FUNCTIONS: &[(&std::ffi::CStr, Function)] =
     &[(c"random", random), (c"randomseed", seed)];
 
-/// A generator of numbers. A new one has the seed 0.
+/// A pseudorandom number generator. The default seed is 0.
 pub(crate) struct Generator {
     state: u64,
 }
 
 impl Generator {
-    /// Numbers that follow from a seed.
+    /// Creates a generator from a seed.
     pub(crate) fn new(seed: u32) -> Self {
         Self { state: u64::from(seed) << 16 | 0x330E }
     }

@@ -15,7 +15,7 @@ use crate::{functions, number};
 /// The functions of this file.
 pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     (c"acl_check_cmd", acl_check_cmd),
-    // There is no debugger, which is what the answer says.
+    // Returns false, since there is no debugger.
     (c"breakpoint", |lua| Ok(answer(lua, false))),
     (c"call", call),
     (c"debug", |_| Ok(Answer::Values(0))),
@@ -31,8 +31,8 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     (c"status_reply", status_reply),
 ];
 
-/// Makes the text of an uncaught error: the error, the script, and where it was; the error alone
-/// while a library is being loaded.
+/// Formats an uncaught error with the script's name and the source position. While a library is
+/// loading, the text is the error alone.
 pub(crate) fn describe_error(lua: &mut Lua) -> Result<Answer, Fault> {
     let is_loading = lua.session().is_loading;
     let mut text = match lua.kind(1) {
@@ -45,7 +45,7 @@ pub(crate) fn describe_error(lua: &mut Lua) -> Result<Answer, Fault> {
         Kind::Boolean => format!("ERR {}", lua.truth(1)),
         other => format!("ERR {}", other.name()),
     };
-    // The function that raised the error may be native: then its caller tells more.
+    // If a native function raised the error, its caller's position is more useful.
     let position = lua.position(1).filter(|found| !found.is_native).or_else(|| lua.position(2));
     if let Some(position) = position.filter(|_| !is_loading) {
         let (source, line_number) = (line(&position.source), position.line);
@@ -109,16 +109,17 @@ fn execute(lua: &mut Lua, is_question: bool) -> Result<Value, Fault> {
     lua.charge(work.get())?;
     lua.count_steps(4 * count as u64 + bytes as u64 / 32)?;
     if lua.dialect() >= Dialect::Level2 {
-        // The arguments may fill the stack, and the reply needs some of it.
+        // The arguments may fill the stack, and the reply needs stack space.
         lua.set_count(0);
     }
     Ok(reply)
 }
 
-/// One string may be thousands of arguments, and the command gets a copy of each.
+/// The maximum total size of a command's arguments. A script can pass one string as thousands of
+/// arguments, and the command copies each.
 const COMMAND_BYTES_MAX: usize = 1 << 30;
 
-/// How many instructions a command counts as.
+/// The base cost of a command, in instructions.
 const COMMAND_WORK: u64 = 100;
 
 fn check_command(lua: &Lua) -> Result<(), Fault> {
@@ -172,7 +173,7 @@ fn single_string(lua: &Lua) -> Option<&[u8]> {
     if lua.count() == 1 { lua.bytes(1) } else { None }
 }
 
-/// Checks what it is given, and drops the message.
+/// `redis.log`: validates the arguments and drops the message.
 fn log(lua: &mut Lua) -> Result<Answer, Fault> {
     if lua.count() < 2 {
         return fail("redis.log() requires two arguments or more.");

@@ -1,4 +1,4 @@
-//! What a script can change beside the memory of its Lua state. Every run begins with a new one.
+//! The state that a script can change outside the Lua heap. Every run starts with a new session.
 
 use crate::functions::Function;
 use crate::{json, random};
@@ -10,11 +10,11 @@ pub(crate) struct Session {
     pub(crate) name: String,
     /// Whether a function library is being loaded.
     pub(crate) is_loading: bool,
-    /// The functions that it has registered.
+    /// The functions that the library has registered.
     pub(crate) registered: Vec<Function>,
-    /// Whether the script asked for replies of RESP3.
+    /// Whether the script asked for RESP3 replies.
     pub(crate) is_resp3: bool,
-    /// Whether the script has said that it writes nothing.
+    /// Whether the script declared the `no-writes` flag.
     pub(crate) is_read_only: bool,
     /// The generator behind `math.random`.
     pub(crate) random: random::Generator,

@@ -1,8 +1,8 @@
 //! Wrappers of Lua's standard functions.
 //!
-//! Read-only tables are empty ones before their contents, so functions that read a table get the
-//! contents, and functions that write one refuse. The C code counts the steps of its own loops;
-//! other work that one call can do beyond its instructions is counted here.
+//! A read-only table is an empty proxy for the table with the real contents. The wrappers redirect
+//! reads to the contents and reject writes. The C code counts the steps of its own loops. The
+//! wrappers charge any other work that a call does beyond its instructions.
 
 pub(crate) mod level_1;
 mod patterns;
@@ -37,10 +37,10 @@ pub(crate) const FUNCTIONS: &[(&CStr, &CStr, Function)] = &[
     (c"table", c"sort", write),
 ];
 
-/// So many instructions make a second of `os.clock`. A core of today does about as many.
+/// The number of instructions per second of `os.clock`, about the speed of a current core.
 const INSTRUCTIONS_PER_SECOND: f64 = 250e6;
 
-/// Within more C calls than this, `string.gsub` is refused: each call of it takes 9 KiB of stack.
+/// `string.gsub` fails beyond this depth of C calls, because each call takes 9 KiB of stack.
 const SUBSTITUTION_DEPTH_MAX: i32 = 96;
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
@@ -54,7 +54,7 @@ fn missing(lua: &mut Lua) -> Result<Answer, Fault> {
     Err(Fault::Text(format!("Script attempted to access nonexistent global variable '{name}'")))
 }
 
-/// A script may ask for a full collection, but not change when the collector runs by itself.
+/// A script may request a full collection, but cannot change the collector's schedule.
 fn collect_garbage(lua: &mut Lua) -> Result<Answer, Fault> {
     let option = if lua.kind(1) <= Kind::Nil { b"collect".into() } else { lua.check_bytes(1)? };
     let result = match &*option {
@@ -64,7 +64,7 @@ fn collect_garbage(lua: &mut Lua) -> Result<Answer, Fault> {
         // Lua's defaults.
         b"setpause" | b"setstepmul" => 200.0,
         b"step" => {
-            // The collector takes no small steps, so it is always at the end of a cycle.
+            // The collector is not incremental here, so a cycle is always complete.
             lua.push_boolean(true);
             return Ok(Answer::Values(1));
         }
@@ -105,7 +105,7 @@ fn write(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Original)
 }
 
-/// For functions that read their strings once.
+/// Charges for functions that read their string arguments once.
 fn linear(lua: &mut Lua) -> Result<Answer, Fault> {
     let bytes: usize = (1..=lua.count()).map(|index| lua.string_length(index)).sum();
     if bytes > 256 {
@@ -114,13 +114,13 @@ fn linear(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Original)
 }
 
-/// `string.format` writes a number with a fraction in up to 400 digits.
+/// Charges for `string.format`, which writes up to 400 digits for a floating-point number.
 fn format(lua: &mut Lua) -> Result<Answer, Fault> {
     let text = lua.bytes(1).unwrap_or_default();
     let conversions = text.split(|&byte| byte == b'%').skip(1);
     let work = conversions.zip(2..).map(|(conversion, argument)| {
         let letter = conversion.iter().position(u8::is_ascii_alphabetic);
-        // Levels 0 and 1 take the text behind a conversion for a part of it.
+        // Levels 0 and 1 count the text after a conversion as part of the conversion.
         let length = match letter {
             Some(letter) if lua.dialect() >= Dialect::Level2 => letter + 1,
             _ => conversion.len(),
@@ -134,8 +134,8 @@ fn format(lua: &mut Lua) -> Result<Answer, Fault> {
     linear(lua)
 }
 
-/// Lua's own function puts long strings together from many pieces, which needs several times their
-/// memory.
+/// Replaces `string.rep`. Lua's version concatenates many pieces, which takes several times the
+/// memory of a long result.
 fn repeat(lua: &mut Lua) -> Result<Answer, Fault> {
     let text = lua.check_bytes(1)?;
     let times = lua.check_number(2)?.max(0.0) as usize;
@@ -147,7 +147,7 @@ fn repeat(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Values(1))
 }
 
-/// Shows an offset in the heap in the place of an address, which would differ between replicas.
+/// Shows a heap offset instead of an address, which would differ between replicas.
 fn to_string(lua: &mut Lua) -> Result<Answer, Fault> {
     let kind = lua.kind(1);
     let text: &[u8] = match kind {

@@ -1,4 +1,4 @@
-//! The library `struct`: values in binary formats.
+//! The `struct` library, which packs and unpacks binary data.
 //!
 //! | option | value |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `T` | unsigned integer of 8 bytes |
 //! | `f` `d` | number of 4 or 8 bytes |
 //! | `s` | string that ends with a zero |
-//! | `cn` | string of n bytes; `c0` takes all, or as many as the integer before it says |
+//! | `cn` | string of n bytes; `c0` packs a whole string, or unpacks the length that the preceding integer gives |
 
 use std::ffi::CStr;
 
@@ -22,7 +22,7 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] =
 
 const MAX_INTEGER_BYTES: usize = 32;
 
-/// What one option stands for.
+/// The meaning of one format option.
 enum Item {
     Padding,
     Integer { is_signed: bool, bytes: usize },
@@ -60,7 +60,7 @@ impl Format {
             .ok_or_else(|| Fault::Text("integral size overflow".to_owned()))
     }
 
-    /// The next item and the bytes before it that align it, if it begins at `offset`.
+    /// Returns the next item, and the padding that aligns the item at `offset`.
     fn next(&mut self, offset: usize) -> Result<Option<(Item, usize)>, Fault> {
         while let Some(&option) = self.text.get(self.position) {
             self.position += 1;
@@ -100,7 +100,7 @@ impl Format {
                     return Err(Fault::Argument(1, text));
                 }
             };
-            // Sizes that are no power of two are aligned by the same formula as the others.
+            // Sizes that are not a power of two use the same alignment formula.
             let size = bytes.min(self.alignment);
             let mask = size.saturating_sub(1);
             let padding = (size - (offset & mask)) & mask;
@@ -166,7 +166,7 @@ fn pack(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Values(1))
 }
 
-/// A number without its fraction; the bits of an unsigned one if it is too large for a signed one.
+/// Truncates a number to an integer. A number too large for `i64` yields its `u64` bit pattern.
 fn whole(number: f64) -> i64 {
     const END: f64 = 18_446_744_073_709_551_616.0;
     match number {
@@ -213,7 +213,7 @@ fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
     if start < 1.0 {
         return Err(Fault::Argument(3, "offset must be 1 or greater".to_owned()));
     }
-    // An offset that is no number is one.
+    // A NaN offset is treated as 1.
     let mut position = (start as usize).saturating_sub(1);
     let input = Input::take(lua, 2)?;
     while let Some((item, padding)) = format.next(position)? {

@@ -1,10 +1,10 @@
-//! The Lua state, and the only code that talks to Lua's C interface.
+//! The Lua state, and the only code that calls Lua's C API.
 //!
-//! Libraries are safe functions over a [`Lua`]. Their errors are values ([`Fault`]). The entry of
-//! all library functions raises them when nothing with a destructor is left on the Rust stack,
-//! since Lua leaves functions by `longjmp`. For the same reason the allocator refuses no memory
-//! while a library function runs: the functions ask [`Lua::room`] before, and that gives an error
-//! value too.
+//! Library functions are safe Rust functions over a [`Lua`], and return errors as values
+//! ([`Fault`]). Lua raises errors with `longjmp`, so the common entry point raises a fault only
+//! when no value with a destructor is left on the Rust stack. For the same reason the allocator
+//! does not enforce the memory limit while a library function runs. The function calls
+//! [`Lua::room`] first, which also returns its error as a value.
 #![allow(unsafe_code, reason = "the interface of a C library")]
 
 mod callbacks;
@@ -25,21 +25,21 @@ use crate::engine::{Error, Limit};
 use crate::heap::{Heap, Image};
 use crate::session::Session;
 
-/// After how many instructions of a coroutine the work is added up.
+/// The number of instructions of a coroutine between two updates of the counted work.
 pub(crate) const STEP: u64 = 1000;
 
-/// How many instructions a byte of a script counts as that is compiled, besides the memory that
-/// this needs.
+/// The cost of compiling one byte of a script, in instructions. Allocations are charged separately.
 pub(crate) const PARSER_WORK: u64 = 4;
 
-/// Levels 0 and 1 don't count steps as work, but stop a script after so many for each instruction
-/// of its budget. That takes seconds, and ends the loops that their estimates miss.
+/// Levels 0 and 1 don't count loop steps as work, but stop a script after this many steps per
+/// instruction of its budget. Reaching the limit takes seconds. The limit ends the loops that the
+/// estimates of these levels miss.
 const STEPS_PER_INSTRUCTION_MAX: u64 = 64;
 
-/// A function of a library.
+/// A library function.
 pub(crate) type Function = fn(&mut Lua) -> Result<Answer, Fault>;
 
-/// How a command is executed.
+/// The callback that executes a script's commands.
 pub(crate) type Call<'a> = dyn FnMut(&Command<'_>) -> Value + 'a;
 
 /// A command that a script executes.
@@ -47,37 +47,38 @@ pub(crate) type Call<'a> = dyn FnMut(&Command<'_>) -> Value + 'a;
 pub struct Command<'a> {
     /// The name of the command and its arguments.
     pub args: &'a [&'a [u8]],
-    /// Whether the script asked for replies of RESP3, which have another structure for some
-    /// commands. It does not depend on the client.
+    /// Whether the script asked for RESP3 replies, whose structure differs for some commands.
+    /// Independent of the client's protocol.
     pub is_resp3: bool,
-    /// Whether the script has said that it writes nothing.
+    /// Whether the script declared the `no-writes` flag.
     pub is_read_only: bool,
-    /// Whether the script only asks if it may execute it: the answer is a Boolean.
+    /// Whether the script only checks its permission (`redis.acl_check_cmd`). The reply is a
+    /// boolean.
     pub is_question: bool,
-    /// The work of the command beyond its reply, in instructions, if whoever executes it says so.
+    /// The callback may set this to the command's work beyond its reply, in instructions.
     pub work: &'a Cell<u64>,
 }
 
-/// What a library function gives back.
+/// The result of a library function.
 pub(crate) enum Answer {
-    /// So many values on top of the stack.
+    /// Return this many values from the top of the stack.
     Values(i32),
-    /// What Lua's own function of this name gives for the arguments on the stack.
+    /// Call Lua's original function of this name with the arguments on the stack.
     Original,
 }
 
-/// Why a library function fails.
+/// The error of a library function.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// An error text, behind the position of the caller.
+    /// An error text, prefixed with the caller's position.
     Text(String),
     /// An error text without a position.
     Plain(String),
-    /// A table with the text in its field `err`, as errors of commands are.
+    /// A table with the text in its field `err`, like a command's error.
     Reply(String),
-    /// An argument, counted from one, is wrong.
+    /// The argument at this position, counted from 1, is invalid.
     Argument(i32, String),
-    /// The script did more work than it may.
+    /// The script exceeded its limit.
     Stopped,
 }
 
@@ -113,7 +114,7 @@ impl Kind {
     }
 }
 
-/// Where a function on the call stack is.
+/// The source position of a function on the call stack.
 pub(crate) struct Position {
     /// The name of the chunk, with its leading `@` or `=`.
     pub(crate) source: Vec<u8>,
@@ -123,39 +124,39 @@ pub(crate) struct Position {
     pub(crate) is_native: bool,
 }
 
-/// What belongs to a state beside its memory. Lua hands its address to the allocator.
+/// The Rust data of a Lua state. Lua passes the host's address to the allocator.
 struct Host {
     heap: Heap,
     dialect: Dialect,
     memory_bytes: usize,
     /// The limit of this run, in instructions.
     budget: u64,
-    /// Whether a library function runs or the engine itself: then no memory is refused.
+    /// Whether a library function or the engine is running. The memory limit is then not enforced.
     is_inside: bool,
     spent: u64,
     /// The steps of loops in C and Rust, at levels 0 and 1.
     steps: u64,
-    /// What the heap had done when the work was last added up.
+    /// The heap's allocation cost when the work was last added up.
     counted_work: u64,
-    /// How much was allocated at the last full collection.
+    /// The total bytes ever allocated, as of the last full collection.
     collected_bytes: u64,
     /// The limit that ends the run.
     stop: Option<Limit>,
-    /// With their libraries and names.
+    /// The registered Rust functions, each with its library and name.
     functions: Vec<(&'static CStr, &'static CStr, Function)>,
     session: Session,
     /// The `&mut Call` of the running script, or null.
     call: *mut c_void,
     panic: Option<Box<dyn Any + Send>>,
-    /// Where the stack of the thread was when the script began.
+    /// The thread's stack address when the script began.
     stack_start: usize,
 }
 
 impl Host {
-    /// Counts so many instructions, and all other work since the last time.
+    /// Charges `instructions`, plus all other work since the last call.
     fn add_up(&mut self, instructions: u64) {
         let allocated = self.heap.work();
-        // SAFETY: the function only reads and writes a number of this thread.
+        // SAFETY: the function only reads and writes a thread-local counter.
         let beyond = unsafe { ffi::lua_takework() } as u64;
         let work = instructions + beyond + allocated - self.counted_work;
         self.counted_work = allocated;
@@ -168,14 +169,14 @@ impl Host {
             return self.add_up(steps);
         }
         self.steps += steps;
-        // SAFETY: the function only reads a number of this thread.
+        // SAFETY: the function only reads a thread-local counter.
         let pending = unsafe { ffi::lua_peekwork() } as u64;
         if (self.steps + pending) / STEPS_PER_INSTRUCTION_MAX >= self.budget {
             self.spent = self.budget;
         }
     }
 
-    /// Whether the run must end, because of its work or an earlier reason.
+    /// Whether the run must end, because its budget is spent or a limit was hit earlier.
     fn must_stop(&mut self) -> bool {
         if self.spent >= self.budget {
             self.stop.get_or_insert(Limit::Instructions);
@@ -183,7 +184,7 @@ impl Host {
         self.stop.is_some()
     }
 
-    /// Notes that the script did not get the memory that it asked for.
+    /// Records that an allocation of the script was refused.
     fn refuse_memory(&mut self) {
         if self.dialect >= Dialect::Level2 {
             self.stop.get_or_insert(Limit::Memory);
@@ -197,10 +198,10 @@ pub(crate) struct Machine {
     host: *mut Host,
 }
 
-// SAFETY: the state and its host are reached through this value alone, and know no thread.
+// SAFETY: only this value can reach the state and its host, and neither is tied to a thread.
 unsafe impl Send for Machine {}
 
-/// A machine at one moment at which no Lua code runs.
+/// A snapshot of a machine, taken while no Lua code runs.
 pub(crate) struct Moment {
     memory: Image,
     spent: u64,
@@ -208,7 +209,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// How much memory it takes.
+    /// The snapshot's size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.memory.len()
     }
@@ -216,31 +217,31 @@ impl Moment {
 
 /// Access to the stack of a running state.
 ///
-/// Indexes count from one at the bottom, or from -1 at the top, as in Lua's own interface. Methods
-/// on `&self` leave the stack as it is, so bytes that were borrowed from it stay valid.
+/// Indexes count from 1 at the bottom, or from -1 at the top, as in Lua's C API. Methods on `&self`
+/// don't change the stack, so bytes borrowed from the stack stay valid.
 pub(crate) struct Lua {
     state: *mut ffi::State,
     host: *mut Host,
 }
 
-/// How the execution of a script ended.
+/// The outcome of a script's execution.
 pub(crate) enum End {
-    /// With a value, on top of the stack.
+    /// The script returned a value, which is on top of the stack.
     Value,
-    /// With an error text, made by the error handler.
+    /// The script failed with this text from the error handler.
     Error(String),
-    /// With more work or memory than allowed.
+    /// The script exceeded its work or memory limit.
     Stopped,
 }
 
-/// Places in the registry.
+/// Indexes in the Lua registry.
 const CONTENTS: i32 = 1;
 const LIBRARY_GLOBALS: i32 = 2;
 const END_OF_LOADING: i32 = 3;
 const CALLBACKS: i32 = 4;
 
 impl Machine {
-    /// A state with Lua's own libraries, and nothing else in it yet.
+    /// Creates a state that contains only Lua's own libraries.
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let host = Box::into_raw(Box::new(Host {
             heap: Heap::new(memory_bytes).map_err(Error::Memory)?,
@@ -260,17 +261,18 @@ impl Machine {
             stack_start: 0,
         }));
         forget_work();
-        // SAFETY: the host outlives the state, and `allocate` is what Lua wants.
+        // SAFETY: the host outlives the state, and `allocate` meets Lua's allocator contract.
         let state = unsafe { ffi::lua_newstate(allocate, host.cast()) };
         let machine = Self { lua: Lua::of(state), host };
         assert!(!state.is_null(), "a new region has room for an empty state");
-        // SAFETY: the function stays for ever.
+        // SAFETY: the function pointer stays valid forever.
         unsafe {
             ffi::lua_setpow(state, power);
             ffi::lua_setdialect(state, dialect as c_int);
         }
         for (open, name) in ffi::LIBRARIES {
-            // SAFETY: the calls leave the stack as it was, and nothing refuses memory yet.
+            // SAFETY: the calls leave the stack unchanged, and the memory limit is not enforced
+            // yet.
             unsafe {
                 ffi::lua_pushcclosure(state, open, 0);
                 ffi::lua_pushlstring(state, name.as_ptr(), name.count_bytes());
@@ -280,7 +282,8 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Adds a function to a library, which is made if there is none; an empty name is for globals.
+    /// Adds a function to a library, creating the library if needed. An empty `library` means the
+    /// globals.
     pub(crate) fn register(
         &mut self,
         library: &'static CStr,
@@ -288,7 +291,7 @@ impl Machine {
         function: Function,
     ) {
         let state = self.lua.state;
-        // SAFETY: the host is reached only here while no Lua code runs; the stack is balanced.
+        // SAFETY: no Lua code runs, so only this block accesses the host; the stack is balanced.
         unsafe {
             (*self.host).functions.push((library, name, function));
             let index = (*self.host).functions.len() - 1;
@@ -304,7 +307,7 @@ impl Machine {
             }
             ffi::lua_getfield(state, -1, name.as_ptr());
             let original = ffi::lua_tocfunction(state, -1);
-            // Some originals have an upvalue, and read it from the function that runs.
+            // Some originals read an upvalue from the running function, so the wrapper inherits it.
             if original.is_none() || ffi::lua_getupvalue(state, -1, 1).is_null() {
                 ffi::lua_pushnil(state);
             }
@@ -316,11 +319,12 @@ impl Machine {
         }
     }
 
-    /// Runs the chunk that arranges the globals, and takes from it the globals and their contents,
-    /// and the globals of function libraries with what ends their loading.
+    /// Runs the chunk that sets up the globals, and stores its four results: the read-only globals,
+    /// their contents, the globals of function libraries, and the function that ends a library's
+    /// loading.
     pub(crate) fn arrange(&mut self, chunk: &str) {
         let state = self.lua.state;
-        // SAFETY: nothing refuses memory, and the chunk is this crate's own.
+        // SAFETY: no allocation is refused, and the chunk is this crate's own.
         unsafe {
             ffi::lua_pushcclosure(state, protected_call, 0);
             ffi::lua_setfield(state, ffi::GLOBALS, c"pcall".as_ptr());
@@ -333,12 +337,12 @@ impl Machine {
             assert_eq!(ended, ffi::OK, "{:?}", self.lua.bytes(-1).map(<[u8]>::escape_ascii));
             ffi::lua_rawseti(state, ffi::REGISTRY, END_OF_LOADING);
             ffi::lua_rawseti(state, ffi::REGISTRY, LIBRARY_GLOBALS);
-            // The contents stay at hand for the arguments of scripts.
+            // Keep the contents accessible, to set `KEYS` and `ARGV` for each script.
             ffi::lua_rawseti(state, ffi::REGISTRY, CONTENTS);
             ffi::lua_replace(state, ffi::GLOBALS);
             ffi::lua_createtable(state, 0, 0);
             ffi::lua_rawseti(state, ffi::REGISTRY, CALLBACKS);
-            // Small steps would fall behind scripts that make long strings: collect all at once.
+            // Incremental steps would fall behind scripts that make long strings: collect in full.
             ffi::lua_gc(state, ffi::GC_SET_STEP_MULTIPLIER, 0);
             ffi::lua_gc(state, ffi::GC_COLLECT, 0);
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, STEP as c_int);
@@ -347,14 +351,14 @@ impl Machine {
         }
     }
 
-    /// The machine as it is now, for [`Self::restore`]. All work so far is counted, so that the
-    /// machine goes on from here as a restored one does.
+    /// Takes a snapshot for [`Self::restore`]. Charges all pending work first, so that the machine
+    /// continues exactly like a restored one.
     pub(crate) fn save(&mut self) -> Moment {
         let host = self.settled();
         Moment { memory: host.heap.image(), spent: host.spent, steps: host.steps }
     }
 
-    /// Counts all work so far, and has everything else begin from here.
+    /// Charges all pending work and resets the other counters, without taking a snapshot.
     pub(crate) fn settle(&mut self) {
         self.settled();
     }
@@ -367,7 +371,7 @@ impl Machine {
         host
     }
 
-    /// Makes everything as it was at a moment, for the next script.
+    /// Restores a snapshot for the next script.
     pub(crate) fn restore(&mut self, moment: &Moment) {
         let host = self.host_mut();
         host.heap.restore(&moment.memory);
@@ -385,12 +389,12 @@ impl Machine {
         self.host_mut().budget = instructions;
     }
 
-    /// Gives the memory of a run back to the system. The next run must [`Self::restore`] first.
+    /// Returns the memory of a run to the system. The next run must [`Self::restore`] first.
     pub(crate) fn release_memory(&mut self) {
         self.host_mut().heap.release();
     }
 
-    /// Ends the run at a limit, which is that of memory unless another is known. Gives the error.
+    /// Ends the run and returns the error text. Assumes the memory limit if no limit was recorded.
     pub(crate) fn stop(&mut self) -> String {
         let Host { stop, budget, memory_bytes, .. } = self.host_mut();
         match stop.get_or_insert(Limit::Memory) {
@@ -403,7 +407,7 @@ impl Machine {
         }
     }
 
-    /// Compiles a text and leaves the function on the stack, or gives Lua's error text.
+    /// Compiles a text and leaves the function on the stack, or returns Lua's error text.
     pub(crate) fn load(&mut self, text: &[u8], name: &CStr) -> Result<(), String> {
         let state = self.lua.state;
         let work = text.len() as u64 * PARSER_WORK;
@@ -425,7 +429,8 @@ impl Machine {
         Err(String::from_utf8_lossy(self.lua.bytes(-1).unwrap_or_default()).into_owned())
     }
 
-    /// Has the function on top of the stack see the globals of a function library.
+    /// Sets the environment of the function on top of the stack to the globals of function
+    /// libraries.
     pub(crate) fn begin_loading(&mut self) {
         let state = self.lua.state;
         // SAFETY: there is a function on top, and the registry has the globals.
@@ -435,10 +440,10 @@ impl Machine {
         }
     }
 
-    /// From now on the functions of the library see the globals of functions that run.
+    /// Switches the library's functions from the load-time globals to the run-time globals.
     pub(crate) fn end_loading(&mut self) {
         let state = self.lua.state;
-        // SAFETY: the function is this crate's own and only writes two fields that are there.
+        // SAFETY: the function is this crate's own and only writes two existing fields.
         unsafe {
             ffi::lua_settop(state, 0);
             ffi::lua_rawgeti(state, ffi::REGISTRY, END_OF_LOADING);
@@ -460,8 +465,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Calls the function on the stack with the arguments above it, which are all there is.
-    /// `handler` makes the text of an error.
+    /// Calls the function on the stack with the arguments above it. The stack must hold nothing
+    /// else. `handler` formats the text of an error.
     pub(crate) fn execute(
         &mut self,
         arguments: i32,
@@ -469,8 +474,8 @@ impl Machine {
         call: &mut Call<'_>,
     ) -> End {
         let state = self.lua.state;
-        // SAFETY: the pointer is used only while `call` is borrowed here, and forgotten below. The
-        // protected call catches all errors. The host is never borrowed over a call into Lua.
+        // SAFETY: the pointer is used only while `call` is borrowed here, and is cleared below. The
+        // protected call catches all errors. The host is never borrowed across a call into Lua.
         let status = unsafe {
             let mut call = call;
             (*self.host).call = (&raw mut call).cast();
@@ -510,7 +515,7 @@ impl Machine {
     }
 
     fn host_mut(&mut self) -> &mut Host {
-        // SAFETY: Lua code runs only within other methods, so nobody else has the host.
+        // SAFETY: Lua code runs only within other methods, so nothing else borrows the host.
         unsafe { &mut *self.host }
     }
 
@@ -528,9 +533,9 @@ impl Machine {
     }
 }
 
-/// Drops what an earlier script has left in the counters of this thread.
+/// Clears the work that an earlier script left in the thread-local counters.
 fn forget_work() {
-    // SAFETY: the functions only read and write numbers of this thread.
+    // SAFETY: the functions only read and write thread-local counters.
     unsafe {
         ffi::lua_takework();
         ffi::lua_takesteps();
@@ -544,8 +549,8 @@ extern "C" fn power(base: f64, exponent: f64) -> f64 {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // SAFETY: nothing else has the host. The state lives in the heap of the host and holds
-        // nothing outside of it, so it needs no closing.
+        // SAFETY: nothing else refers to the host. The state lives in the host's heap and owns
+        // nothing outside that heap, so the state needs no closing.
         drop(unsafe { Box::from_raw(self.host) });
     }
 }

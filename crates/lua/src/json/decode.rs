@@ -58,7 +58,7 @@ impl PartialEq for Token {
     }
 }
 
-/// A token and where it begins, counted from zero.
+/// A token and its zero-based start offset.
 struct Found {
     kind: Token,
     start: usize,
@@ -213,7 +213,7 @@ impl Decoder<'_> {
     }
 }
 
-/// Whether a number is one of JSON, as far as its beginning tells.
+/// Whether the start of a number is valid in strict JSON.
 fn is_strict(text: &[u8]) -> bool {
     match text.strip_prefix(b"-").unwrap_or(text) {
         [b'0', b'0'..=b'9' | b'x' | b'X', ..] => false,
@@ -221,7 +221,7 @@ fn is_strict(text: &[u8]) -> bool {
     }
 }
 
-/// The number that a text begins with, and its length, as C's `strtod` reads it.
+/// Parses the number at the start of `text` as C's `strtod` does. Also returns its length.
 fn number(text: &[u8]) -> Option<(f64, usize)> {
     let signs = usize::from(matches!(text[0], b'+' | b'-'));
     let sign = if text[0] == b'-' { -1.0 } else { 1.0 };
@@ -266,7 +266,7 @@ fn number(text: &[u8]) -> Option<(f64, usize)> {
     Some((sign * value, signs + end))
 }
 
-/// The string that a text begins with, and its length; or what is wrong, and where.
+/// Parses the string at the start of `text`. Returns its value and length, or an error and offset.
 fn string(text: &[u8]) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
     const BAD_UNICODE: &str = "invalid unicode escape code";
     let mut out = Vec::new();
@@ -303,7 +303,7 @@ fn string(text: &[u8]) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
     }
 }
 
-/// The character of one escape, or of two that are surrogates, and their length.
+/// Decodes one `\u` escape or a surrogate pair. Returns the character and the bytes consumed.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let unit = |text: &[u8]| {
         let digits = text.strip_prefix(b"\\u")?.get(..4)?;

@@ -1,7 +1,7 @@
 //! Wrappers of Lua's standard functions at feature levels 0 and 1.
 //!
-//! These levels estimate the work of a call before it runs. The estimates of old log entries must
-//! stay as they are, also where they are far too high.
+//! These levels estimate the work of a call in advance. The estimates must not change for old log
+//! entries, even where they are far too high.
 
 use std::ffi::CStr;
 
@@ -48,7 +48,7 @@ pub(crate) const FUNCTIONS: &[(&CStr, &CStr, Function)] = &[
     (c"table", c"sort", sort),
 ];
 
-/// Levels 0 and 1 show no figures of memory.
+/// Levels 0 and 1 report the memory use as 0.
 fn zero(lua: &mut Lua) -> Answer {
     lua.push_number(0.0);
     Answer::Values(1)
@@ -73,7 +73,7 @@ fn concat(lua: &mut Lua) -> Result<Answer, Fault> {
     Ok(Answer::Original)
 }
 
-/// For functions that walk over all elements of a table.
+/// Charges for functions that traverse all elements of a table.
 fn shift(lua: &mut Lua) -> Result<Answer, Fault> {
     let elements = lua.length(1) as u64;
     if elements > 64 {
@@ -103,7 +103,7 @@ fn unpack(lua: &mut Lua) -> Result<Answer, Fault> {
 
 fn insert(lua: &mut Lua) -> Result<Answer, Fault> {
     if lua.count() == 3 {
-        // Every element from the place on moves, also if the place is far below the first.
+        // Every element from the position on moves, even if the position is far below 1.
         let place = i64::from(lua.number(2).unwrap_or(0.0) as i64 as i32);
         lua.charge((lua.length(1) as i64 - place).max(0) as u64)?;
     }
@@ -117,7 +117,7 @@ fn sort(lua: &mut Lua) -> Result<Answer, Fault> {
 }
 
 fn coroutine(lua: &mut Lua) -> Result<Answer, Fault> {
-    // Every coroutine begins its own count of instructions.
+    // Every coroutine starts its own instruction counter.
     lua.charge(STEP)?;
     Ok(Answer::Original)
 }

@@ -1,21 +1,21 @@
 //! Estimates the work of Lua's pattern functions at levels 0 and 1.
 //!
-//! A pattern can need time that grows with a power of the subject's length, in one call. If a
-//! call could be slow, its matches are first searched here, step by counted step; Lua's own
-//! function runs afterwards. Captures matter only for back references.
+//! A single match can take time polynomial in the subject's length. If a call could be slow, this
+//! module first runs the search itself and counts the steps. Lua's own function runs afterwards.
+//! Captures matter only for back references.
 
 use crate::vm::{Answer, Fault, Lua};
 
-/// Calls with no more steps than this go to Lua at once, and count as a quarter of them.
+/// A call of at most this many steps goes straight to Lua, and is charged a quarter of its steps.
 const CHEAP_STEPS: f64 = 500.0;
 
-/// How many captures a pattern may have, as in Lua.
+/// The maximum number of captures in a pattern, as in Lua.
 const MAX_CAPTURES: usize = 32;
 
-/// How many repetitions a pattern may have. Each takes a part of the stack, here and in Lua.
+/// The maximum number of repetitions in a pattern. Each takes stack space, here and in Lua.
 const MAX_REPEATS: usize = 500;
 
-/// Stands before `string.find`, which can search without a pattern.
+/// Wraps `string.find`, which can also search for plain text.
 pub(crate) fn guard_find(lua: &mut Lua) -> Result<Answer, Fault> {
     if !lua.truth(4) {
         return guard(lua);
@@ -29,7 +29,7 @@ fn charge_plain(lua: &mut Lua, subject: usize, wanted: usize) -> Result<(), Faul
     lua.charge((subject as f64 * (1.0 + wanted as f64 / 64.0)) as u64 / 4)
 }
 
-/// Stands before `string.match`, `gmatch` and `gsub`.
+/// Wraps `string.match`, `gmatch` and `gsub`.
 pub(crate) fn guard(lua: &mut Lua) -> Result<Answer, Fault> {
     let (Some(subject), Some(pattern)) = (lua.bytes(1), lua.bytes(2)) else {
         return Ok(Answer::Original);
@@ -62,7 +62,7 @@ pub(crate) fn guard(lua: &mut Lua) -> Result<Answer, Fault> {
 struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
-    /// Where each capture begins and, once it is closed, its length.
+    /// The start of each capture, and its length once closed.
     captures: Vec<(usize, Option<usize>)>,
     steps: u64,
     allowed: u64,
@@ -77,7 +77,7 @@ impl<'a> Matcher<'a> {
         Self { subject, pattern, captures: Vec::new(), steps: 0, allowed, depth: 0 }
     }
 
-    /// Searches all matches, one behind the other.
+    /// Finds all matches in order.
     fn all(&mut self) {
         let is_anchored = self.pattern.first() == Some(&b'^');
         let mut start = 0;
@@ -100,7 +100,8 @@ impl<'a> Matcher<'a> {
         if self.steps > self.allowed { Err(Stop) } else { Ok(()) }
     }
 
-    /// Where the match ends that begins at `at` with the rest of the pattern from `item`.
+    /// Matches the pattern from `item` on against the subject at `at`. Returns the end of the
+    /// match.
     fn run(&mut self, at: usize, item: usize) -> Result<Option<usize>, Stop> {
         self.depth += 1;
         if self.depth > MAX_REPEATS + 2 * MAX_CAPTURES {
@@ -244,7 +245,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where the single-character item ends that begins at `item`.
+    /// Returns the end of the single-character item that begins at `item`.
     fn item_end(&self, item: usize) -> Result<usize, Stop> {
         match self.pattern.get(item).ok_or(Stop)? {
             b'%' if item + 1 < self.pattern.len() => Ok(item + 2),
@@ -254,7 +255,7 @@ impl<'a> Matcher<'a> {
                 if self.pattern.get(end) == Some(&b'^') {
                     end += 1;
                 }
-                // A bracket that comes first stands for itself.
+                // A `]` at the start of a set is a literal.
                 loop {
                     let byte = *self.pattern.get(end).ok_or(Stop)?;
                     end += if byte == b'%' { 2 } else { 1 };

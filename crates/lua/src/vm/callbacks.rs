@@ -1,4 +1,4 @@
-//! What Lua calls: the allocator, the hook that counts, and the entry of every library function.
+//! Callbacks from Lua: the allocator, the counting hook, and the entry point of library functions.
 
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,25 +8,26 @@ use super::{Answer, Fault, Host, Kind, Lua, STEP, ffi};
 use crate::dialect::Dialect;
 use crate::engine::Limit;
 
-/// So many bytes that are in use when all garbage is collected count as one instruction.
+/// A full collection costs one instruction per this many bytes in use.
 const BYTES_PER_COLLECTION_WORK: u64 = 16;
 
 /// The bytes of thread stack that a script of level 0 or 1 may use before it calls another library
 /// function. Lua limits the depth of such calls to 200, but `string.gsub` takes 9 KiB for each.
 const STACK_BYTES: usize = 1 << 20;
 
-/// How many instructions the call of a library function counts as.
+/// The cost of calling a library function, in instructions.
 const NATIVE_CALL_WORK: u64 = 8;
 
-/// The same for `pcall`, with an error that it catches.
+/// The cost of a `pcall`, including a caught error, in instructions.
 const PROTECTED_CALL_WORK: u64 = 40;
 
-/// The key under which the metatable of a read-only table has the contents. Scripts can't make it.
+/// The metatable key under which a read-only table stores its contents. Scripts can't forge this
+/// key.
 pub(super) fn mark() -> *mut c_void {
     ptr::without_provenance_mut(1)
 }
 
-/// What is left to do when no Rust value needs a destructor any more.
+/// The action to take once no Rust value with a destructor is left.
 #[derive(Clone, Copy)]
 enum Exit {
     Values(c_int),
@@ -35,9 +36,9 @@ enum Exit {
     Raise,
 }
 
-/// Makes an [`entry`] of the upvalue on top of the stack.
+/// Pushes an [`entry`] closure. The value on top of the stack becomes its first upvalue.
 pub(super) unsafe fn push_entry(state: *mut ffi::State, index: usize, original: *mut c_void) {
-    // SAFETY: the caller has a valid state with places on its stack.
+    // SAFETY: the caller passes a valid state with free stack slots.
     unsafe {
         ffi::lua_pushinteger(state, index as isize);
         ffi::lua_pushlightuserdata(state, original);
@@ -45,9 +46,8 @@ pub(super) unsafe fn push_entry(state: *mut ffi::State, index: usize, original: 
     }
 }
 
-/// Every library function as Lua sees it. Its upvalues are that of the function which it stands
-/// before (or a tag), the number of the Rust function, and the address of the function which it
-/// stands before.
+/// The C entry point of every library function. Its upvalues are the wrapped function's upvalue (or
+/// a tag), the index of the Rust function, and the address of the wrapped function.
 unsafe extern "C-unwind" fn entry(state: *mut ffi::State) -> c_int {
     // SAFETY: Lua calls this with a valid state. Errors are raised with nothing left to drop.
     unsafe {
@@ -63,13 +63,13 @@ unsafe extern "C-unwind" fn entry(state: *mut ffi::State) -> c_int {
 unsafe fn enter(state: *mut ffi::State) -> Exit {
     let mut lua = Lua::of(state);
     let host = lua.host;
-    // SAFETY: the host is never borrowed over the call of the function.
+    // SAFETY: the host is never borrowed across the call of the function.
     unsafe {
         let index = ffi::lua_tointeger(state, ffi::upvalue(2));
         let (.., function) = (&(*host).functions)[index as usize];
         (*host).is_inside = true;
         let call = AssertUnwindSafe(|| {
-            // Arguments were copied, of which there may be thousands.
+            // Charge for copying the arguments, of which there may be thousands.
             lua.charge(NATIVE_CALL_WORK + lua.count() as u64 / 4)?;
             let here = (&raw const host).addr();
             if (*host).dialect == Dialect::Level1
@@ -106,12 +106,12 @@ unsafe fn enter(state: *mut ffi::State) -> Exit {
     }
 }
 
-/// `pcall` as Redis has it: of an error that is a table with the text in `err`, it gives the text.
+/// Redis's `pcall`: if the error is a table with a text in `err`, returns that text.
 pub(super) unsafe extern "C-unwind" fn protected_call(state: *mut ffi::State) -> c_int {
     // SAFETY: Lua calls this with a valid state, and nothing here has a destructor.
     unsafe {
         ffi::luaL_checkany(state, 1);
-        // If there is no work left, the next instruction ends the script.
+        // If the budget is spent, the next instruction ends the script.
         _ = Lua::of(state).charge(PROTECTED_CALL_WORK);
         let status = ffi::lua_pcall(state, ffi::lua_gettop(state) - 1, ffi::MULTIPLE, 0);
         if (*Lua::of(state).host).stop.is_some() {
@@ -137,7 +137,7 @@ pub(super) unsafe extern "C-unwind" fn protected_call(state: *mut ffi::State) ->
 pub(super) unsafe extern "C-unwind" fn read_text(state: *mut ffi::State) -> c_int {
     // SAFETY: Lua calls this with a valid state, and nothing here has a destructor.
     unsafe {
-        // A reader that is native runs no instructions that the hook could count.
+        // A native reader runs no instructions that the hook could count.
         if Lua::of(state).charge(NATIVE_CALL_WORK).is_err() {
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
@@ -148,11 +148,11 @@ pub(super) unsafe extern "C-unwind" fn read_text(state: *mut ffi::State) -> c_in
     }
 }
 
-/// Adds up the work after every [`STEP`] instructions and in long loops of C, and stops a script
-/// that did too much.
+/// The hook that adds up the work after every [`STEP`] instructions and in long C loops. Stops a
+/// script that has exceeded its budget.
 pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mut ffi::Debug) {
     let host = Lua::of(state).host;
-    // SAFETY: no library function runs, so nobody else has the host; nothing here needs dropping.
+    // SAFETY: no library function runs, so the host is not borrowed; nothing here needs dropping.
     unsafe {
         if (*record).event == ffi::HOOK_STEPS {
             (*host).add_steps(ffi::lua_takesteps() as u64);
@@ -164,7 +164,7 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mu
         }
         (*host).add_up(STEP);
         if (*host).must_stop() {
-            // From now on every instruction ends here, so `pcall` can't go on.
+            // From now on the hook fires on every instruction, so `pcall` can't resume the script.
             ffi::lua_sethook(state, Some(count), ffi::MASK_COUNT, 1);
             ffi::lua_pushnil(state);
             ffi::lua_error(state);
@@ -175,7 +175,7 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mu
     }
 }
 
-/// Frees what nobody uses, if enough was allocated since the last time to be worth the work.
+/// Collects garbage if enough was allocated since the last collection to justify the work.
 pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
     let host = Lua::of(state).host;
     // SAFETY: the caller has a valid state.
@@ -189,7 +189,7 @@ pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
     }
 }
 
-/// Frees what nobody uses, and counts the work.
+/// Runs a full garbage collection and charges its cost.
 pub(super) unsafe fn collect_now(state: *mut ffi::State) {
     let host = Lua::of(state).host;
     // SAFETY: the host is not borrowed while Lua collects, and no object has a finalizer.
@@ -201,7 +201,7 @@ pub(super) unsafe fn collect_now(state: *mut ffi::State) {
     }
 }
 
-/// Lua's allocator: within the limit, or without one while Rust code runs.
+/// Lua's allocator. Enforces the memory limit, except while Rust code runs.
 pub(super) unsafe extern "C" fn allocate(
     data: *mut c_void,
     block: *mut c_void,
@@ -209,7 +209,7 @@ pub(super) unsafe extern "C" fn allocate(
     new: usize,
 ) -> *mut c_void {
     let host = data.cast::<Host>();
-    // SAFETY: the data is the host, which nobody borrows while Lua code runs.
+    // SAFETY: `data` is the host, which is never borrowed while Lua code runs.
     unsafe {
         let limit = (*host).memory_bytes;
         let grows = new > old;

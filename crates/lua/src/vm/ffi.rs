@@ -1,6 +1,6 @@
-//! Lua's C interface, as far as it is used here.
+//! The parts of Lua's C API that this crate uses.
 //!
-//! Functions that can raise an error leave by `longjmp`.
+//! Functions that can raise an error exit by `longjmp`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::marker::{PhantomData, PhantomPinned};
@@ -16,7 +16,7 @@ pub(super) const HOOK_STEPS: c_int = 5;
 pub(super) const GC_COLLECT: c_int = 2;
 pub(super) const GC_SET_STEP_MULTIPLIER: c_int = 7;
 
-/// The upvalue of this number, from one on, of the running C function.
+/// The pseudo-index of an upvalue of the running C function. Upvalues are numbered from 1.
 pub(super) const fn upvalue(number: c_int) -> c_int {
     GLOBALS - number
 }
@@ -28,7 +28,7 @@ pub(super) struct State {
     _marker: PhantomData<(*mut u8, PhantomPinned)>,
 }
 
-/// What Lua tells of a function on the call stack.
+/// Lua's debug record for a function on the call stack.
 #[repr(C)]
 pub(super) struct Debug {
     pub(super) event: c_int,
@@ -116,17 +116,17 @@ unsafe extern "C-unwind" {
         mask: c_int,
         count: c_int,
     ) -> c_int;
-    /// Work beyond that of instructions, since the last call in this thread.
+    /// Returns and resets this thread's counter of work beyond VM instructions.
     pub(super) fn lua_takework() -> usize;
-    /// The same, without beginning anew.
+    /// Returns the same counter without a reset.
     pub(super) fn lua_peekwork() -> usize;
-    /// Steps of loops in C, since the last call in this thread.
+    /// Returns and resets this thread's counter of C loop steps.
     pub(super) fn lua_takesteps() -> usize;
-    /// Gives the state its dialect.
+    /// Sets the state's dialect.
     pub(super) fn lua_setdialect(state: *mut State, dialect: c_int);
     /// The number of nested C calls.
     pub(super) fn lua_getdepth(state: *mut State) -> c_int;
-    /// Gives the state its function for `^`.
+    /// Sets the state's implementation of `^`.
     pub(super) fn lua_setpow(state: *mut State, power: Power);
     pub(super) fn luaL_loadbuffer(
         state: *mut State,
@@ -149,7 +149,7 @@ pub(super) const LIBRARIES: [(Function, &CStr); 3] =
 
 /// Removes values from the top.
 pub(super) unsafe fn pop(state: *mut State, count: c_int) {
-    // SAFETY: the caller knows that there are so many values.
+    // SAFETY: the caller guarantees that the stack has `count` values.
     unsafe { lua_settop(state, -count - 1) }
 }
 

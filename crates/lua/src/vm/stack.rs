@@ -23,9 +23,9 @@ impl Lua {
         Self { state, host: host.cast() }
     }
 
-    /// What the running script has changed beside its memory.
+    /// The running script's state outside the Lua heap.
     pub(crate) fn session(&mut self) -> &mut Session {
-        // SAFETY: the borrow of `self` keeps all other ways to the host closed.
+        // SAFETY: the borrow of `self` excludes all other access to the host.
         unsafe { &mut (*self.host).session }
     }
 
@@ -37,7 +37,7 @@ impl Lua {
         if host.must_stop() { Err(Fault::Stopped) } else { Ok(()) }
     }
 
-    /// Counts the steps of a loop, as the C code does. Levels 0 and 1 only bound them.
+    /// Counts the steps of a loop, as the C code does. Levels 0 and 1 limit steps but charge none.
     pub(crate) fn count_steps(&mut self, steps: u64) -> Result<(), Fault> {
         // SAFETY: as in `session`.
         unsafe { (*self.host).add_steps(steps) };
@@ -71,20 +71,20 @@ impl Lua {
         unsafe { ffi::lua_getdepth(self.state) }
     }
 
-    /// How many instructions the script may still do.
+    /// The number of instructions left in the script's budget.
     pub(crate) fn remaining(&self) -> u64 {
         // SAFETY: only numbers are read.
         let host = unsafe { &*self.host };
         host.budget.saturating_sub(host.spent)
     }
 
-    /// Fails if the script may not have so many bytes more.
+    /// Fails if the script may not allocate `bytes` more bytes.
     pub(crate) fn room(&self, bytes: usize) -> Result<(), Fault> {
-        // SAFETY: only what nobody uses is collected, so borrowed strings stay.
+        // SAFETY: only unreachable objects are collected, so borrowed strings stay valid.
         if self.has_room(bytes) || (unsafe { collect(self.state) } && self.has_room(bytes)) {
             return Ok(());
         }
-        // SAFETY: no Lua code runs, and nothing that is borrowed lies in the host.
+        // SAFETY: no Lua code runs, and nothing in the host is borrowed.
         unsafe { (*self.host).refuse_memory() };
         Err(Fault::Plain(NO_MEMORY.to_owned()))
     }
@@ -97,14 +97,14 @@ impl Lua {
             ((*host).memory_bytes, heap.used_bytes(), heap.untouched_bytes())
         };
         let after = used.saturating_add(bytes);
-        // The largest block that one more value can need is that of a table which doubles.
+        // In the worst case, one more value makes a table double in size.
         after <= limit && untouched / 2 >= after.saturating_add(1 << 16)
     }
 
     /// Executes a command for the script.
     pub(crate) fn execute(&self, command: &Command<'_>) -> Value {
-        // SAFETY: the pointer is there while `Machine::execute` borrows the function, and the
-        // function has no way back into this state.
+        // SAFETY: the pointer is valid while `Machine::execute` borrows the function, and the
+        // function cannot re-enter this state.
         unsafe {
             let call = (*self.host).call;
             assert!(!call.is_null(), "scripts run in `Machine::execute`");
@@ -112,15 +112,15 @@ impl Lua {
         }
     }
 
-    /// How many values are on the stack of the running function.
+    /// The number of values on the running function's stack.
     pub(crate) fn count(&self) -> i32 {
         // SAFETY: the state is valid, here and in all methods below.
         unsafe { ffi::lua_gettop(self.state) }
     }
 
-    /// Cuts or fills the stack to so many values, or cuts `-1 - count` values with a negative one.
+    /// Truncates or pads the stack to `count` values. A negative `count` pops `-1 - count` values.
     pub(crate) fn set_count(&mut self, count: i32) {
-        // SAFETY: callers ask `reserve` before they fill the stack.
+        // SAFETY: callers call `reserve` before they grow the stack.
         unsafe { ffi::lua_settop(self.state, count) };
     }
 
@@ -129,10 +129,10 @@ impl Lua {
         self.set_count(-1 - count);
     }
 
-    /// Makes sure that so many values can be pushed.
+    /// Ensures that `count` more values can be pushed.
     pub(crate) fn reserve(&mut self, count: i32) -> Result<(), Fault> {
         self.room(16 * count as usize)?;
-        // SAFETY: there is room for a stack that grows.
+        // SAFETY: there is enough memory for the stack to grow.
         match unsafe { ffi::lua_checkstack(self.state, count) } {
             0 => Err(Fault::Text("stack overflow".to_owned())),
             _ => Ok(()),
@@ -169,7 +169,7 @@ impl Lua {
         }
     }
 
-    /// A number, or a string that is one.
+    /// Returns a number, or a numeric string converted to a number.
     pub(crate) fn number(&self, index: i32) -> Option<f64> {
         // SAFETY: any index is allowed, and no value is changed.
         unsafe {
@@ -178,12 +178,12 @@ impl Lua {
         }
     }
 
-    /// The number that an argument has to be.
+    /// Returns an argument as a number, or a type error.
     pub(crate) fn check_number(&self, argument: i32) -> Result<f64, Fault> {
         self.number(argument).ok_or_else(|| self.wrong_type(argument, "number"))
     }
 
-    /// The string that an argument has to be; numbers are written as Lua does.
+    /// Returns an argument as a string, or a type error. Converts numbers as Lua does.
     pub(crate) fn check_bytes(&self, argument: i32) -> Result<Cow<'_, [u8]>, Fault> {
         if let Some(bytes) = self.bytes(argument) {
             return Ok(bytes.into());
@@ -194,7 +194,7 @@ impl Lua {
         }
     }
 
-    /// The error for an argument of another type than wanted.
+    /// The error for an argument of the wrong type.
     pub(crate) fn wrong_type(&self, argument: i32, wanted: &str) -> Fault {
         let found = self.kind(argument).name();
         Fault::Argument(argument, format!("{wanted} expected, got {found}"))
@@ -220,7 +220,7 @@ impl Lua {
         if self.kind(index) == Kind::String { self.length(index) } else { 0 }
     }
 
-    /// Where a table, function or coroutine lies in the heap.
+    /// The heap offset of a table, function or coroutine.
     pub(crate) fn offset(&self, index: i32) -> u32 {
         // SAFETY: any index is allowed.
         unsafe { ffi::lua_topointer(self.state, index) }.addr() as u32
@@ -231,13 +231,13 @@ impl Lua {
         self.number(ffi::upvalue(1)).map(|tag| tag as usize)
     }
 
-    /// Pushes a copy of a library function that has no original. The caller asks for room.
+    /// Pushes a tagged copy of a library function that wraps no original. The caller checks `room`.
     pub(crate) fn push_tagged_function(&mut self, library: &CStr, name: &CStr, tag: usize) {
         // SAFETY: the list does not change while a library function runs.
         let functions = unsafe { &(*self.host).functions };
         let index = functions.iter().position(|known| (known.0, known.1) == (library, name));
         self.push_number(tag as f64);
-        // SAFETY: a function begins with more free places on its stack than this needs.
+        // SAFETY: a function starts with more free stack slots than this call needs.
         unsafe { push_entry(self.state, index.expect("it is registered"), ptr::null_mut()) };
     }
 
@@ -255,7 +255,7 @@ impl Lua {
 
     /// Pushes nil.
     pub(crate) fn push_nil(&mut self) {
-        // SAFETY: the caller reserved the place, here and in all that push.
+        // SAFETY: the caller reserved the stack slot, here and in all methods that push.
         unsafe { ffi::lua_pushnil(self.state) };
     }
 
@@ -285,7 +285,7 @@ impl Lua {
         Ok(())
     }
 
-    /// Pushes an empty table with room for so many elements and fields.
+    /// Pushes an empty table, preallocated for the given numbers of elements and fields.
     pub(crate) fn push_table(&mut self, elements: usize, fields: usize) -> Result<(), Fault> {
         self.room(elements.saturating_mul(16).saturating_add(fields.saturating_mul(80)))?;
         // SAFETY: there is room.
@@ -299,7 +299,7 @@ impl Lua {
         unsafe { ffi::lua_pushvalue(self.state, index) };
     }
 
-    /// Moves the top into the place of another value.
+    /// Pops the top value and stores it at `index`.
     pub(crate) fn replace(&mut self, index: i32) {
         // SAFETY: the index is a valid one.
         unsafe { ffi::lua_replace(self.state, index) };
@@ -352,18 +352,18 @@ impl Lua {
         self.set(table)
     }
 
-    /// Pops a key and pushes the next one with its value; pushes nothing behind the last.
+    /// Pops a key and pushes the next key with its value. Pushes nothing after the last key.
     pub(crate) fn next(&mut self, table: i32) -> bool {
         // SAFETY: the index is that of a table, and the key came from it.
         unsafe { ffi::lua_next(self.state, table) != 0 }
     }
 
-    /// The index of a value counted from the bottom.
+    /// Converts an index to one that counts from the bottom.
     pub(crate) fn absolute(&self, index: i32) -> i32 {
         if index < 0 { self.count() + index + 1 } else { index }
     }
 
-    /// Pushes the contents of the globals, below their protection.
+    /// Pushes the real table of globals, bypassing its read-only proxy.
     pub(crate) fn push_globals(&mut self) {
         // SAFETY: the registry is a table.
         unsafe { ffi::lua_rawgeti(self.state, ffi::REGISTRY, CONTENTS) };
@@ -380,7 +380,7 @@ impl Lua {
         if self.kind(index) != Kind::Table {
             return false;
         }
-        // SAFETY: the index is that of a table; the caller's stack has places for two values.
+        // SAFETY: the index is that of a table; the caller's stack has two free slots.
         unsafe {
             if ffi::lua_getmetatable(self.state, index) == 0 {
                 return false;
@@ -398,7 +398,7 @@ impl Lua {
 
     /// Whether the metatable of a value has a field.
     pub(crate) fn has_metafield(&mut self, index: i32, name: &CStr) -> bool {
-        // SAFETY: the name is short, and the stack has places for two values.
+        // SAFETY: the name is short, and the stack has two free slots.
         unsafe {
             let has = ffi::luaL_getmetafield(self.state, index, name.as_ptr()) != 0;
             if has {
@@ -408,7 +408,7 @@ impl Lua {
         }
     }
 
-    /// Has the calls of the reader function at an index counted.
+    /// Wraps the reader function at `index`, so that its calls are charged.
     pub(crate) fn count_reader(&mut self, index: i32) {
         // SAFETY: the index is that of a function.
         unsafe {
@@ -418,7 +418,7 @@ impl Lua {
         }
     }
 
-    /// Where the function at a level of the call stack is; the running one has level 0.
+    /// The position of the function at a level of the call stack. The running function is level 0.
     pub(crate) fn position(&self, level: i32) -> Option<Position> {
         // SAFETY: the record is a plain C struct, and Lua fills it for a level that exists.
         unsafe {
@@ -435,7 +435,7 @@ impl Lua {
         }
     }
 
-    /// Pushes the value of an error. Gives the argument that is wrong.
+    /// Pushes the error value for a fault. For an argument error, returns the argument's position.
     pub(super) fn push_fault(&mut self, fault: Fault) -> Option<i32> {
         // The stack may be full, and nothing on it is needed any more.
         self.set_count(0);
@@ -448,7 +448,7 @@ impl Lua {
         };
         // SAFETY: only a number is read.
         let is_full = unsafe { (*self.host).heap.untouched_bytes() } < 4 * bytes + (1 << 16);
-        // A text that Lua always has needs no memory.
+        // Lua always has this string interned, so pushing it needs no memory.
         let fault = if is_full { Fault::Plain(NO_MEMORY.to_owned()) } else { fault };
         // SAFETY: while a library function runs, memory is refused only if the region is full.
         let push = |text: &str| unsafe {
