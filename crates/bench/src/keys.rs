@@ -15,12 +15,12 @@ const ITEMS: f64 = 1e10;
 /// The sum of `1 / rank^THETA` over so many items, as YCSB writes it.
 const ZETA: f64 = 26.469_028_201_783_02;
 
-/// How keys are chosen.
+/// The distribution from which keys are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
-    /// Every key alike
+    /// All keys are equally likely
     Uniform,
-    /// Some keys far more often than others: the scrambled zipfian of YCSB, exponent 0.99
+    /// A few hot keys get far more requests: YCSB's scrambled zipfian, exponent 0.99
     Zipfian,
 }
 

@@ -19,15 +19,15 @@ const ROUNDS_OF_COMPARISON: usize = 7;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Bench {
-    /// The servers to load, connections spread evenly; etcd://IP:PORT for an etcd
-    /// [default: all nodes of the cluster of 127.0.0.1:7001]
+    /// Servers to benchmark, with connections spread evenly; use etcd://IP:PORT for etcd [default:
+    /// all nodes of the cluster at 127.0.0.1:7001]
     #[arg(long, value_name = "IP:PORT", value_delimiter = ',', help_heading = SERVERS)]
     pub(crate) at: Vec<String>,
-    /// Load as clients make it that follow the cluster's map (CLUSTER SLOTS): each connection asks
-    /// a node for keys of its own slots only [default: any server is asked for any key]
+    /// Act as a Redis Cluster client: read CLUSTER SLOTS and send each key to the node that owns
+    /// its slot [default: send any key to any server]
     #[arg(long, conflicts_with = "rate", help_heading = SERVERS)]
     pub(crate) cluster: bool,
-    /// Other servers to compare those of --at with, turn by turn in the same run
+    /// Servers to compare with those of --at, in interleaved runs
     #[arg(
         long,
         value_name = "IP:PORT",
@@ -36,38 +36,39 @@ pub struct Bench {
         help_heading = SERVERS
     )]
     pub(crate) vs: Vec<String>,
-    /// Compare with a redis-server that syncs every write, started for this run
+    /// Compare with a temporary redis-server that syncs every write (appendfsync always)
     #[arg(long, help_heading = SERVERS)]
     pub(crate) vs_redis: bool,
-    /// Where that redis-server keeps its log, and where --gate probes the disk; to be fair, on the
-    /// servers' disk
+    /// Directory for the append-only file of --vs-redis and the disk probe of --gate. For a fair
+    /// comparison, choose one on the servers' disk
     #[arg(long, value_name = "DIRECTORY", default_value = ".", help_heading = SERVERS)]
     pub(crate) redis_data: PathBuf,
-    /// The servers' process ids [default: the processes on this machine that listen there]
+    /// Process ids of the servers, for measuring CPU time [default: the local processes that listen
+    /// on the servers' addresses]
     #[arg(long, value_delimiter = ',', help_heading = SERVERS)]
     pub(crate) pids: Vec<u32>,
-    /// The same of those that --vs names
+    /// Process ids of the --vs servers
     #[arg(long, value_delimiter = ',', requires = "vs", help_heading = SERVERS)]
     pub(crate) vs_pids: Vec<u32>,
     #[command(flatten, next_help_heading = SERVERS)]
     pub(crate) login: NodeLogin,
-    /// How many connections
+    /// Number of connections
     #[arg(long, default_value_t = 50, value_parser = at_least_one, help_heading = LOAD)]
     pub(crate) connections: usize,
-    /// How many requests a connection may have open at once; in a closed loop it sends so many, and
-    /// again once it has all replies
+    /// Pipeline depth: maximum requests in flight per connection. In a closed loop, a connection
+    /// sends this many and waits for all replies before it sends more
     #[arg(long, default_value_t = 1, value_parser = at_least_one, help_heading = LOAD)]
     pub(crate) pipeline: usize,
-    /// Open loop: so many operations a second in all, or as in 50% this share of what each system
-    /// does in a closed loop before, at random moments (Poisson), whether or not the servers keep
-    /// up; a latency counts from when an operation was due [default: closed loop, each connection
-    /// sends again once it has its replies]
+    /// Run an open loop at this total rate: operations per second, or a percentage (such as 50%) of
+    /// each system's closed-loop throughput, which is measured first. Operations start at random
+    /// times (Poisson) even if the servers fall behind, and latency counts from the scheduled start
+    /// [default: closed loop, each connection waits for its replies before it sends more]
     #[arg(long, value_name = "PER-SECOND|PERCENT%", help_heading = LOAD)]
     pub(crate) rate: Option<Rate>,
-    /// What to measure, one after the other; mixed is half GET, half SET
+    /// Workloads to run, in order; mixed is half GET, half SET
     #[arg(long, value_delimiter = ',', default_value = "set,get", help_heading = LOAD)]
     pub(crate) workload: Vec<Workload>,
-    /// Measure the mixed workload with this share of GETs, from 0 to 1 [default of mixed: 0.5]
+    /// Run the mixed workload with this fraction of GETs, from 0 to 1 [default of mixed: 0.5]
     #[arg(
         long,
         value_name = "SHARE",
@@ -76,14 +77,14 @@ pub struct Bench {
         help_heading = LOAD
     )]
     pub(crate) read_share: Option<f64>,
-    /// How keys are chosen [default: zipfian for the workloads of YCSB, else uniform]
+    /// Key distribution [default: zipfian for the YCSB workloads, otherwise uniform]
     #[arg(long, help_heading = LOAD)]
     pub(crate) distribution: Option<Distribution>,
-    /// Size of a value, or two sizes between which it is drawn, as in 16..1024
+    /// Value size, or a range of sizes to pick from at random, such as 16..1024
     #[arg(long, value_name = "BYTES", default_value = "64", help_heading = LOAD)]
     pub(crate) value_bytes: Sizes,
-    /// How many keys, of 16 bytes: key:000000000000 and so on; all are set before anything is
-    /// measured
+    /// Number of keys. Keys are 16 bytes long (key:000000000000 and so on) and are all written
+    /// before the measurement starts
     #[arg(
         long,
         default_value_t = 100_000,
@@ -91,10 +92,11 @@ pub struct Bench {
         help_heading = LOAD
     )]
     pub(crate) keys: u64,
-    /// The keys are there already, from a run before with as many keys and values as long: set none
+    /// Skip writing the keys, because an earlier run with the same --keys and --value-bytes wrote
+    /// them
     #[arg(long, help_heading = LOAD)]
     pub(crate) filled: bool,
-    /// How long to measure
+    /// Duration of each run
     #[arg(
         long,
         default_value_t = 5.0,
@@ -103,30 +105,30 @@ pub struct Bench {
         help_heading = TIME
     )]
     pub(crate) seconds: f64,
-    /// Measure so many operations instead
+    /// Run this number of operations instead of a fixed duration
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), help_heading = TIME)]
     pub(crate) requests: Option<u64>,
-    /// Seconds of the same load before
+    /// Seconds of unmeasured load before each run
     #[arg(long, default_value_t = 1.0, value_parser = seconds, help_heading = TIME)]
     pub(crate) warmup: f64,
-    /// Measure each workload so often, and show the median run [default: 1, or 7 to compare]
+    /// Runs per workload; the median run is shown [default: 1, or 7 when comparing]
     #[arg(long, value_parser = at_least_one, help_heading = TIME)]
     pub(crate) rounds: Option<usize>,
-    /// Probe the machine before and after each run, and measure again what was disturbed, as often
-    /// again as there are rounds at most
+    /// Check the machine for noise before and after each run, and repeat disturbed rounds; at most
+    /// doubles the number of rounds
     #[arg(long, help_heading = TIME)]
     pub(crate) gate: bool,
     /// Print JSON
     #[arg(long, help_heading = OUTPUT)]
     pub(crate) json: bool,
-    /// Write every run as a line of comma-separated values
+    /// Write a CSV file with one line per run
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub(crate) csv: Option<PathBuf>,
-    /// Draw the latencies by percentile
+    /// Write an SVG chart of latency by percentile
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub(crate) svg: Option<PathBuf>,
-    /// Write the whole distributions of latencies, a file for each system and workload, as
-    /// HdrHistogram's tools read them
+    /// Write the full latency distributions in HdrHistogram format, one file per system and
+    /// workload
     #[arg(long, value_name = "DIRECTORY", help_heading = OUTPUT)]
     pub(crate) hgrm: Option<PathBuf>,
 }
@@ -138,16 +140,16 @@ const OUTPUT: &str = "Output";
 
 const EXAMPLES: &str = "\
 Examples:
-  flotilla bench                                    the cluster of `flotilla up`: SET, then GET
-  flotilla bench --vs-redis --svg latency.svg       beside a redis-server that syncs every write
+  flotilla bench                                    SET, then GET, on the `flotilla up` cluster
+  flotilla bench --vs-redis --svg latency.svg       compare with Redis (appendfsync always)
   flotilla bench --at 10.0.0.1:6379 --vs 10.0.0.2:6379 --workload ycsb-a,ycsb-b --keys 1000000
-                                                    any two servers that speak the Redis protocol
-  flotilla bench --rate 20000 --workload set        how long requests take at 20,000 a second
+                                                    compare any two Redis-compatible servers
+  flotilla bench --rate 20000 --workload set        latency at 20,000 requests per second
   flotilla bench --rate 50% --vs etcd://10.0.0.3:2379
-                                                    and at half of what each system can do
-  flotilla bench --at ... --password-file FILE      servers that want a password
+                                                    latency at half of each system's peak rate
+  flotilla bench --at ... --password-file FILE      servers that require a password
 
-Servers are loaded with the keys and values of the test: don't point it at data you need.";
+The benchmark writes its own keys to the servers: don't run it against data you need.";
 
 impl Bench {
     /// What to measure. Fails if a workload is named twice: nobody could tell its results apart.

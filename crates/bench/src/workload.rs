@@ -4,22 +4,22 @@ use clap::ValueEnum;
 
 use super::keys::Distribution;
 
-/// What is measured.
+/// A named mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     /// SET only
     Set,
     /// GET only
     Get,
-    /// Both
+    /// GET and SET
     Mixed,
     /// YCSB A: half GET, half SET, zipfian keys
     YcsbA,
     /// YCSB B: 95 % GET, 5 % SET, zipfian keys
     YcsbB,
-    /// YCSB C: GET, zipfian keys
+    /// YCSB C: GET only, zipfian keys
     YcsbC,
-    /// YCSB F: half GET, half GET and then SET of the same key, zipfian keys
+    /// YCSB F: half GET, half read-modify-write (GET, then SET of the same key), zipfian keys
     YcsbF,
 }
 

@@ -52,11 +52,11 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Where the first password is
+/// The initial password of a cluster
 #[derive(Clone, Debug, Default, Args)]
 pub struct FirstPassword {
-    /// A file with the password of the user 'default' in its first line, which counts until
-    /// somebody changes that user: the same for all nodes [default: the environment's
+    /// File whose first line is the password of the user 'default', valid until that user is
+    /// changed. Use the same password on all nodes [default: the environment variable
     /// FLOTILLA_PASSWORD]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
@@ -89,21 +89,21 @@ impl FirstPassword {
     }
 }
 
-/// Who asks
+/// The user name and password of a client
 #[derive(Clone, Debug, Default, Args)]
 pub struct LoginFlags {
-    /// The user to log in as [default: default]
+    /// User to log in as [default: default]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// A file with the user's password in its first line [default: the environment's
+    /// File whose first line is the user's password [default: the environment variable
     /// FLOTILLA_PASSWORD]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// The password itself, which other users of this machine can then see
+    /// The user's password. Other users of this machine can see it in the process list
     #[arg(short = 'a', long, value_name = "PASSWORD", allow_hyphen_values = true)]
     #[arg(conflicts_with = "password_file")]
     pass: Option<Password>,
-    /// Don't warn of that
+    /// Don't warn about a password on the command line
     #[arg(long, hide = true)]
     no_auth_warning: bool,
 }
@@ -126,21 +126,21 @@ impl LoginFlags {
     }
 }
 
-/// Who asks nodes, and whether by TLS
+/// The login and TLS flags of a client
 #[derive(Clone, Debug, Default, Args)]
 pub struct NodeLogin {
     #[command(flatten)]
     login: LoginFlags,
-    /// A PEM file with the authorities of the nodes' certificates: ask by TLS
+    /// Connect with TLS, and verify the nodes with the CA certificates in this PEM file
     #[arg(long, alias = "cacert", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// A PEM file with a certificate to show, where nodes ask for one
+    /// PEM file with the client certificate, for nodes that require one
     #[arg(long, alias = "cert", value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// A PEM file with the private key of --tls-cert
+    /// PEM file with the private key of --tls-cert
     #[arg(long, alias = "key", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Insist on TLS, as for `redis-cli`; --tls-ca alone has the same effect
+    /// Require TLS, as in `redis-cli`; --tls-ca alone has the same effect
     #[arg(long, hide = true)]
     tls: bool,
 }

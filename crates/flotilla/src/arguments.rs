@@ -26,40 +26,40 @@ pub(crate) struct Arguments {
     pub(crate) verb: Verb,
 }
 
-/// What to do.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Start a local cluster, ready to use; Ctrl-C stops it
     Up(Up),
-    /// Start a node that founds or joins a cluster: the same line on every machine
+    /// Start a node that creates or joins a cluster; use the same command on every machine
     Serve(Serve),
-    /// Start one node of a list of partitions
+    /// Start one node of a cluster that is defined by a fixed list of partitions
     Run(Run),
-    /// Send a command, or, without one, type commands
+    /// Run one Redis command, or open an interactive shell if no command is given
     Shell(Shell),
     /// Show nodes, shards, leaders and lag
     Status(Status),
-    /// Move the data of nodes to the others, and remove these nodes
+    /// Remove nodes from the cluster, after moving their data to the other nodes
     Leave(Leave),
-    /// Take a leave back
+    /// Cancel the removal of nodes that `flotilla leave` started
     Stay(Nodes),
-    /// Change a setting of the cluster, such as the number of replicas
+    /// Change a cluster setting, such as the number of replicas
     Set(Set),
-    /// Show the cluster's feature level, or end an upgrade with --finish
+    /// Show the cluster's feature level, or complete a rolling upgrade with --finish
     Upgrade(Upgrade),
-    /// Show who owns what, and what more or fewer shards would move
+    /// Show the slots of each shard, and preview the effect of adding or removing shards
     Plan(Plan),
-    /// Show in which slot and shard keys are, and on which nodes
+    /// Show the hash slot, shard and nodes of each given key
     Where(Where),
-    /// Copy a cluster into a directory while it serves, or check such a copy
+    /// Back up a running cluster to a directory, or verify a backup
     Backup(Backup),
-    /// Fill a new, empty cluster from a backup
+    /// Restore a backup into a new, empty cluster
     Restore(Restore),
     /// Measure throughput, latency and CPU time per operation
     Bench(Box<Bench>),
-    /// Show what is on a node's disk; nothing is changed
+    /// Examine a node's log, snapshot or data directory (read-only)
     Inspect(Inspect),
-    /// One node of `up`; not for people
+    /// Run one process of `up` (internal)
     #[command(hide = true)]
     NodeOfUp(NodeOfUp),
 }
@@ -67,30 +67,30 @@ pub(crate) enum Verb {
 /// `flotilla up`
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// The number of nodes [default: three processes of them]
+    /// Number of nodes [default: 3 times --lanes, which makes three processes]
     #[arg(long)]
     pub(crate) nodes: Option<usize>,
-    /// How many nodes share a process, each with a thread, a log and shards of its own; a shard's
-    /// replicas are in different processes [default: 1]
+    /// Nodes per process, each with its own thread, log and shards. The replicas of a shard are
+    /// placed in different processes [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: Option<u16>,
-    /// The number of shards [default: 1]
+    /// Number of shards [default: 1]
     #[arg(long)]
     pub(crate) shards: Option<usize>,
-    /// On how many nodes each shard is [default: 3, or as many as there are processes, if fewer]
+    /// Replicas per shard, including the leader [default: 3, or the number of processes if fewer]
     #[arg(long)]
     pub(crate) replicas: Option<usize>,
-    /// The first node's port; the others take the next ones [default: 7001]
+    /// Port of the first node; the other nodes use the following ports [default: 7001]
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// In a new cluster, have all nodes lead shards, as on machines of their own; on one machine it
-    /// is faster if few nodes lead
+    /// Spread the shard leaders of a new cluster over all nodes, as on separate machines. On one
+    /// machine, keeping the leaders on few nodes is faster
     #[arg(long)]
     pub(crate) spread_leaders: bool,
-    /// Where the nodes keep their data; what is found there is started again
+    /// Data directory of the cluster. If it already holds a cluster, that cluster is restarted
     #[arg(long, default_value = "./flotilla-data")]
     pub(crate) data: PathBuf,
-    /// Make certificates for trying TLS: clients may use it, and links between nodes do
+    /// Generate test certificates and enable TLS: optional for clients, always used between nodes
     #[arg(long)]
     pub(crate) tls: bool,
     #[command(flatten)]
@@ -104,24 +104,25 @@ pub(crate) struct Up {
 /// `flotilla serve`
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// The nodes that found the cluster, and by which later nodes find it: the same everywhere
+    /// Seed nodes, which create the cluster; later nodes join through them. Use the same list on
+    /// every node
     #[arg(long, value_name = "HOST:PORT,…")]
     pub(crate) seeds: String,
-    /// Where other nodes and clients reach this node [default: the seed that is on this machine, or
-    /// else the address by which it reaches the seeds]
+    /// Address at which other nodes and clients reach this node [default: the seed address on this
+    /// machine, or else the local address that routes to the seeds]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
-    /// This node's port, where several nodes run on one machine [default: that of the seeds]
+    /// Port of this node, needed if several nodes run on one machine [default: the seeds' port]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
-    /// Number of shards of a new cluster; one shard behaves as one Redis. The number never changes
-    /// [default: 1]
+    /// Number of shards of a new cluster; cannot be changed later. One shard behaves like a single
+    /// Redis server [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
-    /// On how many nodes each shard of a new cluster is: 1, 3 or 5 [default: 3]
+    /// Replicas per shard of a new cluster, including the leader: 1, 3 or 5 [default: 3]
     #[arg(long, value_name = "N", value_parser = replicas)]
     pub(crate) replicas: Option<u8>,
-    /// How long blank seeds wait for members of an earlier cluster, for tests
+    /// Time that seeds without data wait for members of an earlier cluster, for tests
     #[arg(long, hide = true)]
     pub(crate) founding_delay_ms: Option<u64>,
     #[command(flatten)]
@@ -135,14 +136,14 @@ fn replicas(text: &str) -> Result<u8, &'static str> {
 /// `flotilla run`
 #[derive(Debug, Args)]
 pub(crate) struct Run {
-    /// The IP address or host name of this node
+    /// IP address or host name of this node
     pub(crate) ip_address: String,
-    /// The port of this node
+    /// Port of this node
     pub(crate) port: u16,
-    /// A list of lists of 'host:port' in Python's or JSON's quoting: each inner list is one
-    /// partition, which is a shard and its replicas
+    /// The cluster's partitions, as a list of lists of 'host:port' in Python or JSON syntax. Each
+    /// inner list is one partition: the replicas of one shard
     pub(crate) partitions: String,
-    /// Which of the lists this node is in, from 0; only checked
+    /// Index of this node's partition in the list, starting at 0; only checked against the list
     pub(crate) partition_index: Option<usize>,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
@@ -151,40 +152,42 @@ pub(crate) struct Run {
 /// The flags that `serve` and `run` share
 #[derive(Debug, Args)]
 pub(crate) struct NodeFlags {
-    /// A file in TOML with whatever is not given here: `data = "/srv/flotilla"` is --data. The
-    /// environment's FLOTILLA_DATA is stronger than that, and a flag is stronger than both
+    /// TOML configuration file; for example, `data = "/srv/flotilla"` sets --data. Environment
+    /// variables such as FLOTILLA_DATA override the file, and flags override both
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// How many nodes this process runs, each with a thread of its own: this one and
-    /// those on the next ports
+    /// Number of nodes in this process, each with its own thread. The additional nodes use the
+    /// following ports
     #[arg(long, default_value_t = 1, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: u16,
-    /// Where this node keeps its data; the others of this process do so in DIR-PORT [default:
+    /// Data directory of this node; additional nodes of this process use DIR-PORT [default:
     /// ./flotilla-data/IP-PORT for run, ./flotilla-data/serve-PORT for serve]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// The port for cluster clients, 0 for none [default: the port + 1000 if that can be had]
+    /// Port for Redis Cluster clients; 0 disables it [default: the node's port + 1000, if free]
     #[arg(long)]
     pub(crate) cluster_port: Option<u16>,
-    /// The port for health checks, 0 for none [default: the port + 20000 if that can be had]
+    /// HTTP port for health checks; 0 disables it [default: the node's port + 20000, if free]
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
-    /// The IP address to listen on [default: the node's own; all of them if it has a host name]
+    /// IP address to listen on [default: the node's own address, or all interfaces if the node is
+    /// addressed by a host name]
     #[arg(long, value_name = "IP")]
     pub(crate) bind: Option<IpAddr>,
-    /// A file with the secret by which nodes know each other, the same on all of them. A second
-    /// line is accepted too, so that the secret can be changed node by node
+    /// File with the shared secret that nodes use to authenticate each other; the same on all
+    /// nodes. A secret on a second line is also accepted, so that you can rotate it node by node
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Do without --secret-file and --tls-ca: whoever reaches the port can join and gets all data
+    /// Run without --secret-file and --tls-ca: anyone who can reach the port can join the cluster
+    /// and read all data
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// This node's rack or availability zone: the replicas of a shard are spread over zones
+    /// Rack or availability zone of this node; the replicas of a shard are spread over zones
     #[arg(long, value_name = "NAME")]
     pub(crate) zone: Option<String>,
-    /// After SIGTERM, wait at most so long while a shard would lose its majority without this node
-    /// [default: 20 for serve, 0 for run]
+    /// Maximum time to delay shutdown after SIGTERM while a shard would lose its majority without
+    /// this node [default: 20 for serve, 0 for run]
     #[arg(long, value_name = "SECONDS", value_parser = units::seconds)]
     pub(crate) stop_wait: Option<u32>,
     #[command(flatten)]
@@ -200,19 +203,19 @@ pub(crate) struct NodeFlags {
 /// `flotilla node-of-up`: a process of `up`
 #[derive(Debug, Args)]
 pub(crate) struct NodeOfUp {
-    /// The file `up` wrote
+    /// The cluster file that `up` wrote
     #[arg(long)]
     pub(crate) cluster: PathBuf,
-    /// Which of its nodes, from 1; the process runs all that are named
+    /// Number of a node to run, starting at 1; repeat the flag to run several nodes
     #[arg(long, required = true)]
     pub(crate) node: Vec<u32>,
-    /// Where each of them keeps its data, in the same order
+    /// Data directory of each node, in the order of --node
     #[arg(long, required = true)]
     pub(crate) data: Vec<PathBuf>,
-    /// The directory of the certificates that `up` made, if it did
+    /// Directory of the certificates that `up` generated, if any
     #[arg(long)]
     pub(crate) trial_tls: Option<PathBuf>,
-    /// The process of `up`, which this one must not outlive
+    /// Process id of `up`; this process exits when `up` does
     #[arg(long)]
     pub(crate) parent: u32,
     #[command(flatten)]
@@ -223,26 +226,26 @@ pub(crate) struct NodeOfUp {
     pub(crate) sizes: Sizes,
 }
 
-/// What nodes may use
+/// Resource limits of nodes
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Limits {
-    /// How much memory all nodes that this command starts may use together, such as 1.5gb or 500mb;
-    /// beyond it, writes that need memory are refused [default: a share of what the machine or the
-    /// container has]
+    /// Total memory limit for all nodes that this command starts, such as 1.5gb or 500mb. At the
+    /// limit, writes that need more memory are rejected [default: a share of the machine's or the
+    /// container's memory]
     #[arg(long, value_name = "BYTES", value_parser = units::memory)]
     pub(crate) max_memory: Option<u64>,
 }
 
-/// Sizes of a node's files and what its program knows, for tests
+/// Overrides of a node's file sizes and feature level, for tests
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Sizes {
-    /// Size of a segment of the log, for tests
+    /// Size of a log segment, for tests
     #[arg(long, hide = true)]
     pub(crate) segment_bytes: Option<u64>,
-    /// Bytes of the log after which snapshots are made, for tests
+    /// Log size in bytes that triggers snapshots, for tests
     #[arg(long, hide = true)]
     pub(crate) snapshot_log_bytes: Option<u64>,
-    /// The highest feature level that the program knows, for tests: it stands for an older one
+    /// Highest feature level that the node supports, to imitate an older version in tests
     #[arg(long, hide = true)]
     pub(crate) known_level: Option<u8>,
 }
@@ -253,31 +256,32 @@ const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 /// `flotilla shell`
 #[derive(Debug, Args)]
 pub(crate) struct Shell {
-    /// The node to talk to; of several the first that answers
+    /// Nodes to contact; the first reachable one is used
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// The database to select [default: 0]
+    /// Database number to select [default: 0]
     #[arg(short = 'n', long = "db", value_name = "N")]
     pub(crate) database: Option<u32>,
-    /// The command and its arguments; none to type commands. After '--', no word is a flag
+    /// Command and its arguments; omit for an interactive shell. Words after '--' are never read as
+    /// flags
     pub(crate) command: Vec<OsString>,
 }
 
 /// `flotilla status`
 #[derive(Debug, Args)]
 pub(crate) struct Status {
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// Wait until all is well, that is for exit code 0, at most so long [default: 60]
+    /// Wait up to this long for the cluster to become healthy (exit code 0) [default: 60]
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
     #[arg(value_parser = units::seconds)]
     pub(crate) wait: Option<u32>,
-    /// Show the cluster again whenever its nodes or moves change, until Ctrl-C
+    /// Refresh the output whenever nodes or replica moves change, until Ctrl-C
     #[arg(long, conflicts_with = "wait")]
     pub(crate) watch: bool,
     /// Print JSON
@@ -288,10 +292,10 @@ pub(crate) struct Status {
 /// `flotilla stay`, and a part of `flotilla leave`
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
-    /// The nodes, each by its number or address
+    /// Node numbers or addresses, as shown by `flotilla status`
     #[arg(required = true, value_name = "NODE")]
     pub(crate) names: Vec<String>,
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
@@ -303,7 +307,7 @@ pub(crate) struct Nodes {
 pub(crate) struct Leave {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
-    /// Only say what would move
+    /// Show which replicas would move, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -311,12 +315,12 @@ pub(crate) struct Leave {
 /// `flotilla set`
 #[derive(Debug, Args)]
 pub(crate) struct Set {
-    /// replicas (1, 3 or 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or
-    /// off), or leaders (spread or as-founded)
+    /// Setting to change: replicas (1, 3 or 5), replace-after (such as 5m), copy-rate (such as
+    /// 64mb), moves (on or off), or leaders (spread or as-founded)
     pub(crate) name: String,
-    /// The new value
+    /// New value of the setting
     pub(crate) value: String,
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
@@ -326,12 +330,12 @@ pub(crate) struct Set {
 /// `flotilla upgrade`
 #[derive(Debug, Args)]
 pub(crate) struct Upgrade {
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// All nodes run the new version: use what it brings, and close the way back to the former one
+    /// Enable the new version's features, once all nodes run it; rollback becomes impossible
     #[arg(long)]
     pub(crate) finish: bool,
 }
@@ -339,20 +343,20 @@ pub(crate) struct Upgrade {
 /// `flotilla plan`
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// Ask nobody: plan for a new cluster with so many shards
+    /// Plan for a new cluster with K shards; needs no running cluster
     #[arg(long, value_name = "K", conflicts_with = "at")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) shards: Option<u32>,
-    /// What would so many more shards move?
+    /// Show which slots would move if N shards were added
     #[arg(long, value_name = "N", conflicts_with = "remove")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) add: Option<u32>,
-    /// What would move if this shard were removed?
+    /// Show which slots would move if this shard were removed
     #[arg(long, value_name = "SHARD")]
     pub(crate) remove: Option<u32>,
     /// Print JSON
@@ -363,10 +367,10 @@ pub(crate) struct Plan {
 /// `flotilla where`
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// The keys, there or not
+    /// Keys to locate; they need not exist
     #[arg(required = true, value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
-    /// The node to ask first, which names the others; of several the first that answers
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
@@ -379,18 +383,19 @@ pub(crate) struct Where {
 /// `flotilla backup`
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// The node to ask first; it names the others
+    /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// A new or empty directory, or that of a backup that was not finished, which is begun anew
+    /// Directory to write the backup to. Must be new or empty, or hold an unfinished backup, which
+    /// is then overwritten
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     pub(crate) to: Option<PathBuf>,
-    /// Take none, but check the backup in this directory; no cluster is asked
+    /// Verify the backup in DIR instead of taking one; needs no cluster
     #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "to", "mib_per_second"])]
     pub(crate) verify: Option<PathBuf>,
-    /// How fast a node is asked to send, MiB per second
+    /// Maximum rate at which a node sends its data, in MiB per second
     #[arg(long, default_value_t = 64, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub(crate) mib_per_second: u64,
@@ -402,18 +407,18 @@ pub(crate) struct Backup {
 /// `flotilla restore`
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The directory of the backup
+    /// Directory that holds the backup
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
-    /// A node of the new cluster; it names the others
+    /// Nodes of the new cluster; the first reachable one is used to discover the rest
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// Repeat a restore of this backup that was interrupted and does not run any more
+    /// Restart an interrupted restore of this backup; the earlier restore must no longer be running
     #[arg(long)]
     pub(crate) again: bool,
-    /// The number of connections that write at once
+    /// Number of connections that write in parallel
     #[arg(long, default_value_t = 8, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) connections: u16,
@@ -425,23 +430,23 @@ pub(crate) struct Restore {
 /// `flotilla inspect`
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
-    /// What to look at
+    /// Kind of file or directory to inspect
     pub(crate) what: Thing,
-    /// Where it is
+    /// Path of the file or directory
     pub(crate) path: PathBuf,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// What `inspect` can look at.
+/// The kinds of path that `inspect` can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Thing {
-    /// A segment of a log, frame by frame
+    /// A log segment, frame by frame
     Log,
-    /// A snapshot, all of it
+    /// A snapshot file, verified in full
     Snapshot,
-    /// A node's data directory: what it would find there at its next start
+    /// A node's data directory, as the node would recover it at its next start
     Dir,
 }
 

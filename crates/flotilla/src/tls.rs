@@ -6,28 +6,28 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use flotilla_server::{Authority, TlsConfig};
 
-/// Certificates of a node
+/// The TLS flags of a node
 #[derive(Clone, Debug, Default, Args)]
 #[expect(clippy::struct_field_names, reason = "the flags are called so")]
 pub(crate) struct TlsFlags {
-    /// A PEM file with this node's certificate and those between it and its authority: clients may
-    /// then use TLS on all ports. Files of TLS are read again when they change
+    /// PEM file with this node's certificate and any intermediate certificates; lets clients use
+    /// TLS on all ports. TLS files are reloaded when they change
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// A PEM file with the private key of --tls-cert
+    /// PEM file with the private key of --tls-cert
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
-    /// A PEM file with the authorities of the nodes' certificates: links between nodes use TLS, and
-    /// each node has to show its certificate, which names its host. The same for all nodes
+    /// PEM file with the CA certificates that sign the nodes' certificates; the same on all nodes.
+    /// Enables mutual TLS between nodes: each node must present a certificate for its host
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// A PEM file with authorities: clients that use TLS need a certificate of one of them
+    /// PEM file with CA certificates; TLS clients must present a certificate signed by one of them
     #[arg(long, value_name = "FILE")]
     tls_clients_ca: Option<PathBuf>,
-    /// Refuse clients that don't use TLS, on all ports
+    /// Reject clients that don't use TLS, on all ports
     #[arg(long)]
     tls_only: bool,
-    /// One more port for clients, which takes TLS only
+    /// Additional client port that accepts only TLS
     #[arg(long, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     tls_port: Option<u16>,

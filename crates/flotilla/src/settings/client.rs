@@ -20,13 +20,14 @@ pub(super) fn with_config_flag(verb: Command) -> Command {
     if !asks_nodes(&verb) {
         return verb;
     }
-    let help = "A file in TOML with at, user, password-file, tls-ca, tls-cert and tls-key, or a \
-                node's own file. Variables such as FLOTILLA_AT and FLOTILLA_CONFIG work too";
+    let help = "TOML file that sets at, user, password-file, tls-ca, tls-cert and tls-key, or a \
+                node's configuration file. Environment variables such as FLOTILLA_AT and \
+                FLOTILLA_CONFIG also work";
     let config = Arg::new(CONFIG).long(CONFIG).value_name("FILE").help(help);
     let config = config.value_parser(clap::value_parser!(PathBuf)).help_heading(None);
     verb.arg(config).mut_args(|arg| match arg.get_help().filter(|_| arg.get_id() == "at") {
         Some(help) => {
-            let help = format!("{help}. -h HOST, -p PORT and -u URL work as for redis-cli");
+            let help = format!("{help}. -h HOST, -p PORT and -u URL work as in redis-cli");
             arg.help(help)
         }
         None => arg,
