@@ -19,8 +19,10 @@ impl FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
-            || "give operations per second, above 0, or a share of the peak as in 50%".to_owned();
+        let wrong = || {
+            "give operations per second (above 0) or a percentage of the peak, such as 50%"
+                .to_owned()
+        };
         let (number, is_share) = match text.strip_suffix('%') {
             Some(number) => (number, true),
             None => (text, false),

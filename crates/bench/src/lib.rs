@@ -92,7 +92,7 @@ fn interruption() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in signals::that_end() {
         signal_hook::flag::register(signal, Arc::clone(&flag))
-            .context("can't listen to signals")?;
+            .context("can't install signal handlers")?;
     }
     Ok(flag)
 }

@@ -86,7 +86,7 @@ impl<'a> Session<'a> {
                 bail!("setting the keys in {}: {trouble}", system.name);
             }
             if generator.finish()?.unanswered > 0 {
-                bail!("setting the keys in {}: a server has fallen silent", system.name);
+                bail!("setting the keys in {}: a server stopped responding", system.name);
             }
         }
         self.progress.clear();
@@ -155,9 +155,9 @@ impl<'a> Session<'a> {
                 // Other requests than those of any round.
                 let seed = ((number as u64) << 32) | u64::from(u32::MAX);
                 let row = self.run(system, mix, None, seed, &what);
-                let row = row.with_context(|| format!("the peak of {}", system.name))?;
+                let row = row.with_context(|| format!("measuring the peak of {}", system.name))?;
                 if row.operations == 0 {
-                    bail!("{} has answered nothing: there is no peak", system.name);
+                    bail!("{} completed no operations: peak rate unknown", system.name);
                 }
                 Ok(Some(share * row.operations_per_second))
             }

@@ -43,7 +43,7 @@ impl Probe {
     pub(crate) fn take(directory: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             spins: spins(),
-            pings: pings().context("a connection to this process")?,
+            pings: pings().context("the loopback probe failed")?,
             writes: writes(directory)
                 .with_context(|| format!("can't write in {}", directory.display()))?,
         })

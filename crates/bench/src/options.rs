@@ -179,19 +179,19 @@ impl Bench {
 
 fn at_least_one(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(0) => Err("it must be at least 1".to_owned()),
+        Ok(0) => Err("must be at least 1".to_owned()),
         Ok(number) => Ok(number),
-        Err(_) => Err("it is no number".to_owned()),
+        Err(_) => Err("must be a positive integer".to_owned()),
     }
 }
 
 fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "it must be from 0 to 1".to_owned())
+    share.ok_or_else(|| "must be between 0 and 1".to_owned())
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     // A day is more than anybody measures, and no duration overflows by it.
     let seconds = text.parse().ok().filter(|seconds| (0.0..=86_400.0).contains(seconds));
-    seconds.ok_or_else(|| "it must be seconds, a day at most".to_owned())
+    seconds.ok_or_else(|| "must be between 0 and 86400 seconds (one day)".to_owned())
 }

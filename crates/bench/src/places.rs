@@ -26,9 +26,9 @@ impl Places {
     ) -> anyhow::Result<(Vec<SocketAddr>, Self)> {
         let reply = client.command(&[b"CLUSTER", b"SLOTS"])?;
         if let Some(error) = reply.as_error() {
-            bail!("it has no map that clients could follow: {error}");
+            bail!("--cluster needs CLUSTER SLOTS, which failed: {error}");
         }
-        Self::of_reply(&reply, asked).context("its answer to CLUSTER SLOTS is none")?
+        Self::of_reply(&reply, asked).context("invalid reply to CLUSTER SLOTS")?
     }
 
     /// `None` if this is no answer to `CLUSTER SLOTS`.

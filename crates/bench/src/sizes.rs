@@ -43,14 +43,14 @@ impl FromStr for Sizes {
     fn from_str(text: &str) -> Result<Self, String> {
         let number = |text: &str| {
             let bytes = text.parse().ok().filter(|&bytes| bytes <= BYTES_MAX);
-            bytes.ok_or_else(|| format!("give a size up to {BYTES_MAX}, or two as 16..1024"))
+            bytes.ok_or_else(|| format!("give a size up to {BYTES_MAX}, or a range like 16..1024"))
         };
         let (least, most) = match text.split_once("..") {
             Some((least, most)) => (number(least)?, number(most)?),
             None => (number(text)?, number(text)?),
         };
         if least > most {
-            return Err("the first of two sizes is the smaller one".to_owned());
+            return Err("the smaller size must come first".to_owned());
         }
         Ok(Self { least, most })
     }

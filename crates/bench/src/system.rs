@@ -52,7 +52,7 @@ impl System {
     ) -> anyhow::Result<Self> {
         if at.iter().any(|address| Protocol::of_address(address).0 == Protocol::Etcd) {
             if follows_map {
-                bail!("an etcd has no slots: --cluster is for the Redis protocol");
+                bail!("etcd has no hash slots: --cluster works only with the Redis protocol");
             }
             return Self::look_at_etcd(at, pids);
         }
@@ -66,7 +66,7 @@ impl System {
         }
         if targets.is_empty() {
             bail!(
-                "{first} is no node of Flotilla, or refuses FLOTILLA STATUS to this user: name the \
+                "{first} is not a Flotilla node, or denies FLOTILLA STATUS to this user: list the \
                  servers with --at"
             );
         }
@@ -100,7 +100,7 @@ impl System {
         let Some(places) = &self.places else { return Ok(()) };
         for (number, server) in self.targets.iter().enumerate() {
             if !(0..keys).any(|key| places.has(number, key)) {
-                bail!("{server} has none of the {keys} keys: ask for more with --keys");
+                bail!("{server} owns none of the {keys} keys: increase --keys");
             }
         }
         Ok(())
@@ -117,7 +117,7 @@ impl System {
         let mut system = Self { pids: pids.to_vec(), ..Self::unknown(Protocol::Etcd) };
         for address in at {
             if Protocol::of_address(address).0 != Protocol::Etcd {
-                bail!("{address} is no etcd: the servers of one system speak one protocol");
+                bail!("{address} lacks etcd://: one list can't mix etcd and Redis servers");
             }
             let server = resolve(address)?;
             let version = etcd_version(server).with_context(|| address.clone())?;
@@ -211,7 +211,7 @@ fn etcd_version(server: SocketAddr) -> anyhow::Result<String> {
     let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let version = serde_json::from_str::<serde_json::Value>(body).ok();
     let version = version.and_then(|said| said["etcdserver"].as_str().map(str::to_owned));
-    version.context("it does not answer as an etcd does")
+    version.context("not an etcd server: invalid reply to GET /version")
 }
 
 /// What a node says of itself; `None` if it is a server of another kind.
@@ -221,7 +221,7 @@ fn flotilla_status(address: &str, login: &Login) -> anyhow::Result<Option<Status
     match reply.as_bytes() {
         Some(json) => serde_json::from_slice(json)
             .map(Some)
-            .with_context(|| format!("{address} answers FLOTILLA STATUS with what is no status")),
+            .with_context(|| format!("invalid reply to FLOTILLA STATUS from {address}")),
         None => Ok(None),
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let (_, plain) = Protocol::of_address(address);
     let found: Vec<SocketAddr> = plain.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
     one_that_answers(&found)
-        .with_context(|| format!("'{address}' is no address: give ip:port, or etcd://ip:port"))
+        .with_context(|| format!("cannot resolve '{address}': use ip:port or etcd://ip:port"))
 }
 
 /// The first of these that answers, or the first one: a name may stand for several, and `localhost`
@@ -135,6 +135,6 @@ mod tests {
         let port = resolve("etcd://127.0.0.1:2379").expect("an address").port();
         assert_eq!(port, 2379);
         let error = resolve("nonsense").expect_err("it has no port").to_string();
-        assert!(error.contains("'nonsense' is no address"), "{error}");
+        assert!(error.contains("cannot resolve 'nonsense'"), "{error}");
     }
 }

@@ -60,8 +60,8 @@ impl Yardstick {
             .spawn();
         let child = match child {
             Err(error) if error.kind() == ErrorKind::NotFound => bail!(
-                "--vs-redis needs {PROGRAM}, which is not installed: \
-                 `apt-get install redis-server` on Debian and its kin"
+                "--vs-redis needs {PROGRAM}, which is not installed: on Debian or Ubuntu, run \
+                 `apt-get install redis-server`"
             ),
             outcome => outcome.with_context(|| format!("can't start {PROGRAM}"))?,
         };
@@ -86,13 +86,13 @@ impl Yardstick {
         let until = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{PROGRAM} has ended at once ({status}): {}", self.last_words());
+                bail!("{PROGRAM} exited at startup ({status}): {}", self.last_words());
             }
             if std::net::TcpStream::connect(self.address).is_ok() {
                 return Ok(());
             }
             if Instant::now() > until {
-                bail!("{PROGRAM} does not listen at {}: {}", self.address, self.last_words());
+                bail!("{PROGRAM} is not listening on {}: {}", self.address, self.last_words());
             }
             thread::sleep(LOOK_EVERY);
         }

@@ -117,10 +117,14 @@ impl Client {
     pub fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
             if self.unread.starts_with(b"HTTP/") {
-                bail!("this is an HTTP port: give the node's own, by default 20,000 below");
+                bail!(
+                    "this is an HTTP port: use the node's client port, which by default is 20,000 \
+                     lower"
+                );
             }
-            let parsed = parse_value(&self.unread)
-                .map_err(|error| anyhow!("the reply is not of the Redis protocol: {error}"))?;
+            let parsed = parse_value(&self.unread).map_err(|error| {
+                anyhow!("the reply is not valid Redis protocol (RESP): {error}")
+            })?;
             if let Some((value, consumed)) = parsed {
                 self.unread.drain(..consumed);
                 return Ok(value);
@@ -149,7 +153,7 @@ impl Client {
 
 /// There was no reply in time.
 #[derive(Debug, thiserror::Error)]
-#[error("the node has not replied in time; whether the command was done is open")]
+#[error("timed out waiting for the node; the command may or may not have been applied")]
 struct Late;
 
 /// Whether an error is that there was no reply in time.
@@ -161,12 +165,17 @@ pub fn is_late(error: &anyhow::Error) -> bool {
 pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = address
         .to_socket_addrs()
-        .with_context(|| format!("'{address}' is no address: give HOST:PORT, such as db1:7000"))?
+        .with_context(|| {
+            format!("cannot resolve address '{address}': use HOST:PORT, such as db1:7000")
+        })?
         .collect();
     let stream = connect_to_one(&addresses, timeout)
-        .ok_or_else(|| anyhow!("'{address}' stands for no address"))?
+        .ok_or_else(|| anyhow!("'{address}' does not resolve to any IP address"))?
         .with_context(|| {
-            format!("no node answers at {address}; is it started, and is --at right?")
+            format!(
+                "cannot connect to {address}; check that the node is running and that --at is \
+                 correct"
+            )
         })?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;

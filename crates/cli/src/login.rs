@@ -69,8 +69,8 @@ impl FirstPassword {
         if let Some(part) = password.as_ref().and_then(Password::invisible_part) {
             let file = self.password_file.as_ref().map(|file| file.display().to_string());
             flotilla_server::warn(format_args!(
-                "the password in {} {part}, which clients must send too: remove that, unless it \
-                 is meant",
+                "the password in {} {part}, which clients must send too: remove it unless it is \
+                 intended",
                 file.as_deref().unwrap_or(VARIABLE)
             ));
         }
@@ -150,7 +150,7 @@ impl NodeLogin {
     pub fn read(&self) -> anyhow::Result<Login> {
         ensure!(
             self.tls_ca.is_some() || !(self.tls || self.tls_cert.is_some()),
-            "TLS needs --tls-ca FILE, the authority of the nodes' certificates"
+            "TLS needs --tls-ca FILE, the CA certificate that signed the nodes' certificates"
         );
         let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
         let tls = self.tls_ca.as_ref().map(|file| TlsClient::read(file, own)).transpose()?;
@@ -170,13 +170,12 @@ impl Refused {
     pub fn in_reply(address: &str, error: &str) -> Option<Self> {
         Some(Self(match error {
             "ERR this port takes TLS connections only" => format!(
-                "{address} takes TLS connections only: give the authority of its certificate with \
-                 --tls-ca FILE"
+                "{address} accepts TLS connections only: pass its CA certificate with --tls-ca \
+                 FILE"
             ),
-            _ if error.starts_with("NOAUTH") => format!(
-                "{address} wants a password: give it by --password-file or in the environment's \
-                 {VARIABLE}"
-            ),
+            _ if error.starts_with("NOAUTH") => {
+                format!("{address} requires a password: use --password-file or set {VARIABLE}")
+            }
             _ => return None,
         }))
     }
@@ -214,7 +213,7 @@ impl Login {
         let socket = connect(address, timeout)?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
         let covered = tls.handshake(socket, address);
-        let covered = covered.with_context(|| format!("no TLS connection to {address}"))?;
+        let covered = covered.with_context(|| format!("TLS handshake with {address} failed"))?;
         Ok(Stream::Tls(Box::new(covered)))
     }
 
@@ -240,15 +239,17 @@ impl Login {
         if let Some(refused) = Refused::in_reply(node, error) {
             return Err(refused.into());
         }
-        ensure!(error.starts_with("WRONGPASS"), "{node} takes no login now: {error}");
+        ensure!(error.starts_with("WRONGPASS"), "cannot log in to {node}: {error}");
         let cause = match self.password.as_ref().map(Password::invisible_part) {
-            None => format!("none is given: use --password-file or {VARIABLE}"),
-            Some(Some(part)) => format!("the given one {part}, which counts as a part of it"),
-            Some(None) => "check name and password; white space in a node's password file counts \
-                           as a part of the password"
-                .to_owned(),
+            None => format!("no password was given; use --password-file or {VARIABLE}"),
+            Some(Some(part)) => format!("the password {part}, which counts as part of it"),
+            Some(None) => {
+                "check the user name and password; white space in a node's password file counts as \
+                 part of the password"
+                    .to_owned()
+            }
         };
-        Err(Refused(format!("{node} refuses the password of user '{user}': {cause} ({error})"))
+        Err(Refused(format!("{node} rejected the password of user '{user}': {cause} ({error})"))
             .into())
     }
 
@@ -261,7 +262,7 @@ impl Login {
         match (&self.user, &self.password) {
             (None, Some(Password(text))) => match client.command(&[b"AUTH", text.as_bytes()])? {
                 Value::Error(text) if !needs_none(&text) => {
-                    bail!("the password is not accepted: {text}")
+                    bail!("the server rejected the password: {text}")
                 }
                 _ => Ok(()),
             },
@@ -282,12 +283,16 @@ impl Login {
 fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
     let Some(file) = file else { return Ok(of_environment(VARIABLE)) };
     let bytes = std::fs::read(file)
-        .with_context(|| format!("can't read the password in {}", file.display()))?;
+        .with_context(|| format!("can't read the password file {}", file.display()))?;
     let Ok(text) = String::from_utf8(bytes) else {
-        bail!("{} is no text in UTF-8, and perhaps in UTF-16: save it as UTF-8", file.display());
+        bail!("{} is not valid UTF-8 (it may be UTF-16): save it as UTF-8", file.display());
     };
     let line = text.lines().next().unwrap_or_default();
-    ensure!(!line.is_empty(), "the first line of {} is empty: it is the password", file.display());
+    ensure!(
+        !line.is_empty(),
+        "the first line of {} is empty: put the password there",
+        file.display()
+    );
     Ok(Some(Password(line.to_owned())))
 }
 

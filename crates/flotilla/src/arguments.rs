@@ -130,7 +130,7 @@ pub(crate) struct Serve {
 }
 
 fn replicas(text: &str) -> Result<u8, &'static str> {
-    text.parse().ok().filter(|count| [1, 3, 5].contains(count)).ok_or("a shard has 1, 3 or 5")
+    text.parse().ok().filter(|count| [1, 3, 5].contains(count)).ok_or("must be 1, 3 or 5")
 }
 
 /// `flotilla run`
@@ -459,7 +459,7 @@ pub(crate) fn explained(mut error: clap::Error) -> clap::Error {
             Err(Rejected::UnknownCommand(_))
         )
     {
-        let tip = format!("Redis commands go behind 'shell': flotilla shell {word} …");
+        let tip = format!("to run a Redis command, use 'shell': flotilla shell {word} …");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     let hidden: Vec<String> = Arguments::command()

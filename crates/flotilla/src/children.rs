@@ -47,7 +47,7 @@ impl Children {
         password: &FirstPassword,
         trial: Option<&Trial>,
     ) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("can't find this program")?;
+        let program = std::env::current_exe().context("can't find the flotilla executable")?;
         let mut children = Self { running: Vec::new() };
         let processes: Vec<_> = file.numbers.nodes_by_process().collect();
         let memory = limits.max_memory.map(|bytes| bytes / processes.len().max(1) as u64);

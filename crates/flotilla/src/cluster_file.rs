@@ -64,7 +64,7 @@ impl ClusterFile {
         let last = numbers.nodes.checked_sub(1).context("a cluster needs at least one node")?;
         if usize::from(numbers.port) + last > usize::from(u16::MAX) || numbers.port == 0 {
             bail!(
-                "--port {}: {} nodes need as many ports from there on, and ports are 1 to 65535",
+                "--port {}: {} nodes need consecutive ports between 1 and 65535",
                 numbers.port,
                 numbers.nodes
             );
@@ -77,7 +77,7 @@ impl ClusterFile {
         let layout = match lanes {
             1 => layout?,
             _ => layout.with_context(|| {
-                format!("--lanes {lanes} has a shard's replicas in different processes")
+                format!("with --lanes {lanes}, each replica of a shard needs its own process")
             })?,
         };
         let layout = if spread_leaders { layout } else { layout.with_leaders_together() };
@@ -97,12 +97,13 @@ impl ClusterFile {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
         };
-        let file: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is not what `flotilla up` wrote", path.display()))?;
+        let file: Self = serde_json::from_slice(&text).with_context(|| {
+            format!("{} is not a valid `flotilla up` cluster file", path.display())
+        })?;
         if file.format != FORMAT {
             bail!(
-                "{} has format {}; this program knows {FORMAT}: start it with the version that \
-                 wrote it",
+                "{} has format {}; this version supports format {FORMAT}: start the cluster with \
+                 the version that wrote the file",
                 path.display(),
                 file.format
             );

@@ -80,7 +80,7 @@ fn take_flags(verb: &Command, rest: &mut Words) -> Result<Vec<OsString>, Error> 
         let (host, port) = (host.as_deref().unwrap_or(DEFAULT_NODE.0), port.as_deref());
         let port = port.unwrap_or(DEFAULT_NODE.1);
         if port.parse::<u16>().is_err() {
-            return Err(refusal(&format!("-p takes a port, such as 7001, and '{port}' is none")));
+            return Err(refusal(&format!("invalid port '{port}': -p takes a number such as 7001")));
         }
         let is_ipv6 = host.parse::<std::net::Ipv6Addr>().is_ok();
         let address = if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
@@ -121,8 +121,9 @@ fn take_trailing_flags(
         };
         if is_doubtful {
             return Err(refusal(&format!(
-                "nothing was sent: '{name}' behind the command may be a flag or an argument. Put \
-                 flags before the command, or '--' before a command whose arguments look like flags"
+                "nothing was sent: '{name}' after the command could be a flag or an argument. Put \
+                 flags before the command, or '--' before a command whose arguments look like \
+                 flags"
             )));
         }
         command.push_back(word);
@@ -253,13 +254,13 @@ mod tests {
     #[test]
     fn a_doubtful_line_sends_nothing() {
         for (line, expected) in [
-            ("shell DEL k -p 7002", "'-p' behind the command"),
-            ("shell -p 7002 DEL k -n 3", "'-n' behind the command"),
-            ("shell DEL k --att other:7999", "'--att' behind the command"),
-            ("shell --at one:7999 DEL k --at other:7999", "'--at' behind the command"),
+            ("shell DEL k -p 7002", "'-p' after the command"),
+            ("shell -p 7002 DEL k -n 3", "'-n' after the command"),
+            ("shell DEL k --att other:7999", "'--att' after the command"),
+            ("shell --at one:7999 DEL k --at other:7999", "'--at' after the command"),
             ("shell --att other:7999 DEL k", "a similar argument exists: '--at'"),
             ("shell --at one:7999 -p 7002 DEL k", "cannot be used multiple times"),
-            ("shell -p DEL k", "'DEL' is none"),
+            ("shell -p DEL k", "invalid port 'DEL'"),
             ("shell -u other:7999 DEL k", "-u takes a URL"),
             ("shell -h", "Usage:"),
         ] {

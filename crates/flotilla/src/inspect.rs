@@ -47,8 +47,8 @@ struct Report {
 /// The directory of a file, and the file's name in it.
 fn split(path: &Path) -> anyhow::Result<(ReadOnly, String)> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.with_context(|| format!("{} is no file", path.display()))?.to_owned();
-    std::fs::metadata(path).with_context(|| format!("can't look at {}", path.display()))?;
+    let name = name.with_context(|| format!("{} is not a file", path.display()))?.to_owned();
+    std::fs::metadata(path).with_context(|| format!("can't access {}", path.display()))?;
     let directory = path.parent().map_or_else(PathBuf::new, Path::to_owned);
     Ok((ReadOnly::new(&directory), name))
 }
@@ -222,7 +222,10 @@ fn directory(path: &Path) -> anyhow::Result<(Report, bool)> {
 
 fn node_directory(path: &Path) -> anyhow::Result<(Report, bool)> {
     if has_node(path).with_context(|| format!("can't read {}", path.display()))? {
-        eprintln!("a node runs there: what it writes meanwhile may look lost; stop it to be sure");
+        eprintln!(
+            "a node is using this data directory, so its latest writes may appear lost; stop the \
+             node for a reliable result"
+        );
     }
     let mut disk = ReadOnly::new(path);
     let lane = examine(&mut disk).map_err(|error| anyhow::anyhow!("{error}"))?;

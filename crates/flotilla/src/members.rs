@@ -46,7 +46,7 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     let mut told = Vec::new();
     while cluster.view.nodes.iter().any(|node| nodes.contains(&node.id)) {
         if is_active(&cluster.view) {
-            bail!("the leave was taken back by `flotilla stay`");
+            bail!("the removal was cancelled by `flotilla stay`");
         }
         let lines = progress(&cluster.view);
         for line in lines.iter().filter(|line| !told.contains(*line)) {
@@ -178,7 +178,7 @@ impl Cluster {
                 return Ok(moves);
             }
             if Instant::now() >= until {
-                bail!("the cluster map does not show the request; `flotilla status` may say why");
+                bail!("the cluster has not applied the change in time; check `flotilla status`");
             }
             self.request(words)?;
         }
@@ -227,12 +227,12 @@ fn number_of(name: &str, nodes: &[(u32, &str)]) -> anyhow::Result<u32> {
     let there: Vec<u32> = nodes.iter().filter(|node| node.1 == name).map(|node| node.0).collect();
     match there[..] {
         [] => name.parse().ok().with_context(|| {
-            format!("no node is at '{name}': `flotilla status` shows numbers and addresses")
+            format!("unknown node '{name}': `flotilla status` lists node numbers and addresses")
         }),
         [node] => Ok(node),
         _ => bail!(
-            "nodes {} have the address {name}: name one by its number; `flotilla status` shows \
-             which one answers",
+            "nodes {} have the address {name}: use the node number instead; `flotilla status` \
+             shows which node is running",
             joined(there.iter())
         ),
     }

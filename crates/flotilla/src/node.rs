@@ -40,8 +40,8 @@ pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
         if here > 1 && 2 * here >= replicas.len() {
             let all = replicas.len();
             flotilla_server::warn(format_args!(
-                "{here} of {all} replicas of shard {shard} are in this process: without it the \
-                 shard has no majority"
+                "{here} of {all} replicas of shard {shard} are in this process: if it stops, the \
+                 shard loses its majority"
             ));
         }
     }
@@ -63,7 +63,9 @@ impl NodeFlags {
         lane: u16,
         data: &Path,
     ) -> anyhow::Result<Config> {
-        let me = layout.node_at(address).with_context(|| format!("{address} is in no list"))?;
+        let me = layout
+            .node_at(address)
+            .with_context(|| format!("{address} is not in any partition"))?;
         let ((host, port), data) = (host_and_port(address), self.data.as_deref().unwrap_or(data));
         let zone = self.zone.clone().unwrap_or_default();
         let secrets = self.secret_file.as_deref().map(read_secrets).transpose()?;
@@ -94,11 +96,12 @@ impl NodeFlags {
 /// The secrets in a file, one a line.
 fn read_secrets(file: &Path) -> anyhow::Result<LinkSecrets> {
     let name = file.display();
-    let bytes = std::fs::read(file).with_context(|| format!("can't read the secret in {name}"))?;
+    let bytes =
+        std::fs::read(file).with_context(|| format!("can't read the secret file {name}"))?;
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let secrets = LinkSecrets::new(lines.filter(|line| !line.is_empty()));
-    ensure!(!secrets.is_empty(), "{name} is empty: `openssl rand -hex 32` makes a secret");
+    ensure!(!secrets.is_empty(), "{name} is empty: generate a secret with `openssl rand -hex 32`");
     Ok(secrets)
 }
 
@@ -119,7 +122,7 @@ pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
 
 /// The port that is `lane` ports after the first.
 pub(crate) fn port_of_lane(first: u16, lane: u16) -> anyhow::Result<u16> {
-    first.checked_add(lane).context("--lanes: ports end at 65535")
+    first.checked_add(lane).context("--lanes needs ports above 65535: use a lower port")
 }
 
 /// Runs nodes of `up` until the process is told to stop or `up` ends.

@@ -70,7 +70,7 @@ impl Known {
     fn adding(&self, count: u32) -> anyhow::Result<Change> {
         check_count(self.shards.len() as u64 + u64::from(count))?;
         let highest = self.shards.keys().last().map_or(0, |shard| shard.0);
-        let last = highest.checked_add(count).context("there are no higher shard ids")?;
+        let last = highest.checked_add(count).context("no shard ids are left")?;
         let add: Vec<ShardId> = (highest + 1..=last).map(ShardId).collect();
         let members = self.shards.keys().chain(&add).copied().collect();
         Ok(self.change(add, vec![], &members))
@@ -80,12 +80,12 @@ impl Known {
     fn removing(&self, shard: ShardId) -> anyhow::Result<Change> {
         ensure!(
             self.shards.contains_key(&shard),
-            "there is no shard {shard} to remove; there are {}",
+            "there is no shard {shard} to remove; the shards are {}",
             joined(self.shards.keys())
         );
         ensure!(
             self.shards.len() > 1,
-            "shard {shard} is the last one: nobody could have its slots"
+            "shard {shard} is the last one: no other shard could take its slots"
         );
         let members = self.shards.keys().copied().filter(|&other| other != shard).collect();
         Ok(self.change(vec![], vec![shard], &members))

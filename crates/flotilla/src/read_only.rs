@@ -29,7 +29,7 @@ impl ReadOnly {
     }
 
     fn refused(name: &str) -> DiskError {
-        DiskError::Failed(format!("{name}: this only reads"))
+        DiskError::Failed(format!("{name}: opened read-only"))
     }
 }
 
@@ -46,9 +46,9 @@ impl Disk for ReadOnly {
     fn size(&mut self, name: &str) -> Result<u64, DiskError> {
         let path = self.directory.join(name);
         let metadata = std::fs::metadata(&path);
-        metadata.map(|metadata| metadata.len()).map_err(|error| {
-            DiskError::Failed(format!("can't look at {}: {error}", path.display()))
-        })
+        metadata
+            .map(|metadata| metadata.len())
+            .map_err(|error| DiskError::Failed(format!("can't access {}: {error}", path.display())))
     }
 
     fn read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {

@@ -28,9 +28,8 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
     let flags = &serve.node;
     ensure!(
         flags.authenticates_links() || flags.insecure,
-        "nodes have to prove to each other that they belong together: give all of them the same \
-         --secret-file, or certificates with --tls-ca; in a network that you trust, --insecure \
-         does without"
+        "nodes must authenticate each other: give all nodes the same --secret-file, or \
+         certificates with --tls-ca; on a trusted network, --insecure skips authentication"
     );
     let seeds = seeds_in(&serve.seeds)?;
     let own = match &serve.advertise {
@@ -76,7 +75,7 @@ fn seeds_in(text: &str) -> anyhow::Result<Vec<String>> {
         ensure!(!seeds.contains(&seed), "--seeds: {seed} is named twice");
         seeds.push(seed);
     }
-    ensure!(!seeds.is_empty(), "--seeds names no address: give them like a:7000,b:7000,c:7000");
+    ensure!(!seeds.is_empty(), "--seeds is empty: use a list such as a:7000,b:7000,c:7000");
     Ok(seeds)
 }
 
@@ -116,7 +115,7 @@ fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
             [(seed, _)] => return Ok(seed.clone()),
             [] if found.iter().all(|it| !it.is_empty()) || Instant::now() >= until => break found,
             [] => thread::sleep(LOOK_EVERY),
-            _ => bail!("several seeds are on this machine: say by --port which one this node is"),
+            _ => bail!("several seeds are on this machine: use --port to say which one this is"),
         }
     };
     // Connecting a UDP socket sends nothing; the system only chooses the way.
@@ -126,8 +125,7 @@ fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
         socket.connect(seed).and_then(|()| socket.local_addr()).ok()
     };
     let ip = found.iter().flatten().find_map(source).map(|source| source.ip());
-    let ip =
-        ip.context("can't tell by which name others reach this node: give --advertise HOST:PORT")?;
+    let ip = ip.context("can't determine this node's address: set --advertise HOST:PORT")?;
     let port = port.unwrap_or(host_and_port(&seeds[0]).1);
     let named = format!("{host_name}:{port}");
     let is_reached_so = !ip.is_loopback() && resolve(&named).iter().any(|it| it.ip() == ip);

@@ -133,7 +133,7 @@ fn of_environment(run: &Command, variable: impl Fn(&str) -> Option<OsString>) ->
 fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
     let name = path.display();
     let text = fs::read_to_string(path).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => wrong(format_args!("{name} is not in UTF-8: save it so")),
+        io::ErrorKind::InvalidData => wrong(format_args!("{name} is not in UTF-8: convert it")),
         _ => wrong(format_args!("{name}: {error}")),
     })?;
     let place = |at: usize| format!("{name}, line {}", text[..at].matches('\n').count() + 1);
@@ -150,7 +150,7 @@ fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
             return Err(wrong(format_args!("{place}: there is no key '{key}'{nearest}")));
         };
         let value = text_of(value.get_ref(), false).ok_or_else(|| {
-            wrong(format_args!("{place}: '{key}' is a text, a whole number, true, false or a list"))
+            wrong(format_args!("{place}: '{key}' must be a string, integer, boolean or list"))
         })?;
         settings.insert(arg.get_id().to_string(), Setting { value: value.into(), place });
     }
@@ -194,7 +194,9 @@ fn missing(arg: &Arg, file: Option<&Path>) -> Error {
     let file =
         file.map_or_else(|| "the file of --config".into(), |file| file.display().to_string());
     let (name, variable) = (arg.get_id().as_str().to_uppercase(), variable_of(&key));
-    let text = format!("<{name}> is missing: give it here, as {variable}, or as '{key}' in {file}");
+    let text = format!(
+        "<{name}> is missing: pass it as an argument, as {variable}, or as '{key}' in {file}"
+    );
     Error::raw(ErrorKind::MissingRequiredArgument, text + "\n")
 }
 
@@ -284,14 +286,16 @@ max-memory = '2gb'
         for (text, variables, expected) in [
             ("port = 1\nlanes = 'two'", &[][..], "FILE, line 2: invalid value 'two' for '--lanes"),
             ("port = 1\nport = 2", &[], "FILE, line 2: duplicate key"),
-            ("lanes = 1.5", &[], "FILE, line 1: 'lanes' is a text, a whole number"),
+            ("lanes = 1.5", &[], "FILE, line 1: 'lanes' must be a string, integer"),
             ("", &[("FLOTILLA_LANES", "0")], "FLOTILLA_LANES: invalid value '0' for '--lanes"),
         ] {
             let told = run(text, variables, &[]).expect_err("it is wrong");
             assert!(told.contains(expected), "{told}");
         }
         let told = run("port = 7001", &[], &["::1"]).expect_err("there is no list");
-        assert!(told.contains("give it here, as FLOTILLA_PARTITIONS, or as 'partitions' in FILE"));
+        assert!(told.contains(
+            "pass it as an argument, as FLOTILLA_PARTITIONS, or as 'partitions' in FILE"
+        ));
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Door<'_> {
         let said = client.command(&[b"HELLO", b"3"])?;
         // Who has no password yet may type it.
         if let Some(error) = said.as_error().filter(|error| error.starts_with("ERR ")) {
-            let refused = || Refused(format!("{} refuses: {error}", self.address));
+            let refused = || Refused(format!("{} rejected HELLO: {error}", self.address));
             return Err(Refused::in_reply(self.address, error).unwrap_or_else(refused).into());
         }
         if let Some(database) = self.database

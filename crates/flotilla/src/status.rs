@@ -145,7 +145,7 @@ fn look_until_caught_up(
 /// Asks the node at `first`, or the first of several that answers, and then all others at once.
 fn look(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     let status = first_success(first.split(',').map(|it| ask(it, login)))
-        .context("there is no address")??;
+        .context("no address was given")??;
     let others: Vec<_> = status
         .nodes
         .iter()
@@ -207,9 +207,7 @@ fn is_same(one: &str, other: &str) -> bool {
 pub(crate) fn look_at_founded(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     let view = look(first, login)?;
     if view.cluster.is_empty() {
-        bail!(
-            "the cluster of {first} is not founded yet, and has no map; `flotilla status` says why"
-        );
+        bail!("the cluster at {first} is not founded yet; `flotilla status` shows why");
     }
     Ok(view)
 }
@@ -219,26 +217,26 @@ pub(crate) fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
     let mut client = login.connect(address, ANSWER_TIMEOUT)?;
     let reply = client.command(&[b"FLOTILLA", b"STATUS"]).map_err(|error| {
         if !is_late(&error) {
-            return error.context(format!("no answer of {address}"));
+            return error.context(format!("no reply from {address}"));
         }
         anyhow!(
-            "{address} takes connections and has answered nothing for a second: its process hangs, \
-             is stopped, or has just begun to read its log"
+            "{address} accepted the connection but did not reply within a second: its process is \
+             hung, suspended, or has just started loading its log"
         )
     })?;
     let Some(json) = reply.as_bytes() else {
-        let text = reply.as_error().unwrap_or("a reply of another kind");
+        let text = reply.as_error().unwrap_or("an unexpected reply type");
         if let Some(refused) = Refused::in_reply(address, text) {
             return Err(refused.into());
         }
         if text.starts_with("NOPERM") {
-            let text = format!("{address} refuses FLOTILLA STATUS: {text}; --user says who asks");
+            let text = format!("{address} denied FLOTILLA STATUS: {text}; try another --user");
             return Err(Refused(text).into());
         }
-        bail!("{address} is no node of Flotilla: it answers FLOTILLA STATUS with '{text}'");
+        bail!("{address} is not a Flotilla node: it answered FLOTILLA STATUS with '{text}'");
     };
     serde_json::from_slice(json)
-        .with_context(|| format!("{address} answers FLOTILLA STATUS with what is no status"))
+        .with_context(|| format!("invalid reply to FLOTILLA STATUS from {address}"))
 }
 
 fn tables(view: &ClusterView) -> String {

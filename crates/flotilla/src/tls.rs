@@ -54,11 +54,13 @@ impl TlsFlags {
         };
         if self.tls_clients_ca.is_some() && !self.tls_only && lane == 0 {
             flotilla_server::warn(format_args!(
-                "clients without TLS need no certificate: --tls-only refuses them"
+                "clients can bypass --tls-clients-ca by not using TLS: add --tls-only to reject \
+                 them"
             ));
         }
-        let port =
-            self.tls_port.map(|port| port.checked_add(lane).context("--lanes: ports end at 65535"));
+        let port = self
+            .tls_port
+            .map(|port| port.checked_add(lane).context("--lanes needs TLS ports above 65535"));
         Ok(Some(TlsConfig {
             certificate: certificate.clone(),
             key: key.clone(),
@@ -84,7 +86,7 @@ impl Trial {
             std::fs::create_dir_all(&trial.0)
                 .and_then(|()| Authority::create(&trial.authority()))
                 .and_then(|authority| authority.issue(&certificate, &key))
-                .with_context(|| format!("can't make certificates in {}", trial.0.display()))?;
+                .with_context(|| format!("can't create certificates in {}", trial.0.display()))?;
         }
         Ok(trial)
     }

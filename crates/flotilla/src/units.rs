@@ -29,14 +29,14 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 pub(crate) fn memory(text: &str) -> Result<u64, String> {
     let bytes = bytes(text)?;
     flotilla_server::memory_bytes(&bytes.to_string())
-        .map_err(|why| format!("these are {bytes} bytes, and {why}: give a size such as 500mb"))
+        .map_err(|why| format!("{bytes} bytes is too small ({why}): give a size such as 500mb"))
 }
 
 /// Parses a time into whole seconds. A number without a unit means seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     let whole = quantity(text, &SECONDS).filter(|(_, is_whole)| *is_whole);
     let seconds = whole.and_then(|(seconds, _)| seconds.try_into().ok());
-    Ok(seconds.ok_or("give a time of whole seconds, such as 30s, 5m or 1.5h")?)
+    Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1.5h")?)
 }
 
 /// Multiplies a decimal number by its unit. Returns the whole part, and whether that is all.

@@ -93,17 +93,17 @@ impl ClusterFile {
         let data = up.data.display();
         if same && up.spread_leaders && self.has_leaders_together()? {
             bail!(
-                "{data} holds a cluster that was made without --spread-leaders: leave that out, or \
-                 name another directory with --data"
+                "{data} holds a cluster that was created without --spread-leaders: omit that flag, \
+                 or choose another directory with --data"
             );
         }
         if same {
             return Ok(self);
         }
         bail!(
-            "{data} holds a cluster of other numbers: --nodes {} --lanes {} --shards {} --replicas \
-             {} --port {}; start it with these or with none, name another directory with --data, \
-             or remove {data} and everything in it",
+            "the cluster in {data} was created with different options: --nodes {} --lanes {} \
+             --shards {} --replicas {} --port {}; use these options or none, choose another \
+             directory with --data, or remove {data} and everything in it",
             has.nodes,
             has.lanes,
             has.shards,
@@ -117,9 +117,9 @@ impl ClusterFile {
 fn check_ports(file: &ClusterFile) -> anyhow::Result<()> {
     for node in 0..file.numbers.nodes {
         let port = usize::from(file.numbers.port) + node;
-        let port = u16::try_from(port).context("the cluster's ports end at 65535")?;
+        let port = u16::try_from(port).context("the cluster needs ports above 65535")?;
         flotilla_server::listen(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
-            .with_context(|| format!("node {} needs a port; --port names the first", node + 1))?;
+            .with_context(|| format!("can't start node {}; try another --port", node + 1))?;
     }
     Ok(())
 }
@@ -137,7 +137,7 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
     let handle = File::open(directory).with_context(|| directory.display().to_string())?;
     if flock(&handle, FlockOperation::NonBlockingLockExclusive).is_err() {
         bail!(
-            "another `flotilla up` works in {}: stop it, or name another directory with --data",
+            "another `flotilla up` is using {}: stop it, or choose another directory with --data",
             directory.display()
         );
     }
@@ -146,7 +146,7 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
 
 /// Says when this process was asked to end.
 fn stop_signals() -> anyhow::Result<Receiver<()>> {
-    let mut signals = Signals::new(signals::that_end()).context("can't listen to signals")?;
+    let mut signals = Signals::new(signals::that_end()).context("can't install signal handlers")?;
     let (sender, receiver) = channel();
     thread::spawn(move || {
         for _ in signals.forever() {
@@ -185,12 +185,12 @@ fn wait_until_ready(
         let failed = children.take_ended().into_iter().find(|(_, status)| !status.success());
         if let Some((name, status)) = failed {
             bail!(
-                "the process of {name} has ended before the cluster was ready ({status}): see \
-                 above why"
+                "the process of {name} exited before the cluster was ready ({status}): see its log \
+                 above"
             );
         }
         if children.is_empty() {
-            bail!("no node is left: see above why");
+            bail!("all nodes have exited: see their logs above");
         }
         for (_, address) in missing {
             match ask(address, login) {
@@ -209,7 +209,7 @@ fn watch(mut children: Children, stop: &Receiver<()>) -> anyhow::Result<ExitCode
             let _ = std::io::stderr().lock().write_all(text.as_bytes());
         }
         if children.is_empty() {
-            bail!("no node is left: see above why");
+            bail!("all nodes have exited: see their logs above");
         }
     }
     children.stop();

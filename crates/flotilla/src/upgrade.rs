@@ -39,7 +39,7 @@ fn finish(at: &str, login: &Login, mut view: ClusterView) -> anyhow::Result<Clus
     loop {
         if let Some(node) = view.nodes.iter().find(|node| !node.up) {
             bail!(
-                "{} is down: start it, and run this again; nothing is raised while a node is down",
+                "{} is down: start it and try again; finishing an upgrade needs all nodes",
                 name(node)
             );
         }
@@ -61,7 +61,7 @@ fn finish(at: &str, login: &Login, mut view: ClusterView) -> anyhow::Result<Clus
         let mut client = login.connect(&first.address, ANSWER_TIMEOUT)?;
         let said = client.command(&[b"FLOTILLA", b"UPGRADE"])?;
         if let Some(error) = said.as_error() {
-            bail!("{} refuses: {error}", name(first));
+            bail!("{} rejected the upgrade: {error}", name(first));
         }
         hindrance = String::from_utf8_lossy(said.as_bytes().unwrap_or_default()).into_owned();
         thread::sleep(ASK_EVERY);

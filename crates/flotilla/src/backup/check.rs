@@ -43,7 +43,7 @@ pub(crate) fn read_through(
     }
     let audited = audit.finish().with_context(|| format!("{name} is damaged"))?;
     if audited.applied_index != reader.index().0 {
-        bail!("{name} is damaged: it is of index {}", audited.applied_index);
+        bail!("{name} is damaged: unexpected log index {}", audited.applied_index);
     }
     Ok((reader.file(), audited))
 }
@@ -59,7 +59,7 @@ pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result
         let (file, audited) = read_through(directory, name, &mut on_chunk, &mut |_| Ok(()))?;
         let found = ShardCopy::new(&file, &audited, &shard.node);
         if found != *shard || audited.hash_seed != manifest.seed()? {
-            bail!("{name} is whole, but is not the file that the manifest names");
+            bail!("{name} is intact but does not match the backup's manifest");
         }
     }
     check_slots(&manifest.shards)?;
@@ -72,7 +72,7 @@ pub(crate) fn check_slots(shards: &[ShardCopy]) -> anyhow::Result<()> {
     for shard in shards {
         for slot in shard.slots()? {
             let owners = owners.get_mut(usize::from(slot));
-            *owners.context("a shard owns a slot that there is not")? += 1;
+            *owners.context("a shard of the backup has a slot out of range")? += 1;
         }
     }
     match owners.iter().position(|&owners| owners != 1) {

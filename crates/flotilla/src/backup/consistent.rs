@@ -68,8 +68,9 @@ impl Task<'_> {
             match self.cut_within(pause) {
                 Ok(cut) => return Ok(cut),
                 Err(error) if Instant::now() >= until => bail!(
-                    "no moment was found at which no transaction over several shards was open: \
-                     {error:#}; every node that serves clients needs its HTTP port for that"
+                    "cannot take a consistent backup: found no moment without an open cross-shard \
+                     transaction: {error:#}; check that every node that serves clients has its \
+                     HTTP port enabled"
                 ),
                 Err(_) => std::thread::sleep(pause),
             }
@@ -95,7 +96,7 @@ impl Task<'_> {
                 let mut answer = self.ask(node, &format!("/backup/cut/{}", names.join(",")))?;
                 let indexes: Result<Vec<u64>, _> =
                     answer.line()?.trim().split(',').map(str::parse).collect();
-                cut.indexes.extend(shards.zip(indexes.context("a node names no indexes")?));
+                cut.indexes.extend(shards.zip(indexes.context("a node sent invalid log indexes")?));
                 cut.connections.push(answer);
             }
         }

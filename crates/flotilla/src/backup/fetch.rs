@@ -77,12 +77,12 @@ pub(crate) fn fetch(
         match answer.stream.read(&mut piece) {
             Ok(0) => return Ok(Ok(())),
             Ok(count) => {
-                file.write_all(&piece[..count]).context("can't write the copy")?;
+                file.write_all(&piece[..count]).context("can't write the snapshot file")?;
                 come += count as u64;
                 on_bytes(come, answer.bytes_at_most);
             }
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return failed(&anyhow::Error::new(error).context("it broke off")),
+            Err(error) => return failed(&anyhow::Error::new(error).context("download failed")),
         }
     }
 }
@@ -121,7 +121,7 @@ pub(super) fn post(
     let mut stream = BufReader::new(stream);
     let head = read_head(&mut stream)?;
     stream.get_ref().set_read_timeout(SILENCE_TIMEOUT)?;
-    let (code, bytes_at_most) = parse_head(&head).context("the answer is not of HTTP")?;
+    let (code, bytes_at_most) = parse_head(&head).context("invalid HTTP response")?;
     Ok(Answer { code, bytes_at_most, stream })
 }
 
@@ -129,7 +129,7 @@ fn read_head(stream: &mut BufReader<Stream>) -> anyhow::Result<String> {
     let mut head = String::new();
     let mut limited = stream.take(HEAD_BYTES_MAX);
     while !head.ends_with("\r\n\r\n") {
-        let read = limited.read_line(&mut head).context("the node has not answered")?;
+        let read = limited.read_line(&mut head).context("no response from the node")?;
         anyhow::ensure!(read > 0, "the node closed the connection");
     }
     Ok(head)

@@ -39,7 +39,7 @@ impl Folder {
         std::fs::create_dir_all(path).with_context(|| format!("can't create {shown}"))?;
         let directory = File::open(path).with_context(|| shown.to_string())?;
         flock(&directory, FlockOperation::NonBlockingLockExclusive)
-            .with_context(|| format!("another process writes a backup into {shown}"))?;
+            .with_context(|| format!("another process is writing a backup to {shown}"))?;
         let folder = Self { path: path.to_owned(), directory };
         folder.clear()?;
         folder.write(NOTE, NOTE_TEXT.as_bytes())?;
@@ -71,7 +71,7 @@ impl Folder {
     pub(crate) fn finish(self, manifest: &str) -> anyhow::Result<()> {
         self.write(&part(manifest::FILE), manifest.as_bytes())?;
         self.keep(manifest::FILE)?;
-        std::fs::remove_file(self.path.join(NOTE)).context("can't remove the note")?;
+        std::fs::remove_file(self.path.join(NOTE)).context("can't remove the file UNFINISHED")?;
         self.sync()
     }
 
@@ -83,12 +83,12 @@ impl Folder {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         if names.iter().any(|name| name == manifest::FILE) {
-            bail!("{shown} holds a whole backup: take another directory, or remove it first");
+            bail!("{shown} holds a complete backup: remove it or choose another directory");
         }
         let unfinished = names.is_empty() || names.iter().any(|name| name == NOTE);
         let ours = |name: &String| name == NOTE || name.ends_with(SNAPSHOT) || name.ends_with(PART);
         if let Some(stranger) = names.iter().find(|name| !unfinished || !ours(name)) {
-            bail!("{shown} is no directory for a backup: it has something else in it ({stranger})");
+            bail!("{shown} contains other files ({stranger}): choose a new or empty directory");
         }
         for name in names.iter().filter(|name| *name != NOTE) {
             std::fs::remove_file(self.path.join(name))
@@ -151,7 +151,7 @@ mod tests {
         folder.keep("shard-1.snap").expect("it was begun");
         folder.finish("{}").expect("room");
         let whole = Folder::begin(&path).expect_err("it is whole").to_string();
-        assert!(whole.contains("whole backup"), "{whole}");
+        assert!(whole.contains("complete backup"), "{whole}");
     }
 
     #[test]

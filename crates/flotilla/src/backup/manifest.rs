@@ -104,7 +104,7 @@ impl ShardCopy {
     pub(crate) fn slots(&self) -> anyhow::Result<Vec<u16>> {
         let mut slots = Vec::new();
         for range in self.slots.split_whitespace() {
-            let ends = range.split_once('-').context("a range of slots has two ends")?;
+            let ends = range.split_once('-').context("invalid slot range in the manifest")?;
             let (first, last): (u16, u16) = (ends.0.parse()?, ends.1.parse()?);
             slots.extend(first..=last);
         }
@@ -131,7 +131,7 @@ impl Manifest {
 
     /// The seed by which digests are made.
     pub(crate) fn seed(&self) -> anyhow::Result<u64> {
-        u64::from_str_radix(&self.hash_seed, 16).context("the hash seed is no number in hex")
+        u64::from_str_radix(&self.hash_seed, 16).context("the hash seed is not hexadecimal")
     }
 
     /// The sums over all keys of all shards.
@@ -180,7 +180,7 @@ impl Manifest {
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => bail!(
-                "{} holds no whole backup: there is no {FILE}, which is written last",
+                "{} holds no complete backup: {FILE}, which a backup writes last, is missing",
                 directory.display()
             ),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
@@ -192,14 +192,14 @@ impl Manifest {
         let value: serde_json::Value = serde_json::from_str(text)?;
         let format = value.get("format").and_then(serde_json::Value::as_u64);
         if let Some(format) = format.filter(|&format| format != FORMAT) {
-            bail!("its format is {format}, and this program knows {FORMAT} only");
+            bail!("its format is {format}, but this version supports only format {FORMAT}");
         }
         let manifest: Self = serde_json::from_value(value)?;
         if manifest.checksum != manifest.checksum_now()? {
-            bail!("its checksum is another");
+            bail!("checksum mismatch");
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
-            bail!("'{}' is no name of a file in the same directory", shard.file);
+            bail!("'{}' is not a file name within the backup directory", shard.file);
         }
         manifest.totals()?;
         manifest.seed()?;
@@ -252,7 +252,7 @@ mod tests {
     fn it_is_read_as_it_was_written() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let none = Manifest::read(directory.path()).expect_err("there is none").to_string();
-        assert!(none.contains("no whole backup"), "{none}");
+        assert!(none.contains("no complete backup"), "{none}");
         let text = sealed_text(manifest());
         std::fs::write(directory.path().join(FILE), &text).expect("there is room");
         let read = Manifest::read(directory.path()).expect("it is whole");

@@ -125,7 +125,7 @@ impl Task<'_> {
         for node in &self.nodes {
             match look_at_founded(node, &self.login) {
                 Ok(view) if view.cluster == self.cluster => return Ok(view),
-                Ok(_) => reasons.push(format!("{node} is of another cluster now")),
+                Ok(_) => reasons.push(format!("{node} now belongs to another cluster")),
                 Err(error) if error.is::<login::Refused>() => return Err(error),
                 Err(error) => reasons.push(format!("{error:#}")),
             }
@@ -173,7 +173,9 @@ impl Task<'_> {
         }
         let seed = *seeds.first().context("the cluster has no shard with keys")?;
         if seeds.iter().any(|other| *other != seed) {
-            bail!("the shards' copies have different hash seeds: they are of different clusters");
+            bail!(
+                "the shard snapshots have different hash seeds: they come from different clusters"
+            );
         }
         manifest.shards.sort_by_key(|copy| copy.shard);
         check::check_slots(&manifest.shards)?;
@@ -241,10 +243,10 @@ impl Task<'_> {
                 Ok(copied) => return Ok(Attempt::Copied(Box::new(copied))),
                 Err(Refused::Busy) => {
                     busy = true;
-                    reasons.push(format!("another backup is taken from {}", node.address));
+                    reasons.push(format!("another backup is in progress on {}", node.address));
                 }
                 Err(Refused::Denied(why)) if self.began.elapsed() >= USERS_LAG => {
-                    bail!("{} refuses a copy of shard {shard}: {why}; {RIGHTS}", node.address)
+                    bail!("{} denied the backup of shard {shard}: {why}; {RIGHTS}", node.address)
                 }
                 Err(Refused::Failed(why) | Refused::Denied(why)) => {
                     reasons.push(format!("{}: {why}", node.address));
@@ -295,8 +297,8 @@ impl Task<'_> {
         };
         if let Some(mark) = mark {
             bail!(
-                "a restore has not finished filling this cluster: finish it first, or, if the \
-                 cluster is right as it is, remove the key '{mark}'"
+                "a restore into this cluster is unfinished: complete it first or, if the data is \
+                 correct as it is, delete the key '{mark}'"
             );
         }
         if file.shard.0 != shard || audited.applied_index < from {
@@ -327,7 +329,7 @@ fn functions(
 ) -> anyhow::Result<Option<Vec<u8>>> {
     let mut function = |verb: &str| match ask(&[b"FUNCTION", verb.as_bytes()])? {
         Value::Error(text) if text.starts_with("NOPERM ") => {
-            bail!(login::Refused(format!("the cluster refuses FUNCTION {verb}: {text}")))
+            bail!(login::Refused(format!("the cluster denied FUNCTION {verb}: {text}")))
         }
         reply => Ok(reply),
     };
@@ -383,7 +385,7 @@ impl<'a> Sources<'a> {
             .filter(|node| node.http_port != 0)
             .collect();
         if nodes.is_empty() {
-            return Err("no replica is on a node with an HTTP port, which copies go by".to_owned());
+            return Err("no replica's node has an HTTP port, which backups need".to_owned());
         }
         nodes.sort_by_key(|node| leads(found, node));
         Ok(Self { nodes, from })

@@ -31,17 +31,17 @@ impl Mark {
         let keys = key_count(pipe)?;
         match mark.found(pipe)? {
             Some(other) if !again => bail!(
-                "a restore of this backup was {} and has not ended. If it does not run any more, \
-                 repeat it with --again: it writes every key anew",
+                "a restore of this backup was {} and has not finished. If it is no longer running, \
+                 restart it with --again, which rewrites every key",
                 String::from_utf8_lossy(&other)
             ),
             Some(_) => {
                 expect_ok(&pipe.ask(&[b"SET", &mark.key, &mark.value])?)?;
                 return Ok(mark);
             }
-            None if keys > 0 => bail!(
-                "the cluster holds {keys} keys: a backup is restored into a new, empty cluster only"
-            ),
+            None if keys > 0 => {
+                bail!("the cluster holds {keys} keys: restore needs a new, empty cluster")
+            }
             None => {}
         }
         pipe.ask(&[b"SET", &mark.key, &mark.value, b"NX"])?;
@@ -49,7 +49,7 @@ impl Mark {
         mark.check(pipe)?;
         if key_count(pipe)? != 1 {
             mark.remove(pipe)?;
-            bail!("somebody else writes into the cluster: keep clients away until it is restored");
+            bail!("another client is writing to the cluster: stop clients until the restore ends");
         }
         Ok(mark)
     }
@@ -58,7 +58,7 @@ impl Mark {
     pub(crate) fn check(&self, pipe: &mut Pipe) -> anyhow::Result<()> {
         match self.found(pipe)? {
             Some(value) if value == self.value => Ok(()),
-            _ => bail!("another process has begun to restore into this cluster"),
+            _ => bail!("another process has started a restore into this cluster"),
         }
     }
 
@@ -66,7 +66,9 @@ impl Mark {
     pub(crate) fn remove(&self, pipe: &mut Pipe) -> anyhow::Result<()> {
         match pipe.ask(&[b"DEL", &self.key])? {
             Value::Integer(_) => Ok(()),
-            other => bail!("the mark can't be removed: {}", crate::print::for_people(&other)),
+            other => {
+                bail!("can't delete the restore marker key: {}", crate::print::for_people(&other))
+            }
         }
     }
 
@@ -74,7 +76,7 @@ impl Mark {
         match pipe.ask(&[b"GET", &self.key])? {
             Value::Null => Ok(None),
             Value::Bulk(value) => Ok(Some(value)),
-            other => bail!("GET is answered with {}", crate::print::for_people(&other)),
+            other => bail!("unexpected reply to GET: {}", crate::print::for_people(&other)),
         }
     }
 }
@@ -98,7 +100,7 @@ pub(crate) fn key_count(pipe: &mut Pipe) -> anyhow::Result<u64> {
                     [Value::Error(_), _] => {}
                     [_, Value::Integer(count)] => sum += u64::try_from(*count)?,
                     [_, other] => {
-                        bail!("DBSIZE is answered with {}", crate::print::for_people(other));
+                        bail!("unexpected reply to DBSIZE: {}", crate::print::for_people(other));
                     }
                     _ => {}
                 }
@@ -112,6 +114,6 @@ pub(crate) fn key_count(pipe: &mut Pipe) -> anyhow::Result<u64> {
 fn expect_ok(reply: &Value) -> anyhow::Result<()> {
     match reply {
         Value::Simple(text) if text == "OK" => Ok(()),
-        other => bail!("the mark can't be set: {}", crate::print::for_people(other)),
+        other => bail!("can't set the restore marker key: {}", crate::print::for_people(other)),
     }
 }

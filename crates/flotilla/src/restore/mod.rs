@@ -56,7 +56,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     progress.say(&format!("written: {} keys", written.there.keys));
     let found = task.pass("compared", compare, &mut progress)?;
     if found.there.with(found.expired) != totals {
-        bail!("what the cluster has does not have the digest of the backup");
+        bail!("verification failed: the restored data does not match the backup's digest");
     }
     if let Some(functions) = manifest.functions()? {
         let restored = pipe.ask(&[b"FUNCTION", b"RESTORE", &functions, b"REPLACE"])?;
@@ -107,8 +107,8 @@ fn check_count(pipe: &mut Pipe, found: Tally) -> anyhow::Result<()> {
     let most = found.there.keys + found.expired.keys;
     if !(least..=most).contains(&count) {
         bail!(
-            "the cluster has {count} keys, and the backup {}: somebody else writes into it. Keep \
-             clients away until it is restored",
+            "the cluster has {count} keys but the backup has {}: another client is writing to the \
+             cluster. Stop clients until the restore ends",
             found.there.keys
         );
     }
@@ -147,12 +147,12 @@ impl Task<'_> {
                 .collect();
             let fed = self.feed(&mut |batch| {
                 progress.show(|| format!("{what}: {} of {all} keys", lock(&sum).there.keys));
-                anyhow::ensure!(!failed.load(Ordering::Relaxed), "a connection has given up");
-                batches.send(batch).context("no connection is left to work")
+                anyhow::ensure!(!failed.load(Ordering::Relaxed), "a connection failed");
+                batches.send(batch).context("all connections have failed")
             });
             drop(batches);
             for worker in workers {
-                let worked = worker.join().map_err(|_| anyhow!("a connection's thread broke"))?;
+                let worked = worker.join().map_err(|_| anyhow!("a restore thread panicked"))?;
                 worked?;
             }
             fed

@@ -102,7 +102,7 @@ impl Pipe {
             if open.len() < before {
                 until = Instant::now() + PATIENCE;
             } else if Instant::now() >= until {
-                bail!("nothing has succeeded for {} seconds: {trouble}", PATIENCE.as_secs());
+                bail!("no request has succeeded for {} seconds: {trouble}", PATIENCE.as_secs());
             }
             std::thread::sleep(ATTEMPT_EVERY);
         }
@@ -186,7 +186,7 @@ impl Open {
     fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
             if let Some((value, length)) = parse_value(&self.unread[self.start..])
-                .map_err(|error| anyhow::anyhow!("no reply of the Redis protocol: {error}"))?
+                .map_err(|error| anyhow::anyhow!("invalid RESP reply: {error}"))?
             {
                 self.start += length;
                 return Ok(value);

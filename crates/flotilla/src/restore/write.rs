@@ -83,7 +83,7 @@ pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
 /// Fails if a command for a key was refused.
 pub(super) fn check_replies(item: &Item, replies: &[Value]) -> anyhow::Result<()> {
     match replies.iter().find(|reply| reply.as_error().is_some()) {
-        Some(error) => bail!("the cluster refuses the key {}: {}", shown(&item.key), text(error)),
+        Some(error) => bail!("the cluster rejected the key {}: {}", shown(&item.key), text(error)),
         None => Ok(()),
     }
 }
@@ -155,25 +155,29 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let value = match value {
         Value::Bulk(value) => value,
         Value::Null if wanted.has_expired(now_ms() + CLOCK_SKEW_MS) => return Ok(false),
-        Value::Null => bail!("it is not there"),
+        Value::Null => bail!("the key is missing"),
         other => bail!("its value is {}", text(other)),
     };
     let expires_at_ms = match *expiry {
         -1 => None,
         -2 if wanted.has_expired(now_ms() + CLOCK_SKEW_MS) => return Ok(false),
-        at => Some(u64::try_from(at).context("it went away while it was read")?),
+        at => Some(u64::try_from(at).context("the key vanished during verification")?),
     };
     match &wanted.value {
         Wanted::String(wanted) if value != wanted => {
-            bail!("it has another value, of {} bytes for {}", value.len(), wanted.len());
+            bail!(
+                "its value differs from the backup: {} bytes, expected {}",
+                value.len(),
+                wanted.len()
+            );
         }
         Wanted::Collection { digest, .. } if value != digest.as_bytes() => {
-            bail!("it has another value");
+            bail!("its value differs from the backup");
         }
         _ => {}
     }
     if expires_at_ms != wanted.expires_at_ms {
-        bail!("it expires at {expires_at_ms:?} and not at {:?}", wanted.expires_at_ms);
+        bail!("it expires at {expires_at_ms:?} instead of {:?}", wanted.expires_at_ms);
     }
     Ok(true)
 }

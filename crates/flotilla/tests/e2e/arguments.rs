@@ -127,7 +127,7 @@ fn nobody_to_talk_to_is_said_plainly() {
         let text = error_of(
             &[&[verb, "--at", &at][..], if verb == "shell" { &["PING"] } else { &[] }].concat(),
         );
-        assert!(text.contains(&format!("no node answers at {at}")), "{text}");
+        assert!(text.contains(&format!("cannot connect to {at}")), "{text}");
     }
 }
 

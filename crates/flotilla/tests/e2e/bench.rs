@@ -182,8 +182,8 @@ fn bench_compares_two_clusters_turn_by_turn() {
 #[test]
 fn bench_says_what_it_does_not_understand() {
     for (args, part) in [
-        (&["--rate", "0"][..], "operations per second, above 0"),
-        (&["--value-bytes", "64..16"], "the first of two sizes is the smaller one"),
+        (&["--rate", "0"][..], "operations per second (above 0)"),
+        (&["--value-bytes", "64..16"], "the smaller size must come first"),
         (&["--vs", "127.0.0.1:1", "--vs-redis"], "cannot be used with"),
         (&["--workload", "ycsb-e"], "possible values"),
         (&["--workload", "set,get,set"], "--workload names a workload twice"),
@@ -219,5 +219,5 @@ fn bench_says_where_nobody_answers() {
     let output = flotilla().args(["bench", "--at", "127.0.0.1:1"]).output().expect("it starts");
     assert_eq!(output.status.code(), Some(1));
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("no node answers at 127.0.0.1:1"), "{errors}");
+    assert!(errors.contains("cannot connect to 127.0.0.1:1"), "{errors}");
 }

@@ -136,5 +136,5 @@ fn damage_is_shown_and_nothing_is_changed() {
     assert_eq!(state(directory.path()), before);
 
     let (code, text) = inspect("log", &directory.path().join("none"), &[]);
-    assert!(code == Some(1) && text.contains("can't look at"), "{text}");
+    assert!(code == Some(1) && text.contains("can't access"), "{text}");
 }

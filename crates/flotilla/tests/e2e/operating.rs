@@ -71,7 +71,7 @@ fn a_second_up_is_told_that_the_first_one_runs() {
     let data = up.data();
     let data = data.to_str().expect("a plain path");
     let (code, text) = ended(&["up", "--port", "7911", "--data", data]);
-    assert!(code == Some(1) && text.contains("another `flotilla up` works in"), "{text}");
+    assert!(code == Some(1) && text.contains("another `flotilla up` is using"), "{text}");
     let said = status(up.port(1)).expect("it answers");
     assert!(up.process.printed().contains(&format!("process {}\n", said.process)));
     let (code, text) = ended(&["inspect", "dir", data]);

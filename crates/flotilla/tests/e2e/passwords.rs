@@ -82,7 +82,7 @@ fn without_the_password_nothing_is_given() {
         assert_eq!(wire.ask(words).expect("an answer"), refused);
     }
     let (code, text) = locked.run("status", &[]);
-    assert!(code == Some(1) && text.contains("wants a password: give it by"), "{text}");
+    assert!(code == Some(1) && text.contains("requires a password: use"), "{text}");
     let (code, text) = locked.run("shell", &["GET", "a"]);
     assert!(code == Some(1) && text.contains("NOAUTH"), "{text}");
     for (request, header, expected) in [
@@ -123,7 +123,7 @@ fn verbs_give_a_password_and_a_user() {
     let ann = ["--user", "ann", "--password-file", "other"];
     assert_eq!(locked.run("shell", &[&ann[..], &["GET", "a"]].concat()), (Some(0), "1\n".into()));
     let (code, text) = locked.run("status", &ann);
-    assert!(code == Some(1) && text.contains("refuses FLOTILLA STATUS: NOPERM"), "{text}");
+    assert!(code == Some(1) && text.contains("denied FLOTILLA STATUS: NOPERM"), "{text}");
     let (code, text) = locked.run("status", &["--password-file", "other"]);
     assert!(code == Some(1) && text.contains("WRONGPASS"), "{text}");
     let (code, text) = locked.run("backup", &[&ann[..], &["--to", "second"]].concat());

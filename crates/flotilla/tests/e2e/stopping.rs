@@ -24,7 +24,7 @@ fn ctrl_c_stops_up_and_its_nodes_and_the_data_is_there_again() {
     assert!(up.process.interrupt().success());
     let other = flotilla().args(["up", "--data", data, "--nodes", "5"]).output();
     let text = String::from_utf8_lossy(&other.expect("it starts").stderr).into_owned();
-    assert!(text.contains("holds a cluster of other numbers: --nodes 3"), "{text}");
+    assert!(text.contains("was created with different options: --nodes 3"), "{text}");
 }
 
 #[test]

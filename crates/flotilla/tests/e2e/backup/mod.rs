@@ -129,7 +129,7 @@ fn a_damaged_backup_is_refused_with_the_name_of_the_file() {
     succeeded(backup(source.port(1), &other, &[]));
     std::fs::copy(other.join("shard-1.snap"), &file).expect("room");
     let error = failed(verify(&to));
-    assert!(error.contains("shard-1.snap is whole, but is not the file"), "{error}");
+    assert!(error.contains("shard-1.snap is intact but does not match"), "{error}");
     std::fs::write(&file, &whole).expect("room");
     succeeded(verify(&to));
 
@@ -156,21 +156,21 @@ fn a_killed_backup_is_none_and_the_next_one_succeeds() {
         (length > 0).then_some(())
     });
     let error = failed(backup(source.port(1), &other, &[]));
-    assert!(error.contains("another backup is taken from 127.0.0.1"), "{error}");
+    assert!(error.contains("another backup is in progress on 127.0.0.1"), "{error}");
     let error = failed(backup(source.port(1), &to, &[]));
     assert!(error.contains("another process"), "{error}");
     slow.kill();
 
     assert!(!to.join("manifest.json").exists(), "a backup of half the data is none");
-    assert!(failed(verify(&to)).contains("no whole backup"));
-    assert!(failed(restore(source.port(1), &to, &[])).contains("no whole backup"));
+    assert!(failed(verify(&to)).contains("no complete backup"));
+    assert!(failed(restore(source.port(1), &to, &[])).contains("no complete backup"));
     // The node notices only when it sends the next piece that nobody takes it any more.
     wait_for("a whole backup", || backup(source.port(1), &to, &[]).status.success().then_some(()));
     succeeded(verify(&to));
     let names: Vec<_> = std::fs::read_dir(&to).expect("it is there").collect();
     assert_eq!(names.len(), 2, "a file for the shard and the manifest: {names:?}");
     let error = failed(backup(source.port(1), &to, &[]));
-    assert!(error.contains("holds a whole backup"), "{error}");
+    assert!(error.contains("holds a complete backup"), "{error}");
 }
 
 #[test]
