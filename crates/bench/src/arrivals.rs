@@ -1,17 +1,17 @@
-//! When requests of an open loop are due: a Poisson process, as of many clients that know nothing
-//! of each other and of how the server fares.
+//! The request schedule of an open loop: a Poisson process, which models many clients that are
+//! independent of each other and of the server's speed.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use flotilla_raft::SplitMix64;
 
-/// How many operations an open loop asks for.
+/// The offered load of an open loop.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Rate {
-    /// A second.
+    /// Operations per second.
     PerSecond(f64),
-    /// Of what the system does in a closed loop of the same connections, from 0 to 1.
+    /// A fraction, from 0 to 1, of the system's closed-loop throughput with the same connections.
     OfPeak(f64),
 }
 
@@ -28,7 +28,7 @@ impl FromStr for Rate {
             None => (text, false),
         };
         let number: f64 = number.parse().map_err(|_| wrong())?;
-        // More than that no thread sends, and more than the peak is no peak.
+        // One thread can't send more than 1e8 per second, and a share can't exceed the peak.
         let most = if is_share { 100.0 } else { 1e8 };
         if !(0.01..=most).contains(&number) {
             return Err(wrong());
@@ -37,14 +37,14 @@ impl FromStr for Rate {
     }
 }
 
-/// When the row of requests ends.
+/// The end condition of a schedule.
 #[derive(Clone, Copy, Debug)]
 enum End {
     After(Duration),
     Count(u64),
 }
 
-/// Moments at which requests are due, counted from the start of the run, in ascending order.
+/// The times at which requests are due, relative to the start of the run, in ascending order.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
     random: SplitMix64,
@@ -54,12 +54,12 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// So many a second on average, for so long.
+    /// Schedules `rate` requests per second on average, for the duration `time`.
     pub(crate) fn within(time: Duration, rate: f64, seed: u64) -> Self {
         Self::new(rate, seed, End::After(time))
     }
 
-    /// So many a second on average, and so many in all.
+    /// Schedules `count` requests, at `rate` per second on average.
     pub(crate) fn counted(count: u64, rate: f64, seed: u64) -> Self {
         Self::new(rate, seed, End::Count(count))
     }
@@ -71,7 +71,7 @@ impl Arrivals {
         arrivals
     }
 
-    /// How long it takes until no more are due; if they are counted, all are drawn to know it.
+    /// The length of the schedule. For a counted schedule, draws all arrivals to find the last one.
     pub(crate) fn duration(&self) -> Duration {
         match self.end {
             End::After(time) => time,
@@ -83,7 +83,7 @@ impl Arrivals {
         }
     }
 
-    /// When the next one is due; `None` if there is none.
+    /// The time at which the next request is due; `None` at the end of the schedule.
     pub(crate) fn due(&self) -> Option<Duration> {
         let next = Duration::from_nanos(self.next_nanos as u64);
         match self.end {
@@ -92,7 +92,7 @@ impl Arrivals {
         }
     }
 
-    /// Takes it.
+    /// Advances to the next request.
     pub(crate) fn advance(&mut self) {
         self.next_nanos += self.gap();
         if let End::Count(left) = &mut self.end {
@@ -100,7 +100,7 @@ impl Arrivals {
         }
     }
 
-    /// Nanoseconds from one to the next: exponentially distributed.
+    /// Draws the exponentially distributed gap between two requests, in nanoseconds.
     fn gap(&mut self) -> f64 {
         -(1.0 - self.random.fraction()).ln() * self.mean_nanos
     }
@@ -124,7 +124,7 @@ mod tests {
         let seen = all(Arrivals::within(Duration::from_secs(20), 5_000.0, 1));
         assert!((98_000..102_000).contains(&seen.len()), "{}", seen.len());
         assert!(seen.is_sorted() && seen.last() < Some(&Duration::from_secs(20)));
-        // The variance of the number in a slice of time is its mean.
+        // The variance of the count per time slice equals its mean.
         let mut slices = [0.0_f64; 2_000];
         for due in &seen {
             slices[(due.as_millis() / 10) as usize] += 1.0;

@@ -1,5 +1,5 @@
-//! Commands of the Redis protocol, encoded once: from one to the next only the digits of the key
-//! and the length of the value change.
+//! Pre-encoded Redis commands. Only the key's digits and the value's length change between
+//! requests.
 
 use std::io::Write as _;
 
@@ -7,25 +7,25 @@ use flotilla_resp::encode_command;
 
 /// Digits of a key's number.
 const DIGITS: usize = 12;
-/// More keys than this have no number of their own.
+/// The number of distinct keys that `DIGITS` digits allow.
 pub(crate) const KEYS_MAX: u64 = 10_u64.pow(DIGITS as u32);
-/// What keys begin with; with its number a key has 16 bytes.
+/// The key prefix. With its number, a key is 16 bytes long.
 const PREFIX: &[u8] = b"key:";
-/// Bytes of a key.
+/// The length of a key in bytes.
 pub(crate) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
-/// What is sent for GET and SET.
+/// The templates of GET and SET.
 #[derive(Debug)]
 pub(crate) struct Commands {
     get: Vec<u8>,
-    /// Up to the value's length.
+    /// The SET command up to, but excluding, the value's length.
     set: Vec<u8>,
-    /// As long as the largest.
+    /// The largest value; smaller values are its prefixes.
     value: Vec<u8>,
 }
 
 impl Commands {
-    /// For values of so many bytes at most.
+    /// Creates templates for values of up to `value_bytes_max` bytes.
     pub(crate) fn new(value_bytes_max: usize) -> Self {
         let key = key(0);
         let (mut get, mut set) = (Vec::new(), Vec::new());
@@ -36,7 +36,7 @@ impl Commands {
         Self { get, set, value }
     }
 
-    /// The first bytes of every value.
+    /// Returns a value of the given length.
     pub(crate) fn value(&self, bytes: usize) -> &[u8] {
         &self.value[..bytes]
     }
@@ -47,7 +47,7 @@ impl Commands {
         number_last_key(key, out);
     }
 
-    /// Appends a SET of this key to a value of so many bytes.
+    /// Appends a SET of this key to a value of `value_bytes` bytes.
     pub(crate) fn set(&self, key: u64, value_bytes: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.set);
         number_last_key(key, out);
@@ -57,7 +57,7 @@ impl Commands {
     }
 }
 
-/// The key of this number.
+/// The key with this number.
 pub(crate) fn key(number: u64) -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
     key[..PREFIX.len()].copy_from_slice(PREFIX);
@@ -65,7 +65,7 @@ pub(crate) fn key(number: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Puts the number into the key that ends, with its line end, where the bytes do.
+/// Writes `number` into the key at the end of `out`, before the final CRLF.
 fn number_last_key(number: u64, out: &mut [u8]) {
     let end = out.len() - b"\r\n".len();
     write_digits(number, &mut out[end - DIGITS..end]);

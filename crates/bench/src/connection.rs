@@ -4,9 +4,9 @@
 //!
 //! - `pending` holds an entry for each request whose bytes were handed to the socket or wait in
 //!   `unsent`, in the order of the requests.
-//! - A socket is read until a read comes back short, which leaves nothing to be read but its end:
-//!   events are told once, when something arrives [epoll(7)]. With TLS short reads say nothing, and
-//!   it is read until there is nothing.
+//! - Events are edge-triggered [epoll(7)], so a socket is read until a short read, after which only
+//!   end-of-file can remain. With TLS a short read proves nothing, so the socket is read until it
+//!   would block.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -26,10 +26,10 @@ use super::requests::{Kind, Operation};
 use super::tally::Tally;
 use super::wire::{Protocol, Wire};
 
-/// How long connecting may take.
+/// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection and what is open on it.
+/// A connection and its operations in flight.
 #[derive(Debug)]
 pub(crate) struct Connection {
     socket: Stream,
@@ -37,20 +37,20 @@ pub(crate) struct Connection {
     wire: Wire,
     unsent: Vec<u8>,
     pending: VecDeque<Pending>,
-    /// Operations whose second request is to be sent; empty between two looks at the socket.
+    /// Operations whose second request must still be sent; empty between reads of the socket.
     half_done: Vec<Pending>,
 }
 
-/// An operation that is not done.
+/// An operation in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
     pub(crate) kind: Kind,
-    /// When it should have been sent.
+    /// The time at which the request should have been sent.
     pub(crate) due: Instant,
     sent: Instant,
-    /// What its reply is known by, if not by its place.
+    /// The id that identifies the reply, for protocols whose replies may be out of order.
     number: u32,
-    /// The key, and the bytes of its value, that are to be set once the reply is there.
+    /// The key and value size to SET after the reply arrives.
     then_set: Option<(u64, usize)>,
 }
 
@@ -74,17 +74,17 @@ impl Connection {
         Ok(Self { socket, server, wire, unsent, pending: VecDeque::new(), half_done: vec![] })
     }
 
-    /// Where it leads.
+    /// The server's address.
     pub(crate) fn server(&self) -> SocketAddr {
         self.server
     }
 
-    /// What is not done.
+    /// The operations in flight.
     pub(crate) fn pending(&self) -> &VecDeque<Pending> {
         &self.pending
     }
 
-    /// Puts an operation's request behind what is to be sent.
+    /// Appends an operation's request to the send buffer.
     pub(crate) fn ask(
         &mut self,
         operation: Operation,
@@ -101,7 +101,7 @@ impl Connection {
         self.pending.push_back(Pending { kind, due, sent, number, then_set });
     }
 
-    /// If nothing is open, sends so many requests, or as many as there are.
+    /// Sends up to `count` new requests if none is in flight.
     pub(crate) fn refill(
         &mut self,
         requests: impl Iterator<Item = Operation>,
@@ -117,7 +117,7 @@ impl Connection {
         self.flush()
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much as the socket accepts.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         while !self.unsent.is_empty() {
             match self.socket.write(&self.unsent) {
@@ -134,8 +134,8 @@ impl Connection {
         }
     }
 
-    /// Reads all there is, and the end too if the server `has_ended` its side; counts it, and sends
-    /// the second requests of what is half done.
+    /// Reads all available replies, and end-of-file too if the server `has_ended` its side. Counts
+    /// the replies, and sends the SET of each read-modify-write whose GET has completed.
     pub(crate) fn receive(
         &mut self,
         input: &mut [u8],
@@ -197,7 +197,7 @@ impl Connection {
     }
 }
 
-/// A connection on which commands are accepted.
+/// Connects and logs in.
 fn connect(server: SocketAddr, login: Option<&Login>) -> anyhow::Result<Stream> {
     let server = server.to_string();
     let Some(login) = login else {

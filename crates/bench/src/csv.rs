@@ -1,4 +1,4 @@
-//! Every run as a line of comma-separated values, for a spreadsheet.
+//! CSV output with one line per run.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ const HEADER: &str = "system,workload,round,loop,connections,pipeline,value_byte
     max_micros,longest_gap_millis,servers_cpu_micros,generator_cpu_micros,steal_percent,\
     foreign_percent,disturbed";
 
-/// The lines, the names of the columns first. What is not known is empty.
+/// Formats the header and all runs. Unknown values are empty.
 pub(crate) fn lines(report: &Report) -> String {
     let mut out = format!("{HEADER}\n");
     let mut former: Option<(&Row, usize)> = None;
@@ -61,7 +61,7 @@ pub(crate) fn lines(report: &Report) -> String {
     out
 }
 
-/// Text of others [RFC 4180].
+/// Quotes arbitrary text as a CSV field [RFC 4180].
 fn quoted(text: &str) -> String {
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))

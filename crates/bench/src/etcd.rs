@@ -1,4 +1,4 @@
-//! Just enough gRPC over HTTP/2 to put an etcd under load: `Put` and linearizable `Range` of one
+//! Just enough gRPC over HTTP/2 to put etcd under load: `Put` and linearizable `Range` of one
 //! key, many at a time on a connection.
 //!
 //! Headers are sent without compression and replies' headers are not read at all: a reply with a
@@ -21,15 +21,15 @@ use super::replies::{NoReply, Reply};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
-/// The largest payload that every peer takes.
+/// The largest frame payload that every peer accepts.
 const FRAME_BYTES_MAX: usize = 16_384;
-/// What may be sent before the peer has said more.
+/// The initial flow-control window, which applies until the peer changes it.
 const WINDOW_BYTES: i64 = 65_535;
-/// What the peer may send.
+/// The flow-control window that we grant the peer.
 const OUR_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Bytes of a message that are kept: whether a `Range` found something stands in the first ones.
+/// The number of leading message bytes to keep, which show whether a `Range` found a value.
 const HEAD_BYTES_MAX: usize = 96;
-/// Before a message in the protocol's own terms: whether it is compressed, and its length.
+/// The size of a gRPC message's prefix: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
 const DATA: u8 = 0;
@@ -47,18 +47,18 @@ const END_HEADERS: u8 = 4;
 const ENABLE_PUSH: u16 = 2;
 const INITIAL_WINDOW: u16 = 4;
 
-/// One side of a connection to an etcd.
+/// The client side of a connection to etcd.
 #[derive(Debug)]
 pub(crate) struct Etcd {
-    /// The begin of a frame whose end has not come.
+    /// The start of an incomplete frame.
     unread: Vec<u8>,
     next_stream: u32,
-    /// What may be sent on all streams together, and on a new one.
+    /// The send windows of the whole connection and of a new stream.
     window: i64,
     stream_window: i64,
-    /// What the peer has sent since it was last told that it may send more.
+    /// The bytes received since our last window update.
     received: u32,
-    /// Messages that are not sent to their end.
+    /// Messages that are not completely sent.
     unsent: VecDeque<Message>,
     open: BTreeMap<u32, Answer>,
 }
@@ -72,7 +72,7 @@ struct Message {
     sent: usize,
 }
 
-/// What came of a reply.
+/// The received part of a reply.
 #[derive(Debug)]
 struct Answer {
     is_range: bool,
@@ -81,7 +81,7 @@ struct Answer {
 }
 
 impl Etcd {
-    /// A new connection; what is to be sent first is appended.
+    /// Starts a connection, and appends the HTTP/2 preface and settings to `out`.
     pub(crate) fn new(out: &mut Vec<u8>) -> Self {
         out.extend_from_slice(PREFACE);
         let mut settings = Vec::new();
@@ -103,14 +103,14 @@ impl Etcd {
         }
     }
 
-    /// Asks for a key; gives the number of the request.
+    /// Requests a key, and returns the request's stream id.
     pub(crate) fn get(&mut self, number: u64, out: &mut Vec<u8>) -> u32 {
         let mut message = Vec::new();
         field(1, &key(number), &mut message);
         self.call("/etcdserverpb.KV/Range", true, message, out)
     }
 
-    /// Sets a key; gives the number of the request.
+    /// Sets a key, and returns the request's stream id.
     pub(crate) fn set(&mut self, number: u64, value: &[u8], out: &mut Vec<u8>) -> u32 {
         let mut message = Vec::with_capacity(value.len() + 32);
         field(1, &key(number), &mut message);
@@ -131,7 +131,7 @@ impl Etcd {
         stream
     }
 
-    /// Sends as much of the messages as the peer takes.
+    /// Sends as much of the queued messages as the flow-control windows allow.
     fn pump(&mut self, out: &mut Vec<u8>) {
         while let Some(message) = self.unsent.front_mut() {
             let rest = &message.bytes[message.sent..];
@@ -152,8 +152,8 @@ impl Etcd {
         }
     }
 
-    /// Takes the next bytes; hands over each reply that ends in them, with the number of its
-    /// request. What the protocol wants to be sent is appended to `out`.
+    /// Parses received bytes, and calls `on_reply` with each completed reply and its stream id.
+    /// Appends any frames to send to `out`.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
@@ -225,7 +225,7 @@ impl Etcd {
                 let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
                 let change = i64::from(value) - self.stream_window;
                 self.stream_window += change;
-                // It holds for the streams that are open as well [RFC 9113 §6.9.2].
+                // The change also applies to open streams [RFC 9113 §6.9.2].
                 for message in &mut self.unsent {
                     message.window += change;
                 }
@@ -255,7 +255,7 @@ impl Answer {
         let Some(message) = self.head.get(PREFIX_BYTES..) else {
             return Reply::Error(b"a gRPC status other than OK");
         };
-        // First stands the head of every reply, as field 1; a `Range` that found something goes on
+        // Every reply starts with its header as field 1. A `Range` that found a value continues
         // with field 2.
         let after = match message {
             [0x0a, length, rest @ ..] if *length < 0x80 => rest.get(usize::from(*length)..),
@@ -273,7 +273,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// The headers of a call: two known by number, the others as text.
+/// Encodes the headers of a call: two as static table indexes, the others as literals.
 fn headers(path: &str) -> Vec<u8> {
     /// `:method: POST` and `:scheme: http` of the static table.
     const POST_HTTP: [u8; 2] = [0x83, 0x86];

@@ -1,15 +1,16 @@
-//! Load on many connections from one thread, which sleeps while nothing is to be sent or read.
+//! Generates load on many connections from one thread, which sleeps while there is nothing to send
+//! or read.
 //!
 //! In a **closed loop** each connection sends its requests, waits for all replies, and sends again.
-//! A latency is the time from the moment before the requests are written to the moment after the
-//! reply is read; so with a pipeline the later replies of a batch have waited for the earlier ones,
-//! as they do for a client that pipelines. A closed loop hides waiting: while a server stalls,
-//! nothing more is asked of it. The longest latencies are therefore those of few requests.
+//! Latency runs from just before the requests are written to just after the reply is read. With a
+//! pipeline, the later replies of a batch therefore include the wait for the earlier ones, as they
+//! do for a real client. A closed loop hides queueing: a stalled server gets no new requests, so
+//! only a few requests record the longest latencies.
 //!
-//! In an **open loop** requests are due at moments that don't depend on the server. One that is due
-//! goes to the next connection that may have another one open, or waits until there is one; its
-//! latency counts from when it was due, so whatever a stall delays is counted ("coordinated
-//! omission" is the name of the mistake not to do so [Tene 2015]).
+//! In an **open loop** requests are due at times that don't depend on the server. A due request
+//! goes to the next connection with room in its pipeline, or waits for one. Latency runs from the
+//! due time, so every request that a stall delays is counted. This avoids coordinated omission
+//! [Tene 2015].
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -31,47 +32,47 @@ use super::tally::Tally;
 use super::timer::Timer;
 use super::wire::Protocol;
 
-/// Servers that say nothing at all for so long are given up. A shard without a majority answers
-/// with an error before.
+/// A run fails if no server sends anything for this long. A shard without a majority replies with
+/// an error sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// After the last request of an open loop was due, replies are waited for so long.
+/// The time to wait for replies after the last request of an open loop was due.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// In an open loop, whether to give up is asked at least so often.
+/// The maximum interval between checks for the end of an open loop.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A request that is due so soon is waited for without sleeping: to sleep takes longer.
+/// A request that is due within this time is awaited by spinning, since sleeping takes longer.
 const SOON: Duration = Duration::from_micros(20);
-/// Bytes read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// Sockets handled between two looks at the clock.
+/// The maximum number of socket events between two clock readings.
 const EVENTS: usize = 1_024;
-/// Files this process has open beside its connections, at most.
+/// An upper bound on this process's open files other than connections.
 const OTHER_FILES: u64 = 64;
-/// The token of the timer: no connection has so high a number.
+/// The timer's token, which is higher than any connection's.
 const TIMER: Token = Token(usize::MAX - 1);
 
-/// When a closed loop stops.
+/// The stop condition of a closed loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Until {
     /// After this time.
     Elapsed(Duration),
-    /// After at least so many operations have ended.
+    /// After at least this many operations have ended.
     Ended(u64),
 }
 
-/// Where and how the load is put.
+/// The targets and shape of the load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load<'a> {
-    /// Connections go to one after the other, and again to the first.
+    /// The servers, to which connections are assigned round-robin.
     pub(crate) servers: &'a [SocketAddr],
     pub(crate) connections: usize,
-    /// How many requests may be open on a connection.
+    /// The maximum number of requests in flight per connection.
     pub(crate) pipeline: usize,
-    /// Of the largest value.
+    /// The size of the largest value.
     pub(crate) value_bytes_max: usize,
     pub(crate) protocol: Protocol,
-    /// What servers want to hear first.
+    /// The credentials for the servers.
     pub(crate) login: &'a Login,
-    /// Ends every run.
+    /// Aborts any run when set.
     pub(crate) interrupted: &'a Arc<AtomicBool>,
 }
 
@@ -81,11 +82,11 @@ pub(crate) struct Generator {
     poll: Poll,
     events: Events,
     timer: Timer,
-    /// Or how a connection broke.
+    /// Each connection, or the error that broke it.
     connections: Vec<Result<Connection, String>>,
-    /// Connections that something came from in the last turn.
+    /// The connections that had events in the last turn.
     heard: Vec<usize>,
-    /// How many servers there are: connections go to one after the other.
+    /// The number of servers, to which connections are assigned round-robin.
     servers: usize,
     pipeline: usize,
     commands: Commands,
@@ -93,7 +94,7 @@ pub(crate) struct Generator {
     interrupted: Arc<AtomicBool>,
 }
 
-/// Is told, often, what has come back so far.
+/// A callback that frequently receives the results so far.
 pub(crate) type Watch<'a> = &'a mut dyn FnMut(&Tally);
 
 impl Generator {
@@ -126,7 +127,7 @@ impl Generator {
     /// Keeps all connections busy. At the end requests are still unanswered: the next run takes
     /// their replies, or [`Self::finish`] does.
     ///
-    /// Fails if no connection is left, if the servers fall silent, or on a signal.
+    /// Fails if no connection is left, if the servers stop responding, or on a signal.
     pub(crate) fn run_closed(
         &mut self,
         requests: &mut Requests,
@@ -162,9 +163,8 @@ impl Generator {
         }
     }
 
-    /// Sends each operation when it is due, as far as connections may have another one open. Ends
-    /// when all have ended, or some time after the last was due: what is still open then counts as
-    /// unanswered.
+    /// Sends each operation when it is due and a connection has room. Stops when all operations
+    /// have ended, or `DRAIN_MAX` after the last was due; the remaining ones count as unanswered.
     ///
     /// Fails if no connection is left, or on a signal.
     pub(crate) fn run_open(
@@ -205,8 +205,8 @@ impl Generator {
         Ok(tally)
     }
 
-    /// Waits for the replies that are due, and ends all connections. Unanswered is what nobody
-    /// answers any more.
+    /// Waits for the outstanding replies, and closes all connections. Requests that get no reply
+    /// count as unanswered.
     pub(crate) fn finish(mut self) -> anyhow::Result<Tally> {
         let mut tally = self.begin(false);
         while !self.is_idle() {
@@ -219,7 +219,7 @@ impl Generator {
         Ok(tally)
     }
 
-    /// A tally that starts now, and knows of the connections that broke before.
+    /// Starts a tally that includes the connections that broke earlier.
     fn begin(&self, is_open: bool) -> Tally {
         let mut tally = Tally::new(Instant::now(), is_open);
         for trouble in self.connections.iter().filter_map(|slot| slot.as_ref().err()) {
@@ -233,7 +233,7 @@ impl Generator {
         self.connections.iter().flatten().all(|connection| connection.pending().is_empty())
     }
 
-    /// Sends what is due, as far as connections are free.
+    /// Sends the due requests while connections have room.
     fn send_due(
         &mut self,
         requests: &mut Requests,
@@ -259,7 +259,7 @@ impl Generator {
         }
     }
 
-    /// Counts what has not ended, and what was due but never sent.
+    /// Counts the operations in flight and the unsent ones as unanswered.
     fn abandon(&self, requests: &mut Requests, arrivals: &mut Arrivals, tally: &mut Tally) {
         let now = Instant::now();
         for open in self.connections.iter().flatten().flat_map(Connection::pending) {
@@ -271,8 +271,8 @@ impl Generator {
         }
     }
 
-    /// Waits until something arrives, takes it, and answers it with new requests if there are any;
-    /// says whether there was anything.
+    /// Waits for events, reads the replies, and sends new requests if `requests` is given. Returns
+    /// whether there were any events.
     fn turn(
         &mut self,
         wait: Duration,
@@ -313,7 +313,7 @@ impl Generator {
     }
 }
 
-/// Connections that may have another request open, the one that has been so for longest first.
+/// The connections with room for another request, longest-waiting first.
 #[derive(Debug)]
 struct Free {
     queue: VecDeque<usize>,
@@ -331,7 +331,7 @@ impl Free {
         free
     }
 
-    /// Remembers this one if it may have another request open.
+    /// Queues the connection if it has room for another request.
     fn offer(&mut self, at: usize, connection: &Result<Connection, String>) {
         let has_room = connection.as_ref().is_ok_and(|one| one.pending().len() < self.pipeline);
         if has_room && !self.is_queued[at] {
@@ -347,7 +347,7 @@ impl Free {
     }
 }
 
-/// Does something with a connection; what fails breaks it.
+/// Runs `act` on a connection, and marks the connection as broken if `act` fails.
 fn attend(
     slot: &mut Result<Connection, String>,
     tally: &mut Tally,
@@ -366,8 +366,8 @@ fn attend(
     }
 }
 
-/// Asks for as many open files as the connections need, as far as the system allows it; where it
-/// does not, connecting fails and says so.
+/// Raises the open-file limit for the connections, as far as the hard limit allows. If that is not
+/// enough, connecting fails with an error that says so.
 fn raise_file_limit(connections: usize) {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = connections as u64 + OTHER_FILES;

@@ -1,10 +1,10 @@
-//! Latencies as HdrHistogram writes them: text that its plotter and others read.
+//! Latencies in the text format of HdrHistogram, which its plotter and other tools read.
 
 use std::fmt::Write as _;
 
 use super::histogram::Histogram;
 
-/// The distribution, a line for each latency that was seen; microseconds.
+/// Formats the distribution with one line per observed latency, in microseconds.
 pub(crate) fn lines(histogram: &Histogram) -> String {
     let total = histogram.count();
     let micros = |time: std::time::Duration| time.as_nanos() as f64 / 1_000.0;
@@ -15,7 +15,7 @@ pub(crate) fn lines(histogram: &Histogram) -> String {
     for (latency, seen) in histogram.steps() {
         let share = seen as f64 / total as f64;
         let _ = write!(out, "{:12.3} {share:14.12} {seen:10}", micros(latency));
-        // The last line has no such number: nothing is longer.
+        // The last line omits 1/(1-percentile), which would be infinite.
         if seen < total {
             let _ = write!(out, " {:14.2}", total as f64 / (total - seen) as f64);
         }

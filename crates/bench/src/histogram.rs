@@ -1,17 +1,17 @@
-//! Latencies, counted in buckets that are narrow where the numbers are small.
+//! A latency histogram with logarithmic buckets.
 //!
-//! Between two powers of two lie 128 buckets, so what a quantile says is at most 0.8 % above what
-//! was recorded, and never below it. The memory is the same whatever is recorded.
+//! There are 128 buckets between two powers of two, so a reported quantile is at most 0.8 % above
+//! the recorded value, and never below it. Memory use is constant.
 
 use std::time::Duration;
 
-/// Buckets between two powers of two, as a power of two.
+/// The base-2 logarithm of the number of buckets between two powers of two.
 const PRECISION_BITS: u32 = 7;
 const PER_POWER: u64 = 1 << PRECISION_BITS;
 /// Enough for every `u64`.
 const BUCKETS: usize = ((u64::BITS - PRECISION_BITS + 1) << PRECISION_BITS) as usize;
 
-/// How often which latency was seen.
+/// The number of requests per latency bucket.
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
     counts: Vec<u64>,
@@ -26,7 +26,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a latency that so many requests had.
+    /// Records a latency for this number of requests.
     pub(crate) fn record(&mut self, latency: Duration, requests: u64) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.counts[bucket(nanos)] += requests;
@@ -34,12 +34,12 @@ impl Histogram {
         self.max_nanos = self.max_nanos.max(nanos);
     }
 
-    /// How many were counted.
+    /// The number of recorded requests.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// Counts what another one has counted as well.
+    /// Adds the counts of another histogram.
     pub(crate) fn add(&mut self, other: &Self) {
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
@@ -59,7 +59,7 @@ impl Histogram {
         })
     }
 
-    /// Of how many requests the latency is longer.
+    /// The number of requests with a longer latency.
     #[cfg(test)]
     pub(crate) fn count_above(&self, latency: Duration) -> u64 {
         let within = self.steps().take_while(|&(step, _)| step <= latency).last();
@@ -74,7 +74,7 @@ impl Histogram {
         Duration::from_nanos((sum / self.count.max(1) as f64) as u64)
     }
 
-    /// The longest.
+    /// The longest latency.
     pub(crate) fn max(&self) -> Duration {
         Duration::from_nanos(self.max_nanos)
     }
@@ -91,11 +91,11 @@ fn bucket(nanos: u64) -> usize {
         return nanos as usize;
     }
     let shift = nanos.ilog2() - PRECISION_BITS;
-    // The highest bit says which power of two, the next ones which bucket above it.
+    // The highest bit selects the power of two, and the next bits select the bucket within it.
     (u64::from(shift) * PER_POWER + (nanos >> shift)) as usize
 }
 
-/// The largest number of a bucket.
+/// The largest value in a bucket.
 fn highest(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     let shift = (bucket / PER_POWER).saturating_sub(1);

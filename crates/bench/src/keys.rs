@@ -1,18 +1,18 @@
-//! Which keys are asked for: all alike, or a few far more often than the others.
+//! Key distributions: uniform, or skewed towards a few hot keys.
 //!
-//! The skewed choice is that of YCSB's core workloads, its *scrambled zipfian*: ranks are drawn
-//! with a zipfian distribution of exponent 0.99 over ten thousand million items [Gray et al. 1994],
-//! and a hash spreads them over the keys, so that the popular ones don't lie side by side
-//! [Cooper et al. 2010]. The first rank gets 3.8 % of all requests, however many keys there are.
+//! The skewed distribution is the *scrambled zipfian* of YCSB's core workloads. Ranks are drawn
+//! from a zipfian distribution with exponent 0.99 over ten billion items [Gray et al. 1994], and a
+//! hash spreads the ranks over the keys, so that hot keys are not adjacent [Cooper et al. 2010].
+//! The first rank gets 3.8 % of all requests, regardless of the number of keys.
 
 use clap::ValueEnum;
 use flotilla_raft::SplitMix64;
 
 /// The exponent of YCSB.
 const THETA: f64 = 0.99;
-/// Over how many items YCSB draws, whatever the number of keys is.
+/// The number of items from which YCSB draws, regardless of the number of keys.
 const ITEMS: f64 = 1e10;
-/// The sum of `1 / rank^THETA` over so many items, as YCSB writes it.
+/// The sum of `1 / rank^THETA` over all items, as hard-coded in YCSB.
 const ZETA: f64 = 26.469_028_201_783_02;
 
 /// The distribution from which keys are drawn.
@@ -25,7 +25,7 @@ pub(crate) enum Distribution {
 }
 
 impl Distribution {
-    /// As on the command line.
+    /// The name used on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -60,7 +60,7 @@ impl Keys {
 /// The constants of Gray's method.
 #[derive(Clone, Debug)]
 struct Zipfian {
-    /// Below this part of the sum lies the second rank.
+    /// The cumulative weight of the first two ranks.
     second: f64,
     alpha: f64,
     eta: f64,
@@ -73,7 +73,7 @@ impl Zipfian {
         Self { second, alpha: 1.0 / (1.0 - THETA), eta }
     }
 
-    /// The rank, from 0, at this place of the distribution, from 0 to 1.
+    /// Maps a quantile, from 0 to 1, to its zero-based rank.
     fn rank(&self, place: f64) -> u64 {
         let part = place * ZETA;
         if part < 1.0 {
@@ -86,7 +86,7 @@ impl Zipfian {
     }
 }
 
-/// FNV-1a over the eight bytes of a number, without the sign that YCSB's Java gives it.
+/// FNV-1a over the eight bytes of a number. Takes the signed absolute value, as YCSB's Java does.
 fn scrambled(rank: u64) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in rank.to_le_bytes() {
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn zipfian_keys_follow_their_law() {
         let shares = shares(1_000_000, Distribution::Zipfian, 400_000);
-        // 1 / ZETA, and the same by 2^0.99 and by 10^0.99.
+        // 1 / ZETA, and that share divided by 2^0.99 and by 10^0.99.
         for (rank, expected) in [(1, 0.037_78), (2, 0.019_02), (10, 0.003_87)] {
             let share = shares[rank - 1];
             assert!((share / expected - 1.0).abs() < 0.12, "rank {rank}: {share}");
@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn the_hash_is_that_of_ycsb() {
-        // Of Java's `Utils.fnvhash64`: the offset basis eight times multiplied, for rank 0.
+        // In Java's `Utils.fnvhash64`, rank 0 is the offset basis times the prime, eight times
+        // over.
         let zero = (0..8)
             .fold(0xcbf2_9ce4_8422_2325_u64, |hash, _| hash.wrapping_mul(0x0000_0100_0000_01b3));
         assert_eq!(scrambled(0), zero.cast_signed().unsigned_abs());

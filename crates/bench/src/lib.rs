@@ -1,11 +1,11 @@
-//! `flotilla bench`: how many requests a second, how long they take, and what they cost; of a
-//! cluster of Flotilla, of whatever else speaks the Redis protocol, or of etcd.
+//! `flotilla bench`: measures the throughput, latency and CPU cost of a Flotilla cluster, of any
+//! other server that speaks the Redis protocol, or of etcd.
 //!
-//! One thread drives all connections, in a closed or in an open loop (`generator`). Two systems
-//! are measured in turns (`measure`).
+//! One thread drives all connections, in a closed or an open loop (`generator`). Two systems are
+//! compared in interleaved runs (`measure`).
 //!
-//! Numbers of a server whose acknowledgements do not outlast a loss of power are shown, and called
-//! not to be quoted, with everything else that speaks against them.
+//! If a server's acknowledged writes would not survive a power loss, the report shows the results
+//! but marks them as not to be quoted. The report lists every other caveat too.
 
 mod arrivals;
 mod commands;
@@ -54,7 +54,7 @@ use yardstick::Yardstick;
 
 pub use options::Bench;
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub fn run(bench: &Bench) -> anyhow::Result<ExitCode> {
     let mixes = bench.mixes()?;
     let interrupted = interruption()?;
@@ -87,7 +87,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A flag that a signal sets. What is cleaned up on the way out is so also then.
+/// Returns a flag that a stop signal sets, so that an interrupted run still cleans up.
 fn interruption() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in signals::that_end() {
@@ -97,7 +97,7 @@ fn interruption() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(flag)
 }
 
-/// Writes what the flags ask for beside standard output.
+/// Writes the files that `--csv`, `--svg` and `--hgrm` request.
 fn write_files(bench: &Bench, report: &Report) -> anyhow::Result<()> {
     if let Some(path) = &bench.csv {
         write(path, &csv::lines(report))?;
@@ -120,7 +120,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text).with_context(|| format!("can't write {}", path.display()))
 }
 
-/// A panel for each workload; the rows of one follow each other.
+/// Draws one panel per workload. The rows of a workload are adjacent.
 fn drawing(report: &Report) -> String {
     let panels: Vec<Panel<'_>> = report
         .results

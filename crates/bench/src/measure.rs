@@ -1,8 +1,8 @@
-//! Measuring systems in turns.
+//! Measures systems in interleaved runs.
 //!
-//! Whatever is measured against each other is measured in the same run, A B B A …, since what a
-//! machine gives changes from one minute to the next; the CPU time per operation changes least. One
-//! turn of each system is a *round*, or a pair if there are two.
+//! Compared systems alternate within one session, A B B A …, because a machine's performance
+//! changes from minute to minute; the CPU time per operation changes least. One run of each system
+//! is a *round*, or a pair if there are two systems.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -24,36 +24,36 @@ use super::system::System;
 use super::tally::Tally;
 use super::workload::Mix;
 
-/// Before anything is measured, keys are set on connections of this number and pipeline.
+/// The number of connections that write the keys before the measurement.
 const FILL_CONNECTIONS: usize = 16;
-/// As [`FILL_CONNECTIONS`]; fewer if values are large.
+/// The pipeline depth of each of the [`FILL_CONNECTIONS`]; lower if values are large.
 const FILL_PIPELINE: usize = 64;
-/// Bytes of values that a connection may have under way while keys are set.
+/// The maximum value bytes in flight per connection while the keys are written.
 const FILL_BYTES: usize = 256 << 10;
 
-/// What measuring needs throughout.
+/// The state shared by all measurements.
 #[derive(Debug)]
 pub(crate) struct Session<'a> {
     bench: &'a Bench,
     systems: &'a [System],
-    /// What servers want to hear first.
+    /// The credentials for the servers.
     login: Login,
     interrupted: Arc<AtomicBool>,
     gate: Option<Gate>,
     progress: Progress,
 }
 
-/// What one workload gave.
+/// The results of one workload.
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
-    /// For each system the row that stands for all rounds.
+    /// For each system, the row that summarizes all rounds.
     pub(crate) rows: Vec<Row>,
     /// All rounds of the first system, then of the next.
     pub(crate) runs: Vec<Row>,
 }
 
 impl<'a> Session<'a> {
-    /// Nothing measured yet. The flag ends everything.
+    /// Creates a session. Setting `interrupted` aborts any run.
     pub(crate) fn new(
         bench: &'a Bench,
         systems: &'a [System],
@@ -64,7 +64,7 @@ impl<'a> Session<'a> {
         Self { bench, systems, login, interrupted, gate, progress: Progress::new() }
     }
 
-    /// Sets every key of every system once, unless they are there.
+    /// Writes every key to every system once, unless `--filled` is given.
     pub(crate) fn fill(&mut self) -> anyhow::Result<()> {
         let Bench { keys, value_bytes, filled, .. } = *self.bench;
         for system in self.systems {
@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Measures one workload, the one of this number, in all rounds.
+    /// Runs all rounds of one workload; `number` is the workload's position.
     pub(crate) fn measure(&mut self, mix: &Mix, number: usize) -> anyhow::Result<Measured> {
         let rounds = self.bench.rounds();
         let (mut quiet, mut disturbed) = (Vec::new(), Vec::new());
@@ -112,7 +112,7 @@ impl<'a> Session<'a> {
                 }
             }
         }
-        // All that a machine gave that is never quiet is better than nothing, and says so.
+        // With too few quiet rounds, use the disturbed ones too; the report flags them.
         if quiet.len() < rounds {
             quiet.extend(disturbed);
         }
@@ -120,7 +120,7 @@ impl<'a> Session<'a> {
         Ok(Measured::of_rounds(&quiet, self.bench.vs_redis))
     }
 
-    /// A run of each system.
+    /// Runs each system once.
     fn round(
         &mut self,
         mix: &Mix,
@@ -135,7 +135,7 @@ impl<'a> Session<'a> {
         let mut rows = vec![None; order.len()];
         for at in order {
             let system = &self.systems[at];
-            // Every system gets the same requests, and every round others.
+            // All systems get the same requests, and each round gets different ones.
             let seed = ((number as u64) << 32) | turn as u64;
             let what = format!("{}, round {}: {}", mix.label(), turn + 1, system.name);
             let row = self.run(system, mix, rates[at], seed, &what);
@@ -144,7 +144,7 @@ impl<'a> Session<'a> {
         Ok(rows.into_iter().flatten().collect())
     }
 
-    /// How much each system is asked for; `None` in a closed loop.
+    /// The offered rate for each system; `None` in a closed loop.
     fn rates(&mut self, mix: &Mix, number: usize) -> anyhow::Result<Vec<Option<f64>>> {
         let systems = self.systems;
         let rate = |system: &System| match self.bench.rate {
@@ -152,7 +152,7 @@ impl<'a> Session<'a> {
             Some(Rate::PerSecond(rate)) => Ok(Some(rate)),
             Some(Rate::OfPeak(share)) => {
                 let what = format!("{}, the peak: {}", mix.label(), system.name);
-                // Other requests than those of any round.
+                // Use a seed that no round uses.
                 let seed = ((number as u64) << 32) | u64::from(u32::MAX);
                 let row = self.run(system, mix, None, seed, &what);
                 let row = row.with_context(|| format!("measuring the peak of {}", system.name))?;
@@ -183,7 +183,7 @@ impl<'a> Session<'a> {
             let load = (rate, Span::Time(warmup), !seed);
             self.put_load(&mut generator, &mut requests, load, what)?;
         }
-        // While one system is measured, the other one waits; to wait costs a little as well.
+        // The idle system also uses a little CPU time, which must not count as foreign.
         let known: Vec<u32> = self.systems.iter().flat_map(|one| one.pids.clone()).collect();
         let sample = Sample::take(&system.pids, &known);
         let span = match self.bench.requests {
@@ -193,7 +193,7 @@ impl<'a> Session<'a> {
         let mut tally = self.put_load(&mut generator, &mut requests, (rate, span, seed), what)?;
         let samples = (sample, Sample::take(&system.pids, &known));
         let rest = generator.finish()?;
-        // An open loop has counted them already.
+        // An open loop has already counted its unanswered requests.
         tally.unanswered += if rate.is_none() { rest.unanswered } else { 0 };
         tally.broken = rest.broken;
         tally.first_trouble = tally.first_trouble.or(rest.first_trouble);
@@ -257,7 +257,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// How long a run is.
+/// The length of a run.
 #[derive(Clone, Copy, Debug)]
 enum Span {
     Time(Duration),
@@ -274,7 +274,7 @@ impl std::fmt::Display for Span {
 }
 
 impl Measured {
-    /// Of rounds, each with a run of every system.
+    /// Summarizes rounds, each of which has one run of every system.
     fn of_rounds(rounds: &[Vec<Row>], is_vs_redis: bool) -> Self {
         let systems = rounds.first().map_or(0, Vec::len);
         let runs: Vec<Vec<Row>> =

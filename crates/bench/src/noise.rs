@@ -1,9 +1,9 @@
-//! Whether something disturbs a measurement: what the machine gives just before and after it, and
-//! what others took meanwhile.
+//! Detects noise in a measurement, from probes of the machine before and after a run and from the
+//! CPU time that others used during the run.
 //!
-//! A probe does what the measured systems do, for a fifth of a second: it computes, it sends a byte
-//! back and forth over loopback, it writes a page to the disk and waits until it lasts. What it
-//! manages is compared with the median of all probes of the session.
+//! A probe takes a fifth of a second and imitates the measured systems: it computes, sends a byte
+//! back and forth over loopback, and writes a page to disk synchronously. Its rates are compared
+//! with the median of all probes of the session.
 
 use std::fs::OpenOptions;
 use std::io::{Read as _, Write as _};
@@ -19,18 +19,18 @@ use flotilla_raft::SplitMix64;
 use super::ratio::median;
 use super::row::{Row, STEAL_PERCENT_MAX};
 
-/// How far a probe may be from the median of the session, in percent.
+/// The allowed deviation of a probe from the session's median, in percent.
 const OFF_PERCENT_MAX: f64 = 10.0;
-/// How much of the machine others may take, in percent.
+/// The share of CPU time that other processes may use, in percent.
 const FOREIGN_PERCENT_MAX: f64 = 2.0;
-/// How long each part of a probe takes.
+/// The duration of each part of a probe.
 const SPIN: Duration = Duration::from_millis(50);
 const PING: Duration = Duration::from_millis(50);
 const WRITE: Duration = Duration::from_millis(100);
-/// Bytes that are written at once.
+/// The size of each write.
 const PAGE_BYTES: usize = 4 << 10;
 
-/// What the machine gave at one moment: rounds of each kind per second.
+/// The machine's speed at one moment, in iterations per second of each kind.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Probe {
     spins: f64,
@@ -39,7 +39,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Looks now; takes a fifth of a second.
+    /// Probes the machine, which takes a fifth of a second.
     pub(crate) fn take(directory: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             spins: spins(),
@@ -62,12 +62,12 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// No probe yet; pages are written in this directory.
+    /// Creates a gate whose probes write in `directory`.
     pub(crate) fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned(), probes: Vec::new() }
     }
 
-    /// Takes a probe, and says what of it is off.
+    /// Takes a probe, and describes its deviation from the median if that is too large.
     pub(crate) fn probe(&mut self) -> anyhow::Result<Option<String>> {
         let probe = Probe::take(&self.directory)?;
         self.probes.push(probe);
@@ -85,7 +85,7 @@ impl Gate {
     }
 }
 
-/// What others did to a run.
+/// Describes the steal time or foreign CPU time that disturbed a run, if any.
 pub(crate) fn disturbance(row: &Row) -> Option<String> {
     if row.steal_percent > STEAL_PERCENT_MAX {
         return Some(format!("the host gave {:.1} % of the time to others", row.steal_percent));
@@ -94,7 +94,7 @@ pub(crate) fn disturbance(row: &Row) -> Option<String> {
     Some(format!("other processes took {foreign:.1} % of the time"))
 }
 
-/// Calls `act` for so long; gives how often it was done in a second.
+/// Calls `act` repeatedly for the duration `time`, and returns the calls per second.
 fn rate(time: Duration, mut act: impl FnMut() -> std::io::Result<()>) -> std::io::Result<f64> {
     let start = Instant::now();
     let mut count = 0_u32;
@@ -143,7 +143,7 @@ fn writes(directory: &Path) -> std::io::Result<f64> {
     let durable = rustix::fs::OFlags::DSYNC.bits().cast_signed();
     let handle = OpenOptions::new().write(true).custom_flags(durable).open(file.path())?;
     let page = [0x5a; PAGE_BYTES];
-    // The first write makes the file longer, which costs more than those after it.
+    // The first write extends the file, which costs more than overwriting.
     handle.write_all_at(&page, 0)?;
     rate(WRITE, || handle.write_all_at(&page, 0))
 }

@@ -12,7 +12,7 @@ use super::keys::Distribution;
 use super::sizes::Sizes;
 use super::workload::{Mix, Workload};
 
-/// Rounds of a comparison, unless others are asked for: enough for an interval.
+/// The default number of rounds in a comparison: enough for a confidence interval.
 const ROUNDS_OF_COMPARISON: usize = 7;
 
 /// `flotilla bench`
@@ -152,7 +152,7 @@ Examples:
 The benchmark writes its own keys to the servers: don't run it against data you need.";
 
 impl Bench {
-    /// What to measure. Fails if a workload is named twice: nobody could tell its results apart.
+    /// The workloads to run. Fails on a duplicate, whose results could not be told apart.
     pub(crate) fn mixes(&self) -> anyhow::Result<Vec<Mix>> {
         let is_new = |at: usize| !self.workload[..at].contains(&self.workload[at]);
         ensure!((0..self.workload.len()).all(is_new), "--workload names a workload twice");
@@ -171,7 +171,7 @@ impl Bench {
         self.vs_redis || !self.vs.is_empty()
     }
 
-    /// How often each workload is measured.
+    /// The number of runs of each workload.
     pub(crate) fn rounds(&self) -> usize {
         self.rounds.unwrap_or(if self.is_comparison() { ROUNDS_OF_COMPARISON } else { 1 })
     }
@@ -191,7 +191,7 @@ fn share(text: &str) -> Result<f64, String> {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    // A day is more than anybody measures, and no duration overflows by it.
+    // A day is longer than any benchmark, and overflows no duration.
     let seconds = text.parse().ok().filter(|seconds| (0.0..=86_400.0).contains(seconds));
     seconds.ok_or_else(|| "must be between 0 and 86400 seconds (one day)".to_owned())
 }

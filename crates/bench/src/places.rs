@@ -1,5 +1,4 @@
-//! Whom clients ask that follow a cluster's map: for each slot the server that owns it, as the
-//! cluster says.
+//! The slot map that a Redis Cluster client follows: the server that owns each slot.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,15 +10,15 @@ use flotilla_shard::{SLOTS, slot_of};
 use super::commands::key;
 use super::wire::resolve;
 
-/// Which server has which key.
+/// Maps keys to servers.
 #[derive(Debug)]
 pub(crate) struct Places {
-    /// The server of each slot, by its number; those that nobody serves are the first's.
+    /// The server index of each slot. Unassigned slots map to the first server.
     owners: Vec<usize>,
 }
 
 impl Places {
-    /// Asks the node at `asked` for the cluster's map; gives the servers that own slots, and which.
+    /// Fetches the slot map from the node at `asked`. Returns the slot owners and the map.
     pub(crate) fn ask(
         client: &mut Client,
         asked: IpAddr,
@@ -31,7 +30,7 @@ impl Places {
         Self::of_reply(&reply, asked).context("invalid reply to CLUSTER SLOTS")?
     }
 
-    /// `None` if this is no answer to `CLUSTER SLOTS`.
+    /// Returns `None` if `reply` is not a valid reply to `CLUSTER SLOTS`.
     fn of_reply(reply: &Value, asked: IpAddr) -> Option<anyhow::Result<(Vec<SocketAddr>, Self)>> {
         let Value::Array(ranges) = reply else { return None };
         let mut servers = Vec::new();
@@ -44,7 +43,7 @@ impl Places {
             };
             let [ip, Value::Integer(port), ..] = &owner[..] else { return None };
             let address = match ip.as_bytes().unwrap_or_default() {
-                // A node that does not know its address means the one at which it was asked.
+                // An empty address means the address at which the node was contacted.
                 [] => format!("{asked}:{port}"),
                 ip => format!("{}:{port}", String::from_utf8_lossy(ip)),
             };
@@ -62,7 +61,7 @@ impl Places {
         Some(Ok((servers, Self { owners })))
     }
 
-    /// Whether that server has the key of this number.
+    /// Whether `server` owns the key with this number.
     pub(crate) fn has(&self, server: usize, number: u64) -> bool {
         self.owners[usize::from(slot_of(&key(number)).0)] == server
     }
@@ -83,7 +82,7 @@ pub(crate) mod tests {
         Value::Array(vec![Value::Integer(first), Value::Integer(last), Value::Array(node)])
     }
 
-    /// Two servers, of which the second has the upper half.
+    /// Two servers, of which the second owns the upper half of the slots.
     pub(crate) fn halves() -> Places {
         let ranges = vec![range(0, 8_191, 1), range(8_192, 12_000, 2), range(12_001, 16_383, 2)];
         let answer = Places::of_reply(&Value::Array(ranges), ASKED).expect("an answer");

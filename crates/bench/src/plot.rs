@@ -1,8 +1,8 @@
-//! Latencies by percentile as an SVG, written by hand: few lines of text, no dependency.
+//! Draws latency by percentile as an SVG, directly and without a dependency.
 //!
-//! From left to right stand the shares of the operations, a power of ten further from all of them
-//! at each step, since it is the few slow ones that differ; the height is the latency, also by
-//! powers of ten. A panel for each workload, a line for each system.
+//! The x axis shows percentiles with one more nine per step, because systems differ in their tails.
+//! The y axis shows latency on a logarithmic scale. Each workload has a panel, and each system a
+//! line.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use super::report::micros;
 
 const PANEL_WIDTH: f64 = 520.0;
 const PANEL_HEIGHT: f64 = 330.0;
-/// Around the area of the lines, within a panel.
+/// The margins around the plot area of a panel.
 const LEFT: f64 = 70.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 34.0;
 const BOTTOM: f64 = 48.0;
-/// Above the panels, for the title and the legend.
+/// The height of the title and legend above the panels.
 const HEAD: f64 = 66.0;
-/// How the lines are told apart, also without colours.
+/// The colour and dash pattern of each line, so that lines also differ without colour.
 const LINES: [(&str, &str); 4] =
     [("#0b6e4f", ""), ("#c1121f", "7 4"), ("#1d4ed8", "2 3"), ("#7c3aed", "9 3 2 3")];
-/// So many nines are shown at most, however many operations there were.
+/// The maximum number of nines on the x axis, regardless of the number of operations.
 const NINES_MAX: f64 = 6.0;
 
 /// A line.
@@ -39,7 +39,7 @@ pub(crate) struct Panel<'a> {
     pub(crate) lines: Vec<Line<'a>>,
 }
 
-/// The whole drawing; all panels have the same systems in the same order, and something to show.
+/// Draws the figure. All panels must have data, for the same systems in the same order.
 pub(crate) fn figure(title: &str, panels: &[Panel<'_>]) -> String {
     let (width, height) = (PANEL_WIDTH * panels.len().max(1) as f64, HEAD + PANEL_HEIGHT);
     let title = escaped(title);
@@ -65,9 +65,9 @@ pub(crate) fn figure(title: &str, panels: &[Panel<'_>]) -> String {
     out
 }
 
-/// What all panels show the same part of.
+/// The axis ranges, which all panels share.
 struct Frame {
-    /// How many nines of the share there are.
+    /// The number of nines on the x axis.
     nines: f64,
     /// The lowest and the highest latency, as powers of ten of a nanosecond.
     low: f64,
@@ -130,7 +130,7 @@ impl Frame {
         }
     }
 
-    /// A step for each latency that was seen: so many operations more took so long.
+    /// Returns a staircase with one step per observed latency.
     fn points(&self, histogram: &Histogram) -> Vec<(f64, f64)> {
         let total = histogram.count() as f64;
         let mut points = Vec::new();
@@ -205,7 +205,7 @@ mod tests {
         };
         assert!(points.iter().all(is_within), "{points:?}");
         assert!(points.windows(2).all(|pair| pair[0].0 <= pair[1].0 && pair[0].1 >= pair[1].1));
-        // Nine of ten took 9 ms at most, but for the width of a bucket.
+        // The p90 is 9 ms, within the width of a bucket.
         let place = (frame.x(1.0), frame.y(height(Duration::from_millis(9))));
         let near = |&(x, y): &(f64, f64)| (x - place.0).abs() < 3.0 && (y - place.1).abs() < 1.0;
         assert!(points.iter().any(near), "{place:?}");

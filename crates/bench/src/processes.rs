@@ -1,8 +1,8 @@
-//! What processes cost: the CPU time of servers, of this process and of the whole machine.
+//! Measures the CPU time of the servers, of this process and of the whole machine.
 //!
-//! A server's own time is not all it costs: the kernel completes writes and journals in threads of
-//! its own. So the machine's time beside the generator's is measured too, which is an upper bound
-//! and true only while nothing else runs.
+//! A server's own CPU time is not its whole cost, because kernel threads complete its writes and
+//! journal commits. The machine's time minus the generator's is therefore measured too. This figure
+//! is an upper bound, and accurate only while nothing else runs.
 //!
 //! Sources: `/proc/PID/task/*/schedstat` (nanoseconds), `/proc/stat` (ticks), `/proc/net/tcp`.
 
@@ -12,30 +12,30 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-/// A tick of `/proc/stat`: Linux tells a hundred a second, whatever its own are.
+/// The length of a tick in `/proc/stat`: Linux reports 100 per second, whatever its own rate is.
 const TICK_MILLIS: u64 = 10;
-/// The state of a socket that listens.
+/// The state code of a listening socket.
 const LISTENS: &str = "0A";
 
-/// CPU times at one moment, each since some moment in the past.
+/// Cumulative CPU times at one moment. Only differences between samples are meaningful.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// Of all servers; `None` if one can't be seen.
+    /// The time of all servers; `None` if one is not visible.
     pub(crate) servers: Option<Duration>,
-    /// Of this process.
+    /// The time of this process.
     pub(crate) generator: Option<Duration>,
-    /// Of everything on this machine.
+    /// The time of the whole machine.
     pub(crate) machine: Option<Duration>,
-    /// What the machine wanted and its host did not give.
+    /// Steal time, which the hypervisor withheld from this machine.
     pub(crate) stolen: Option<Duration>,
-    /// Of programs that are neither known nor this one; `None` if the servers are not known.
+    /// The time of unrelated processes; `None` if the servers' processes are unknown.
     pub(crate) foreign: Option<Duration>,
-    /// How many processors the machine has; this process may be kept to fewer.
+    /// The machine's number of processors; this process may be restricted to fewer.
     pub(crate) processors: usize,
 }
 
 impl Sample {
-    /// Looks now. Known are the programs that belong here: the servers, and those that wait.
+    /// Takes a sample. `known` lists the benchmark's servers, including the idle ones.
     pub(crate) fn take(servers: &[u32], known: &[u32]) -> Self {
         let time = |pid: &u32| process_time(Path::new(&format!("/proc/{pid}/task")));
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -51,15 +51,15 @@ impl Sample {
     }
 }
 
-/// The time of all programs but these and this one. The kernel's threads are no programs: they work
-/// for the servers too.
+/// The CPU time of all processes except `known` and this one. Excludes kernel threads, which also
+/// work for the servers.
 fn foreign_time(known: &[u32]) -> Option<Duration> {
     let mut ticks = 0;
     for entry in fs::read_dir("/proc").ok()?.flatten() {
         let pid = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok());
         let is_foreign = |pid: &u32| *pid != std::process::id() && !known.contains(pid);
         if pid.as_ref().is_some_and(is_foreign) {
-            // A program that has just ended is no reason to know nothing.
+            // Skip a process that has just exited, instead of failing.
             let stat = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
             ticks += program_ticks(&stat).unwrap_or_default();
         }
@@ -67,9 +67,9 @@ fn foreign_time(known: &[u32]) -> Option<Duration> {
     Some(Duration::from_millis(ticks * TICK_MILLIS))
 }
 
-/// What a program took, and its children that have ended; `None` for a thread of the kernel.
+/// The CPU ticks of a process and its exited children; `None` for a kernel thread.
 fn program_ticks(stat: &str) -> Option<u64> {
-    /// The bit of a thread of the kernel among the flags [proc(5)].
+    /// The flag bit that marks a kernel thread [proc(5)].
     const KERNEL_THREAD: u64 = 0x0020_0000;
     // After the name, which may hold anything, come the state and six numbers, then the flags, and
     // four further the times: user, system, and those of the children.
@@ -83,16 +83,16 @@ fn program_ticks(stat: &str) -> Option<u64> {
 fn process_time(tasks: &Path) -> Option<Duration> {
     let mut sum = Duration::ZERO;
     for task in fs::read_dir(tasks).ok()? {
-        // A thread that has just ended is no reason to know nothing.
+        // Skip a thread that has just exited, instead of failing.
         if let Ok(text) = fs::read_to_string(task.ok()?.path().join("schedstat")) {
             sum += Duration::from_nanos(text.split(' ').next()?.parse().ok()?);
         }
     }
-    // A process that has never run has not asked: its kernel does not count.
+    // Every process has run at some point, so zero means that the kernel keeps no statistics.
     Some(sum).filter(|sum| !sum.is_zero())
 }
 
-/// A line for all together comes before that of each.
+/// Counts the per-processor lines, which follow the line with the totals.
 fn processors(stat: &str) -> usize {
     stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count().max(1)
 }
@@ -109,9 +109,9 @@ fn busy_and_stolen(stat: &str) -> Option<(Duration, Duration)> {
     Some((time(user + nice + system + interrupts + soft_interrupts), time(stolen)))
 }
 
-/// The processes on this machine that listen on all these addresses; `None` if one of them listens
-/// elsewhere, or belongs to somebody whose files this user may not see, or if a server says that it
-/// has another id: then who listens only passes on what a container gets.
+/// Finds the local processes that listen on these addresses. Returns `None` if a listener is remote
+/// or belongs to a user whose files are not visible. Also returns `None` if a server reports a
+/// different process id, because the listener then only forwards to a container.
 pub(crate) fn listeners(addresses: &[SocketAddr], said: &[u32]) -> Option<Vec<u32>> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables: String =
@@ -142,14 +142,14 @@ pub(crate) fn listeners(addresses: &[SocketAddr], said: &[u32]) -> Option<Vec<u3
     said.iter().all(|id| own_ids.contains(id)).then(|| owners.into_iter().collect())
 }
 
-/// The id that a process has for itself, which is another one in a container.
+/// A process's id in its own PID namespace, which differs inside a container.
 fn own_id(pid: u32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     ids.split_whitespace().next_back()?.parse().ok()
 }
 
-/// The inode of the socket that listens there, from the kernel's tables.
+/// Finds the inode of the socket that listens on `address` in the kernel's tables.
 fn socket_of(tables: &str, address: SocketAddr) -> Option<&str> {
     tables.lines().find_map(|line| {
         let mut fields = line.split_whitespace();
@@ -161,7 +161,7 @@ fn socket_of(tables: &str, address: SocketAddr) -> Option<&str> {
     })
 }
 
-/// An address as the kernel writes it: words of 32 bits, each in the machine's order of bytes.
+/// Parses an address in the kernel's format: 32-bit words in native byte order.
 fn ip_of(hex: &str) -> Option<IpAddr> {
     let word = |at: usize| {
         let digits = hex.get(8 * at..8 * (at + 1))?;
@@ -197,13 +197,13 @@ mod tests {
         let port = everywhere.expect("it is bound").port();
         drop(listener);
         assert_eq!(listeners(&[address], &[]), None);
-        // An address kept for documentation, so never this machine's [RFC 5737].
+        // An address reserved for documentation, so never this machine's [RFC 5737].
         assert_eq!(listeners(&[SocketAddr::from(([192, 0, 2, 1], port))], &[]), None);
     }
 
     #[test]
     fn tables_of_sockets_are_understood() {
-        // Only the columns of the addresses, the state and the inode are looked at.
+        // Only the address, state and inode columns are read.
         let tables = "sl local_address rem_address st queues tr tm retrnsmt uid timeout inode\n\
             0: 0100007F:1B59 00000000:0000 01 0:0 00:0 0 0 0 11 1\n\
             1: 0100007F:1B59 00000000:0000 0A 0:0 00:0 0 0 0 12 1\n\
@@ -223,7 +223,7 @@ mod tests {
         let me = [std::process::id()];
         let before = Sample::take(&me, &[]).servers.expect("this kernel counts");
         let until = Instant::now() + Duration::from_secs(20);
-        // To look is work too.
+        // Sampling itself uses CPU time.
         while Sample::take(&me, &[]).servers <= Some(before) {
             assert!(Instant::now() < until, "20 s of work took no CPU time");
         }

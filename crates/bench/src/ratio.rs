@@ -1,9 +1,9 @@
-//! How two systems compare: the median over pairs of runs, and how sure it is.
+//! Compares two systems by the median ratio over pairs of runs, with a confidence interval.
 //!
-//! The two runs of a pair follow each other, so what the machine gave them differs less than what
-//! it gave one system at different times. The interval goes from one of the measured ratios to
-//! another one: each pair is above or below the true median as a coin falls, whatever the ratios'
-//! distribution, so it is known how likely so many of them are on one side [Thompson 1936].
+//! The two runs of a pair are consecutive, so the machine varies less within a pair than between
+//! pairs. Both ends of the interval are measured ratios. Each ratio is above or below the true
+//! median with equal probability, whatever the distribution, so the number of ratios on one side is
+//! binomial [Thompson 1936].
 
 use std::f64::consts::LN_2;
 
@@ -11,23 +11,22 @@ use serde::Serialize;
 
 use super::row::Row;
 
-/// How likely the true median may be beyond each end of the interval.
+/// The allowed probability that the true median lies beyond one end of the interval.
 const TAIL: f64 = 0.025;
 
 /// A ratio of one system to another.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Ratio {
-    /// Of how many pairs.
+    /// The number of pairs.
     pub(crate) pairs: usize,
-    /// Their median.
+    /// The median of the pairs' ratios.
     pub(crate) median: f64,
-    /// Within which the true one lies with at least 95 %; `None` if the pairs are too few to tell.
+    /// The median's confidence interval of at least 95 %; `None` if there are too few pairs.
     pub(crate) interval: Option<[f64; 2]>,
 }
 
 impl Ratio {
-    /// The ratios of two lists of which equal places are a pair; `None` if there is no pair with
-    /// two numbers above zero.
+    /// Compares two lists element by element. Returns `None` if no pair has two positive numbers.
     pub(crate) fn of_pairs(ours: &[f64], theirs: &[f64]) -> Option<Self> {
         let pairs = ours.iter().zip(theirs).filter(|&(&a, &b)| a > 0.0 && b > 0.0);
         let mut logs: Vec<f64> = pairs.map(|(ours, theirs)| (ours / theirs).ln()).collect();
@@ -40,10 +39,10 @@ impl Ratio {
     }
 }
 
-/// Which of so many sorted ratios, at least one, are the ends of the interval.
+/// The indexes of the interval's ends among `pairs` sorted ratios; `pairs` is at least 1.
 fn ends(pairs: usize) -> Option<[usize; 2]> {
-    // How likely exactly `below` pairs are below the true median; of many pairs only the logarithm
-    // is a number above zero.
+    // The probability that exactly `below` pairs are below the true median, as a logarithm because
+    // the probability underflows for many pairs.
     let mut log_chance = -LN_2 * pairs as f64;
     let (mut below, mut sum) = (0, log_chance.exp());
     while sum <= TAIL {
@@ -54,7 +53,7 @@ fn ends(pairs: usize) -> Option<[usize; 2]> {
     Some([below.checked_sub(1)?, pairs - below])
 }
 
-/// Of at least one number.
+/// The median of at least one number.
 pub(crate) fn median(mut numbers: Vec<f64>) -> f64 {
     numbers.sort_by(f64::total_cmp);
     let middle = numbers.len() / 2;
@@ -68,20 +67,20 @@ pub(crate) fn median(mut numbers: Vec<f64>) -> f64 {
 /// One system relative to another.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Ratios {
-    /// The other one.
+    /// The name of the other system.
     pub(crate) to: String,
-    /// More is better; in an open loop it says nothing, both are asked for as much.
+    /// Higher is better. Meaningless in an open loop, where the offered rate sets the throughput.
     pub(crate) operations_per_second: Option<Ratio>,
-    /// Less is better, here and below.
+    /// Lower is better, for this field and the following ones.
     pub(crate) p50: Option<Ratio>,
     pub(crate) p99: Option<Ratio>,
     pub(crate) p999: Option<Ratio>,
-    /// Of the servers' CPU time per operation.
+    /// The ratio of the servers' CPU time per operation.
     pub(crate) servers_cpu: Option<Ratio>,
 }
 
 impl Ratios {
-    /// Of runs of which equal places are a pair.
+    /// Compares two lists of runs, paired by index.
     pub(crate) fn of_runs(ours: &[Row], theirs: &[Row]) -> Self {
         let ratio = |of: fn(&Row) -> Option<f64>| {
             let all = |rows: &[Row]| -> Vec<f64> {

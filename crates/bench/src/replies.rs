@@ -1,20 +1,20 @@
-//! Replies of the Redis protocol, counted without being kept.
+//! Counts Redis replies without storing them.
 //!
-//! A reader in the full sense would copy each value, which costs a load generator more than the
-//! rest of its work. Here a value's bytes are skipped, wherever they are cut into pieces; only what
-//! a SET or a GET is answered with is understood.
+//! A full parser would copy each value, which costs a load generator more than the rest of its
+//! work. This parser skips a value's bytes, however they are split across reads, and understands
+//! only the replies to SET and GET.
 
 use std::fmt;
 
-/// A longer line is no reply of any server.
+/// The size limit of a reply line; no server sends a longer one.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What a server sent, seen piece by piece.
+/// An incremental parser of a server's replies.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    /// The begin of a line whose end has not come.
+    /// The start of an incomplete line.
     line: Vec<u8>,
-    /// Bytes still to come of a value, with the line end after it.
+    /// The remaining bytes of the current value, including its CRLF.
     body: usize,
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Reply<'a> {
     Error(&'a [u8]),
 }
 
-/// Bytes that are no reply to what was asked.
+/// The server sent bytes that are not a valid reply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NoReply;
 
@@ -39,14 +39,14 @@ impl fmt::Display for NoReply {
     }
 }
 
-/// What a line begins.
+/// The meaning of a reply's first line: a whole reply, or the length of its body.
 enum Head<'a> {
     Whole(Reply<'a>),
     Body(usize),
 }
 
 impl Replies {
-    /// Takes the next bytes and hands over each reply that ends in them.
+    /// Parses received bytes, and calls `on_reply` with each completed reply.
     pub(crate) fn feed(
         &mut self,
         mut bytes: &[u8],
@@ -101,7 +101,7 @@ fn head(line: &[u8]) -> Result<Head<'_>, NoReply> {
 }
 
 fn length(digits: &[u8]) -> Option<usize> {
-    // Ten digits are more than any value has.
+    // No value's length has more than ten digits.
     let plausible = (1..=10).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     plausible
         .then(|| digits.iter().fold(0, |length, digit| length * 10 + usize::from(digit - b'0')))

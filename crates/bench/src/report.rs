@@ -1,4 +1,4 @@
-//! What was measured, for people and for programs.
+//! The benchmark's report, as text and as JSON.
 
 use std::fmt::Write as _;
 
@@ -12,16 +12,16 @@ use super::row::Row;
 use super::sizes::Sizes;
 use super::system::System;
 
-/// Everything.
+/// The whole report.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    /// Whether nothing speaks against quoting these numbers.
+    /// Whether the results have no caveats.
     pub(crate) quotable: bool,
-    /// What does.
+    /// The reasons not to quote the results.
     pub(crate) caveats: Vec<String>,
-    /// Where it was measured.
+    /// The machine that ran the benchmark.
     pub(crate) machine: Machine,
-    /// How.
+    /// The benchmark's settings.
     pub(crate) settings: Settings,
     /// The median runs, in order of workload.
     pub(crate) results: Vec<Row>,
@@ -35,18 +35,18 @@ pub(crate) struct Report {
 pub(crate) struct Machine {
     /// The processor's name.
     pub(crate) processor: String,
-    /// How many processors this process may use.
+    /// The number of processors that this process may use.
     pub(crate) processors: usize,
     /// The kernel's version.
     pub(crate) kernel: String,
 }
 
-/// What the flags said.
+/// The settings that the flags selected.
 #[derive(Debug, Serialize)]
 pub(crate) struct Settings {
     /// `closed` or `open`.
     pub(crate) r#loop: &'static str,
-    /// Whether each server was asked only for keys that it has.
+    /// Whether each server received only the keys that it owns.
     pub(crate) cluster: bool,
     pub(crate) connections: usize,
     pub(crate) pipeline: usize,
@@ -57,7 +57,7 @@ pub(crate) struct Settings {
 }
 
 impl Machine {
-    /// This one.
+    /// Describes this machine.
     pub(crate) fn here() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cpus = read("/proc/cpuinfo");
@@ -73,7 +73,7 @@ impl Machine {
 }
 
 impl Report {
-    /// The report on these rows and the runs that they stand for.
+    /// Builds the report from the median rows and all runs.
     pub(crate) fn new(
         bench: &Bench,
         systems: &[System],
@@ -100,7 +100,7 @@ impl Report {
         Self { quotable: caveats.is_empty(), caveats, machine, settings, results, runs }
     }
 
-    /// The report as text: a table, and below it what speaks against it.
+    /// Formats the report as a table, followed by the caveats.
     pub(crate) fn for_people(&self) -> String {
         let (machine, settings) = (&self.machine, &self.settings);
         let mut out = format!(
@@ -183,7 +183,7 @@ fn shown(ratio: Ratio) -> String {
     }
 }
 
-/// A time with three digits and its unit.
+/// Formats a time with about three significant digits and a unit.
 pub(crate) fn micros(micros: Option<f64>) -> String {
     match micros {
         None => "?".to_owned(),

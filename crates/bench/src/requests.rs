@@ -1,4 +1,4 @@
-//! What is asked for, one operation after the other.
+//! Generates the sequence of operations.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use super::places::Places;
 use super::sizes::Sizes;
 use super::workload::Mix;
 
-/// What an operation does.
+/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// GET
     Read,
     /// SET
     Write,
-    /// GET, and when its reply is there SET of the same key: one operation, two requests
+    /// GET, then SET of the same key after the reply: one operation, two requests
     Modify,
 }
 
 impl Kind {
-    /// All, in the order of their numbers.
+    /// All kinds, in the order of their discriminants.
     pub(crate) const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Modify];
 
-    /// As in reports.
+    /// The name used in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -40,18 +40,18 @@ pub(crate) struct Operation {
     pub(crate) kind: Kind,
     /// The key's number.
     pub(crate) key: u64,
-    /// Of the value, if one is set.
+    /// The size of the value, if one is set.
     pub(crate) value_bytes: usize,
 }
 
-/// An endless or finite row of operations.
+/// An endless or finite sequence of operations.
 #[derive(Debug)]
 pub(crate) struct Requests {
     random: SplitMix64,
     keys: Keys,
     sizes: Sizes,
     order: Order,
-    /// If each server is asked only for the keys that it has.
+    /// The slot map, if each server receives only the keys that it owns.
     places: Option<Arc<Places>>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Requests {
 enum Order {
     /// SETs, each key once, in order, up to, not including, `end`.
     Once {
-        /// The next key of each server, or of all.
+        /// The next key per server, or a single counter without a slot map.
         next: Vec<u64>,
         end: u64,
     },
@@ -67,7 +67,7 @@ enum Order {
     SplitMix64 { read_limit: u64, modify_limit: u64 },
 }
 
-/// How many different draws decide what an operation is.
+/// The range of the random number that selects an operation's kind.
 const DRAWS: u64 = 1 << 32;
 
 impl Requests {
@@ -78,7 +78,7 @@ impl Requests {
         Self { random: SplitMix64::new(0), keys, sizes, order, places: None }
     }
 
-    /// Never ends.
+    /// Generates an endless random sequence.
     pub(crate) fn random(keys: u64, sizes: Sizes, mix: &Mix, seed: u64) -> Self {
         let limit = |share: f64| (share * DRAWS as f64) as u64;
         let read_limit = limit(mix.reads);
@@ -88,12 +88,12 @@ impl Requests {
         Self { random: SplitMix64::new(seed), keys, sizes, order, places: None }
     }
 
-    /// Each server is asked for the keys that it has there. It must have one of them.
+    /// Restricts each server to its keys in `places`. Every server must own at least one key.
     pub(crate) fn placed(self, places: Option<Arc<Places>>) -> Self {
         Self { places, ..self }
     }
 
-    /// What the server of this number is asked for.
+    /// The operations for the server with this index.
     pub(crate) fn of(&mut self, server: usize) -> impl Iterator<Item = Operation> {
         std::iter::from_fn(move || self.next_of(server))
     }

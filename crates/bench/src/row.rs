@@ -1,4 +1,4 @@
-//! What one run of one system gave, and the one run that stands for several.
+//! The results of one run of one system, and the summary of several runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,29 +13,29 @@ use super::system::System;
 use super::tally::Tally;
 use super::workload::Mix;
 
-/// Steal above this share of the time, in percent, is noise.
+/// Steal time above this percentage counts as noise.
 pub(crate) const STEAL_PERCENT_MAX: f64 = 1.0;
 
-/// A system under one workload: in a closed loop the run of median throughput, in an open one that
-/// of the median p99. What went wrong is that of all runs.
+/// The results of a system under one workload: the run with the median throughput in a closed loop,
+/// or with the median p99 in an open loop. The error counts cover all runs.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
     /// The system, with its version.
     pub(crate) system: String,
-    /// Where the connections went.
+    /// The addresses that the connections used.
     pub(crate) targets: Vec<String>,
-    /// As on the command line.
+    /// The workload's name on the command line.
     pub(crate) workload: &'static str,
-    /// As in the table.
+    /// The workload's name in the table.
     #[serde(skip)]
     pub(crate) label: String,
-    /// From 0 to 1.
+    /// The fraction of reads, from 0 to 1.
     pub(crate) read_share: f64,
-    /// How keys were chosen.
+    /// The key distribution.
     pub(crate) distribution: &'static str,
-    /// Operations per second that were asked for in an open loop; `None` in a closed one.
+    /// The offered operations per second in an open loop; `None` in a closed loop.
     pub(crate) offered_per_second: Option<f64>,
-    /// Operations that are done, without an error.
+    /// Operations that completed without an error.
     pub(crate) operations: u64,
     /// Reads that found no value.
     pub(crate) nulls: u64,
@@ -45,29 +45,29 @@ pub(crate) struct Row {
     pub(crate) unanswered: u64,
     /// Connections that broke.
     pub(crate) broken_connections: u64,
-    /// What the first error or broken connection was.
+    /// The message of the first error or broken connection.
     pub(crate) first_trouble: Option<String>,
-    /// How long it was measured.
+    /// The duration of the run.
     pub(crate) seconds: f64,
     /// Operations per second.
     pub(crate) operations_per_second: f64,
-    /// From when an operation was due, microseconds.
+    /// Latency from the time an operation was due, in microseconds.
     pub(crate) latency_micros: Latency,
-    /// From when it was sent, in an open loop.
+    /// Latency from the time an operation was sent; only in an open loop.
     pub(crate) service_micros: Option<Latency>,
     /// The latencies of each kind, if there is more than one.
     pub(crate) latency_micros_of: BTreeMap<&'static str, Latency>,
-    /// The longest time in which nothing was done.
+    /// The longest time without a completed operation.
     pub(crate) longest_gap_millis: f64,
     /// Microseconds of CPU time.
     pub(crate) cpu_micros_per_operation: Cpu,
-    /// Time that the machine's host did not give, in percent of all; the most of all runs.
+    /// Steal time as a percentage of all CPU time; the maximum over all runs.
     pub(crate) steal_percent: f64,
-    /// Time that other processes took, in percent of all; `None` if that can't be told.
+    /// The CPU time of other processes as a percentage of all CPU time; `None` if unknown.
     pub(crate) foreign_percent: Option<f64>,
-    /// What disturbed the run, or the first one of several that was.
+    /// The disturbance of this run, or of the first disturbed run in a summary.
     pub(crate) disturbed_by: Option<String>,
-    /// How many runs, among those that this one stands for, were disturbed.
+    /// The number of disturbed runs among those that this row summarizes.
     pub(crate) disturbed_rounds: usize,
     /// Operations per second of all rounds, this one too, in the order measured.
     pub(crate) rounds: Vec<f64>,
@@ -80,10 +80,10 @@ pub(crate) struct Row {
     pub(crate) histogram: Histogram,
 }
 
-/// Microseconds: shares of the operations did not take longer.
+/// Latency percentiles, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Latency {
-    /// Of how many operations: all but those that were under way at the start.
+    /// The number of operations measured, which excludes those in flight at the start.
     pub(crate) requests: u64,
     pub(crate) mean: f64,
     pub(crate) p50: f64,
@@ -97,17 +97,17 @@ pub(crate) struct Latency {
 /// Microseconds of CPU time per operation; `None` where it can't be known.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Cpu {
-    /// Of all servers together.
+    /// The time of all servers together.
     pub(crate) servers: Option<f64>,
-    /// Of this process.
+    /// The time of this process.
     pub(crate) generator: Option<f64>,
-    /// Of the whole machine but this process: the servers, the kernel's threads, and whatever else
-    /// ran.
+    /// The time of the whole machine except this process: servers, kernel threads and everything
+    /// else.
     pub(crate) machine_without_generator: Option<f64>,
 }
 
 impl Latency {
-    /// What a histogram says.
+    /// Summarizes a histogram.
     pub(crate) fn of(histogram: &Histogram) -> Self {
         let quantile = |share| micros(histogram.quantile(share));
         Self {
@@ -128,7 +128,7 @@ fn micros(time: Duration) -> f64 {
 }
 
 impl Row {
-    /// Puts together what one run gave; `rate` is that of an open loop.
+    /// Builds the row of one run; `rate` is the offered rate of an open loop.
     pub(crate) fn new(
         system: &System,
         mix: &Mix,
@@ -189,8 +189,8 @@ impl Row {
         }
     }
 
-    /// The row that stands for all of these, which remembers the throughput, the latencies and the
-    /// trouble of all; there is at least one.
+    /// Returns the median of at least one row, with the throughputs, latencies and errors of all
+    /// rows.
     pub(crate) fn median(rows: &[Self]) -> Self {
         let rank = |row: &Self| match row.offered_per_second {
             None => row.operations_per_second,
@@ -216,7 +216,7 @@ impl Row {
         row
     }
 
-    /// Why the row is not to be quoted.
+    /// The reasons not to quote this row.
     pub(crate) fn caveats(&self) -> impl Iterator<Item = String> {
         let of = format!("{}, {}", self.system, self.label);
         let trouble = self.first_trouble.clone().unwrap_or_default();

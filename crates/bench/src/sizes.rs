@@ -1,4 +1,4 @@
-//! How large values are: all alike, or any size between two.
+//! Value sizes: fixed, or random within a range.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,10 +6,10 @@ use std::str::FromStr;
 use flotilla_raft::SplitMix64;
 use serde::{Serialize, Serializer};
 
-/// A larger value is none that Redis takes.
+/// The largest value that Redis accepts.
 const BYTES_MAX: usize = 512 << 20;
 
-/// Sizes of values, from one to the other; drawn evenly.
+/// An inclusive range of value sizes, drawn uniformly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sizes {
     least: usize,
@@ -23,7 +23,7 @@ impl Sizes {
         Self { least: bytes, most: bytes }
     }
 
-    /// The largest.
+    /// The largest size.
     pub(crate) fn most(self) -> usize {
         self.most
     }
@@ -57,7 +57,7 @@ impl FromStr for Sizes {
 }
 
 impl Serialize for Sizes {
-    /// One size is a number, two are text.
+    /// Serializes a fixed size as a number, and a range as a string.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.least == self.most {
             serializer.serialize_u64(self.least as u64)

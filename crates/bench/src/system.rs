@@ -1,4 +1,4 @@
-//! What is put under load: a cluster of Flotilla, or a server of another kind that speaks RESP.
+//! The system under test: a Flotilla cluster, another server that speaks RESP, or etcd.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -17,33 +17,33 @@ use super::places::Places;
 use super::processes;
 use super::wire::{Protocol, resolve};
 
-/// The node that is asked for all nodes if none is named.
+/// The node that supplies the node list if no address is given.
 const DEFAULT_NODE: &str = "127.0.0.1:7001";
-/// How long a server may take to say what it is.
+/// The timeout for identifying a server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A longer answer over HTTP is not read.
+/// The size limit of an HTTP response.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// A system under load.
 #[derive(Clone, Debug)]
 pub(crate) struct System {
-    /// What it is, with its version.
+    /// The product's name and version.
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
-    /// Where clients connect.
+    /// The addresses that clients connect to.
     pub(crate) targets: Vec<SocketAddr>,
-    /// Which of them has which key, if each is asked only for what it has.
+    /// The slot map, if each target receives only the keys that it owns.
     pub(crate) places: Option<Arc<Places>>,
-    /// The processes of all its servers, also of those no client is connected to; empty if they
-    /// are not known.
+    /// The process ids of all servers, including those without client connections; empty if
+    /// unknown.
     pub(crate) pids: Vec<u32>,
-    /// Why its numbers are not to be quoted.
+    /// The reasons not to quote this system's results.
     pub(crate) caveats: Vec<String>,
 }
 
 impl System {
-    /// Asks the servers at these addresses what they are; `pids` are theirs if some are given. If
-    /// its map is followed, the first one tells who is asked for what.
+    /// Identifies the servers at these addresses; `pids` are their process ids, if given. With
+    /// `follows_map`, fetches the slot map from the first server.
     pub(crate) fn look_at(
         at: &[String],
         pids: &[u32],
@@ -94,8 +94,7 @@ impl System {
         Ok(system)
     }
 
-    /// Fails if one of the servers would be asked only for keys that it has, and has none of so
-    /// many.
+    /// Fails if a slot map is used and a server owns none of the benchmark's keys.
     pub(crate) fn check_places(&self, keys: u64) -> anyhow::Result<()> {
         let Some(places) = &self.places else { return Ok(()) };
         for (number, server) in self.targets.iter().enumerate() {
@@ -111,8 +110,8 @@ impl System {
         Self { name, protocol, targets, places, pids, caveats }
     }
 
-    /// Asks an etcd for its version. What it acknowledges lasts unless it was told otherwise, which
-    /// it does not say.
+    /// Asks etcd for its version. Its writes are durable unless configured otherwise, which etcd
+    /// does not report.
     fn look_at_etcd(at: &[String], pids: &[u32]) -> anyhow::Result<Self> {
         let mut system = Self { pids: pids.to_vec(), ..Self::unknown(Protocol::Etcd) };
         for address in at {
@@ -130,8 +129,8 @@ impl System {
         Ok(system)
     }
 
-    /// Asks one server for its version, and whether what it acknowledges lasts. Gives the
-    /// process id that it has for itself, if it says so.
+    /// Asks one server for its version and whether its acknowledged writes are durable. Returns the
+    /// process id that the server reports, if any.
     fn ask(&mut self, server: SocketAddr, login: &Login) -> anyhow::Result<Option<u32>> {
         let mut client = match connect(&server.to_string(), login) {
             Ok(client) => client,
@@ -168,7 +167,7 @@ impl System {
     }
 }
 
-/// Gives systems of one name their addresses as a surname, and a number if that is the same too.
+/// Appends addresses to the names of two equally named systems, and a number if those match too.
 pub(crate) fn tell_apart(systems: &mut [System]) {
     let [ours, theirs] = systems else { return };
     if ours.name == theirs.name {
@@ -182,15 +181,15 @@ pub(crate) fn tell_apart(systems: &mut [System]) {
     }
 }
 
-/// A connection on which commands are accepted.
+/// Connects and logs in.
 fn connect(address: &str, login: &Login) -> anyhow::Result<Client> {
     let mut client = Client::connect(address, ANSWER_TIMEOUT)?;
     login.tell_any_server(&mut client).with_context(|| address.to_owned())?;
     Ok(client)
 }
 
-/// What a server says it is. Most servers of other makers say that they are a Redis too, so that is
-/// asked last.
+/// A server's product name and version. Checks for Redis last, because most other servers also
+/// report a Redis version.
 fn name(info: &BTreeMap<&str, &str>) -> String {
     ["flotilla", "valkey", "dragonfly", "keydb", "kvrocks", "garnet", "redis"]
         .into_iter()
@@ -201,7 +200,7 @@ fn name(info: &BTreeMap<&str, &str>) -> String {
         .unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// What an etcd says at `/version`.
+/// Fetches etcd's version from `/version`.
 fn etcd_version(server: SocketAddr) -> anyhow::Result<String> {
     let mut stream = flotilla_cli::client::connect(&server.to_string(), ANSWER_TIMEOUT)?;
     stream.write_all(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
@@ -214,7 +213,7 @@ fn etcd_version(server: SocketAddr) -> anyhow::Result<String> {
     version.context("not an etcd server: invalid reply to GET /version")
 }
 
-/// What a node says of itself; `None` if it is a server of another kind.
+/// Fetches a node's status; `None` if the server is not Flotilla.
 fn flotilla_status(address: &str, login: &Login) -> anyhow::Result<Option<Status>> {
     let mut client = connect(address, login)?;
     let reply = client.command(&[b"FLOTILLA", b"STATUS"]).with_context(|| address.to_owned())?;
@@ -239,7 +238,7 @@ fn appendfsync(client: &mut Client) -> anyhow::Result<Option<String>> {
     })
 }
 
-/// The lines `name:value` of INFO.
+/// Parses the `name:value` lines of INFO.
 fn fields(info: &str) -> BTreeMap<&str, &str> {
     info.lines().filter_map(|line| line.split_once(':')).collect()
 }

@@ -1,14 +1,14 @@
-//! What came back from servers under load.
+//! Counts the replies of servers under load.
 
 use std::time::{Duration, Instant};
 
 use super::histogram::Histogram;
 use super::requests::Kind;
 
-/// What came back.
+/// The counters and latencies of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    /// Operations that are done, without an error.
+    /// Operations that completed without an error.
     pub(crate) answered: u64,
     /// Reads that found no value.
     pub(crate) nulls: u64,
@@ -16,25 +16,24 @@ pub(crate) struct Tally {
     pub(crate) errors: u64,
     /// Operations without a reply: their connection broke, or the run ended without them.
     pub(crate) unanswered: u64,
-    /// Connections that broke, before it began too: nothing is asked on them any more.
+    /// Connections that broke, including before this run. They get no more requests.
     pub(crate) broken: u64,
-    /// What the first error or broken connection was.
+    /// The message of the first error or broken connection.
     pub(crate) first_trouble: Option<String>,
-    /// From start to end.
+    /// The duration of the run.
     pub(crate) elapsed: Duration,
-    /// The longest time in which nothing was done.
+    /// The longest time without a completed operation.
     pub(crate) longest_gap: Duration,
-    /// From the moment an operation was due until it was done, by kind, of operations that were due
-    /// after the start.
+    /// Latencies from due time to completion, by kind, of the operations due after the start.
     latencies: [Histogram; Kind::ALL.len()],
-    /// From the moment the first request was sent; `None` where that is when it was due.
+    /// Latencies from the sending of the first request; `None` if that is always the due time.
     pub(crate) service: Option<Histogram>,
     start: Instant,
     last_answer: Instant,
 }
 
 impl Tally {
-    /// Nothing yet. In an open loop operations can be sent later than they are due.
+    /// Creates an empty tally. In an open loop, operations can be sent later than they are due.
     pub(crate) fn new(start: Instant, is_open: bool) -> Self {
         Self {
             answered: 0,
@@ -52,22 +51,22 @@ impl Tally {
         }
     }
 
-    /// When it began.
+    /// The start of the run.
     pub(crate) fn start(&self) -> Instant {
         self.start
     }
 
-    /// Operations that ended, one way or the other.
+    /// Operations that ended in success or an error.
     pub(crate) fn ended(&self) -> u64 {
         self.answered + self.errors
     }
 
-    /// Counts an operation that is done.
+    /// Counts a completed operation.
     pub(crate) fn count_answer(&mut self, kind: Kind, due: Instant, sent: Instant, now: Instant) {
         self.answered += 1;
         self.longest_gap = self.longest_gap.max(now.saturating_duration_since(self.last_answer));
         self.last_answer = now;
-        // What was due before the start has waited for whoever kept the start waiting.
+        // An operation that was due before the start includes the delay between runs: skip it.
         if due >= self.start {
             self.latencies[kind as usize].record(now.saturating_duration_since(due), 1);
             if let Some(service) = &mut self.service {
@@ -76,8 +75,8 @@ impl Tally {
         }
     }
 
-    /// Counts an operation that the run ends without. It has waited until now at least, which
-    /// belongs to the latencies: a server that stalls must not look better for it.
+    /// Counts an operation that got no reply. Records its wait so far as a latency, so that a
+    /// stalling server does not look faster.
     pub(crate) fn count_unanswered(&mut self, kind: Kind, due: Instant, now: Instant) {
         self.unanswered += 1;
         if due >= self.start {
@@ -85,12 +84,12 @@ impl Tally {
         }
     }
 
-    /// Remembers the first thing that went wrong.
+    /// Records the first error.
     pub(crate) fn tell_trouble(&mut self, trouble: impl FnOnce() -> String) {
         self.first_trouble.get_or_insert_with(trouble);
     }
 
-    /// Ends it.
+    /// Ends the run.
     pub(crate) fn finish(&mut self) {
         let now = Instant::now();
         self.elapsed = now.saturating_duration_since(self.start);

@@ -1,4 +1,4 @@
-//! A clock that wakes a poll on time: waiting with a timeout is exact to a millisecond only, which
+//! A timer that wakes a poll precisely. A poll's own timeout has only millisecond resolution, which
 //! is longer than a request takes.
 //!
 //! Source: timerfd_create(2).
@@ -14,14 +14,14 @@ use rustix::time::{
     timerfd_settime,
 };
 
-/// A timer that goes off once each time it is set.
+/// A one-shot timer.
 #[derive(Debug)]
 pub(crate) struct Timer {
     descriptor: OwnedFd,
 }
 
 impl Timer {
-    /// A timer that is not set; going off, it is an event with this token.
+    /// Creates an unarmed timer, which fires as an event with this token.
     pub(crate) fn new(poll: &Poll, token: Token) -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let descriptor = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -30,7 +30,7 @@ impl Timer {
         Ok(Self { descriptor })
     }
 
-    /// Goes off after this time, which is not zero, and at no other moment it was set for.
+    /// Arms the timer to fire after a non-zero time, replacing any earlier deadline.
     pub(crate) fn set(&self, after: Duration) -> io::Result<()> {
         assert!(!after.is_zero(), "zero would switch the timer off");
         let value =

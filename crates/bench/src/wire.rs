@@ -1,5 +1,5 @@
-//! What a server is spoken to in: the Redis protocol, in which replies come in the order of the
-//! requests, or etcd's, in which they have numbers.
+//! The wire protocols: Redis, whose replies come in request order, and etcd, whose replies have
+//! ids.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use super::commands::Commands;
 use super::etcd::Etcd;
 use super::replies::{NoReply, Replies, Reply};
 
-/// What addresses of an etcd begin with.
+/// The prefix of etcd addresses.
 const ETCD_SCHEME: &str = "etcd://";
-/// How long each address of a name may take to answer.
+/// The timeout for connecting to each address of a host name.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A protocol.
@@ -30,7 +30,7 @@ pub(crate) enum Wire {
 }
 
 impl Protocol {
-    /// Splits an address of the command line.
+    /// Splits a command-line address into its protocol and the rest.
     pub(crate) fn of_address(address: &str) -> (Self, &str) {
         match address.strip_prefix(ETCD_SCHEME) {
             Some(address) => (Self::Etcd, address),
@@ -39,7 +39,7 @@ impl Protocol {
     }
 }
 
-/// The socket that an address stands for.
+/// Resolves an address.
 pub(crate) fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let (_, plain) = Protocol::of_address(address);
     let found: Vec<SocketAddr> = plain.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
@@ -47,8 +47,8 @@ pub(crate) fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
         .with_context(|| format!("cannot resolve '{address}': use ip:port or etcd://ip:port"))
 }
 
-/// The first of these that answers, or the first one: a name may stand for several, and `localhost`
-/// for one where nobody listens.
+/// Returns the first reachable address, or else the first address. A host name may resolve to
+/// several addresses, and `localhost` may include one without a listener.
 fn one_that_answers(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     if let [only] = addresses {
         return Some(*only);
@@ -58,7 +58,7 @@ fn one_that_answers(addresses: &[SocketAddr]) -> Option<SocketAddr> {
 }
 
 impl Wire {
-    /// A new connection; what is to be sent first is appended.
+    /// Starts a connection, and appends the protocol's opening bytes to `out`.
     pub(crate) fn new(protocol: Protocol, out: &mut Vec<u8>) -> Self {
         match protocol {
             Protocol::Redis => Self::Redis(Replies::default()),
@@ -66,7 +66,7 @@ impl Wire {
         }
     }
 
-    /// Appends a GET; gives the number that its reply will have, if replies have numbers.
+    /// Appends a GET, and returns the id of its reply if the protocol has ids.
     pub(crate) fn get(&mut self, key: u64, commands: &Commands, out: &mut Vec<u8>) -> u32 {
         match self {
             Self::Redis(_) => {
@@ -77,7 +77,7 @@ impl Wire {
         }
     }
 
-    /// Appends a SET; gives what [`Self::get`] does.
+    /// Appends a SET, and returns an id as [`Self::get`] does.
     pub(crate) fn set(
         &mut self,
         key: u64,
@@ -94,8 +94,8 @@ impl Wire {
         }
     }
 
-    /// Takes the next bytes and hands over each reply that ends in them, with the number of its
-    /// request; none if it is that of the oldest. What the protocol wants is appended to `out`.
+    /// Parses received bytes, and calls `on_reply` with each completed reply and its request's id,
+    /// where `None` means the oldest request. Appends any protocol messages to send to `out`.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],

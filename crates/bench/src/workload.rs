@@ -1,4 +1,4 @@
-//! What is measured: which operations, in which shares, on which keys.
+//! Workloads: the mix of operations and the key distribution.
 
 use clap::ValueEnum;
 
@@ -23,21 +23,21 @@ pub(crate) enum Workload {
     YcsbF,
 }
 
-/// The shares of operations, and the keys they are for.
+/// The fraction of each kind of operation, and the key distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Mix {
-    /// As in reports.
+    /// The name used in reports.
     pub(crate) name: &'static str,
-    /// How many of all operations are a GET alone, from 0 to 1.
+    /// The fraction of operations that are a single GET, from 0 to 1.
     pub(crate) reads: f64,
-    /// How many read a key, wait for its value, and then set it. All others are a SET alone.
+    /// The fraction that GET a key, wait for its value, and then SET it. The rest are a single SET.
     pub(crate) modifies: f64,
-    /// How keys are chosen.
+    /// The key distribution.
     pub(crate) distribution: Distribution,
 }
 
 impl Workload {
-    /// Its shares, and its keys if nothing else is asked for.
+    /// The workload's mix, with its default key distribution.
     pub(crate) fn mix(self) -> Mix {
         let (name, reads, modifies, distribution) = match self {
             Self::Set => ("set", 0.0, 0.0, Distribution::Uniform),
@@ -53,7 +53,7 @@ impl Workload {
 }
 
 impl Mix {
-    /// Uniform keys and so many reads, from 0 to 1.
+    /// A mix of uniform keys with this fraction of reads, from 0 to 1.
     pub(crate) fn of_share(reads: f64) -> Self {
         let workload = match reads {
             0.0 => Workload::Set,
@@ -63,7 +63,7 @@ impl Mix {
         Self { reads, ..workload.mix() }
     }
 
-    /// For people.
+    /// The name shown in the table.
     pub(crate) fn label(&self) -> String {
         match self.name {
             "mixed" => format!("{} % get", (self.reads * 100.0).round()),

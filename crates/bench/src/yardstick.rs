@@ -1,12 +1,12 @@
-//! A `redis-server` of our own that syncs every write, to compare with on the same machine.
+//! A temporary `redis-server` that syncs every write, as a baseline on the same machine.
 //!
-//! It is one server: what it acknowledges is on one disk, where Flotilla's is on a majority of
-//! them. Its settings are its defaults but for these:
+//! The baseline is a single server, so an acknowledged write is on one disk, whereas Flotilla
+//! stores it on a majority of the replicas. All settings are defaults except these:
 //!
 //! | setting | why |
 //! |---|---|
-//! | `appendonly yes`, `appendfsync always` | a write is on the disk before its reply, as with us |
-//! | `save ""` | the log is enough; a snapshot in the middle would cost it |
+//! | `appendonly yes`, `appendfsync always` | a write is on the disk before its reply, as in Flotilla |
+//! | `save ""` | the log is enough; a snapshot during a run would slow the server |
 //! | `auto-aof-rewrite-percentage 0` | so would a rewrite of the log |
 
 use std::io::ErrorKind;
@@ -23,15 +23,15 @@ use tempfile::TempDir;
 use super::system::System;
 
 const PROGRAM: &str = "redis-server";
-/// How long it may take to start.
+/// The timeout for the server's startup.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it is looked whether it has.
+/// The interval for checking whether the server has started.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 const TMPFS: u32 = 0x0102_1994;
 const RAMFS: u32 = 0x8584_58f6;
 
-/// A running server. Dropped, it is ended, and its directory removed.
+/// A running server. Dropping this value kills the server and removes its directory.
 #[derive(Debug)]
 pub(crate) struct Yardstick {
     child: Child,
@@ -40,7 +40,7 @@ pub(crate) struct Yardstick {
 }
 
 impl Yardstick {
-    /// Starts it on a free port, with its log in a new directory below `parent`.
+    /// Starts the server on a free port, with its log in a new directory below `parent`.
     pub(crate) fn start(parent: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new()
             .prefix("flotilla-bench-redis-")

@@ -1,4 +1,4 @@
-//! A connection to a node: one command, one reply.
+//! A blocking connection to a node, for one command and its reply at a time.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -8,8 +8,8 @@ use anyhow::{Context as _, anyhow, bail};
 use flotilla_resp::{Value, encode_command, parse_value};
 use flotilla_server::{NodeStatus, TlsClient, TlsStream};
 
-/// Bytes read at once, at least. Of a long reply it is half of what is there already: each time it
-/// is looked at from the front.
+/// The minimum read size. A long reply grows the buffer by half per read, because every read is
+/// followed by parsing from the start.
 const READ_BYTES: usize = 16 << 10;
 
 /// A connection to a node.
@@ -19,22 +19,22 @@ pub struct Client {
     unread: Vec<u8>,
 }
 
-/// The bytes of a connection.
+/// The byte stream of a connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// As they are.
+    /// Plain TCP.
     Plain(TcpStream),
-    /// By TLS.
+    /// TLS over TCP.
     Tls(Box<TlsStream>),
 }
 
 impl Stream {
-    /// Each read may take so long.
+    /// Sets the timeout of each read.
     pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.socket().set_read_timeout(Some(timeout))
     }
 
-    /// What they come and go by.
+    /// The underlying TCP socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
@@ -74,12 +74,12 @@ impl Client {
         connect(address, timeout).map(|socket| Self::over(Stream::Plain(socket)))
     }
 
-    /// Speaks on a new connection.
+    /// Wraps a newly opened stream.
     pub fn over(stream: Stream) -> Self {
         Self { stream, unread: Vec::new() }
     }
 
-    /// Sends a command and waits for its reply. After an error the connection is of no use.
+    /// Sends a command and waits for its reply. The connection is unusable after an error.
     pub fn command(&mut self, args: &[&[u8]]) -> anyhow::Result<Value> {
         self.send(args)?;
         loop {
@@ -98,7 +98,7 @@ impl Client {
         sent.context("the connection broke")
     }
 
-    /// The next reply or message, however long it takes.
+    /// Waits for the next reply or push message, without a timeout.
     pub fn await_reply(&mut self) -> anyhow::Result<Value> {
         loop {
             match self.reply() {
@@ -108,12 +108,12 @@ impl Client {
         }
     }
 
-    /// The connection itself, on which nothing is open.
+    /// Returns the underlying stream. No reply may be outstanding.
     pub fn into_stream(self) -> Stream {
         self.stream
     }
 
-    /// The next reply or message, if it comes in time.
+    /// Waits for the next reply or push message, up to the read timeout.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
             if self.unread.starts_with(b"HTTP/") {
@@ -151,12 +151,12 @@ impl Client {
     }
 }
 
-/// There was no reply in time.
+/// The node did not reply within the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("timed out waiting for the node; the command may or may not have been applied")]
 struct Late;
 
-/// Whether an error is that there was no reply in time.
+/// Whether an error is a reply timeout.
 pub fn is_late(error: &anyhow::Error) -> bool {
     error.is::<Late>()
 }
@@ -183,14 +183,14 @@ pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Connects to the first of these that answers: a name may stand for several, and `localhost` for
-/// one where nobody listens. `None` if there is no address.
+/// Connects to the first reachable address. A host name may resolve to several addresses, and
+/// `localhost` may include one without a listener. Returns `None` if `addresses` is empty.
 fn connect_to_one(addresses: &[SocketAddr], timeout: Duration) -> Option<io::Result<TcpStream>> {
     first_success(addresses.iter().map(|one| flotilla_server::connect(*one, timeout)))
 }
 
-/// The first attempt that succeeds, or else the error of the first one; none is made after a
-/// success. `None` if there is no attempt.
+/// Returns the first successful attempt without making further ones, or else the error of the first
+/// attempt. Returns `None` if there are no attempts.
 pub fn first_success<T, E>(
     mut attempts: impl Iterator<Item = Result<T, E>>,
 ) -> Option<Result<T, E>> {

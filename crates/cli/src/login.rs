@@ -1,7 +1,8 @@
-//! Passwords, and who a verb is for the nodes that it asks.
+//! Passwords, and the credentials that subcommands use to log in to nodes.
 //!
-//! A password belongs in a file or in the environment: everybody on a machine can read the command
-//! lines of all processes. Only clients take one in a flag, as `redis-cli` does, and warn.
+//! A password belongs in a file or in the environment, because every user of a machine can read the
+//! command lines of all processes. Only clients accept a password as a flag, as `redis-cli` does,
+//! and they print a warning.
 
 use std::fmt;
 use std::io::Write as _;
@@ -15,21 +16,21 @@ use flotilla_server::{PasswordHash, TlsClient};
 
 use crate::client::{Client, Stream, connect, first_success};
 
-/// Where a password is looked for if no file is named.
+/// The environment variable that holds the password if no file is given.
 const VARIABLE: &str = "FLOTILLA_PASSWORD";
 
-/// Where `redis-cli` looks for one.
+/// The password variable of `redis-cli`.
 const VARIABLE_OF_REDIS: &str = "REDISCLI_AUTH";
 
-/// The user if none is named.
+/// The user to log in as if none is given.
 const DEFAULT_USER: &str = "default";
 
-/// A password. It is not in any message.
+/// A password. Debug output redacts it, and no message includes it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
 impl Password {
-    /// Describes characters that belong to the password although people don't see them.
+    /// Describes invisible characters at the start or end of the password, if there are any.
     fn invisible_part(&self) -> Option<&'static str> {
         match &self.0 {
             text if text.starts_with('\u{feff}') => Some("begins with a byte order mark"),
@@ -63,7 +64,7 @@ pub struct FirstPassword {
 }
 
 impl FirstPassword {
-    /// What nodes keep of it; `None` if the cluster is open.
+    /// The password hash that nodes store; `None` if the cluster has no password.
     pub fn hash(&self) -> anyhow::Result<Option<PasswordHash>> {
         let password = read(self.password_file.as_deref())?;
         if let Some(part) = password.as_ref().and_then(Password::invisible_part) {
@@ -77,13 +78,14 @@ impl FirstPassword {
         Ok(password.map(|Password(text)| PasswordHash::of(text.as_bytes())))
     }
 
-    /// The flag by which other verbs find it; none is needed for that of the environment.
+    /// The flag that passes this password to other subcommands; empty if the password comes from
+    /// the environment.
     pub fn flag(&self) -> String {
         let file = self.password_file.as_ref();
         file.map_or_else(String::new, |file| format!(" --password-file {}", file.display()))
     }
 
-    /// With which the nodes can be asked.
+    /// The credentials for logging in to the nodes.
     pub fn login(&self) -> anyhow::Result<Login> {
         Ok(Login { password: read(self.password_file.as_deref())?, ..Login::default() })
     }
@@ -109,7 +111,7 @@ pub struct LoginFlags {
 }
 
 impl LoginFlags {
-    /// With what is in the flag, the file or the environment.
+    /// Reads the password from the flag, the file or the environment.
     pub fn read(&self) -> anyhow::Result<Login> {
         if self.pass.is_some() && !self.no_auth_warning {
             let _ = writeln!(
@@ -146,7 +148,7 @@ pub struct NodeLogin {
 }
 
 impl NodeLogin {
-    /// With what is in the files or the environment.
+    /// Reads the password and the TLS files.
     pub fn read(&self) -> anyhow::Result<Login> {
         ensure!(
             self.tls_ca.is_some() || !(self.tls || self.tls_cert.is_some()),
@@ -160,13 +162,13 @@ impl NodeLogin {
     }
 }
 
-/// A node does not let this verb ask. It will not later either.
+/// A node denied access. Retrying will not help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refused(pub String);
 
 impl Refused {
-    /// The refusal in a node's error reply, with its cure, if the reply asks for TLS or a login.
+    /// Converts an error reply that demands TLS or a login into a refusal that names the remedy.
     pub fn in_reply(address: &str, error: &str) -> Option<Self> {
         Some(Self(match error {
             "ERR this port takes TLS connections only" => format!(
@@ -181,24 +183,24 @@ impl Refused {
     }
 }
 
-/// Who a verb is, if it has to say so.
+/// A client's credentials and TLS settings, all optional.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
     user: Option<String>,
     password: Option<Password>,
-    /// With it, nodes are asked by TLS.
+    /// If set, connections use TLS.
     pub tls: Option<TlsClient>,
 }
 
 impl Login {
-    /// The same for servers of any kind, whose password may be where `redis-cli` looks for it.
+    /// Falls back to the password variable of `redis-cli`, for use with any Redis server.
     pub fn or_of_redis(self) -> Self {
         let password = self.password.or_else(|| of_environment(VARIABLE_OF_REDIS));
         Self { password, ..self }
     }
 
-    /// Connects to a node and logs in: to the first that answers, of `host:port,host:port,…`.
-    /// Connecting and each reply may take `timeout`.
+    /// Connects and logs in to the first reachable node of `host:port,host:port,…`. Connecting and
+    /// each reply may take `timeout`.
     pub fn connect(&self, addresses: &str, timeout: Duration) -> anyhow::Result<Client> {
         let connect = |address: &str| {
             let mut client = Client::over(self.reach(address, timeout)?);
@@ -208,7 +210,7 @@ impl Login {
         first_success(addresses.split(',').map(str::trim).map(connect)).context("no address")?
     }
 
-    /// Connects to any port of a node, and says nothing yet.
+    /// Connects to any port of a node, without logging in.
     pub fn reach(&self, address: &str, timeout: Duration) -> anyhow::Result<Stream> {
         let socket = connect(address, timeout)?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
@@ -222,7 +224,7 @@ impl Login {
         self.password.is_some()
     }
 
-    /// Name and password, if there is either.
+    /// The user name and password, if either is set.
     fn words(&self) -> Option<(&str, &str)> {
         if self.user.is_none() && self.password.is_none() {
             return None;
@@ -231,7 +233,7 @@ impl Login {
         Some((self.user.as_deref().unwrap_or(DEFAULT_USER), password))
     }
 
-    /// Logs in on a new connection, if there is anything to say.
+    /// Logs in on a new connection, if there are credentials.
     fn tell(&self, client: &mut Client, node: &str) -> anyhow::Result<()> {
         let Some((user, password)) = self.words() else { return Ok(()) };
         let reply = client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])?;
@@ -253,8 +255,7 @@ impl Login {
             .into())
     }
 
-    /// The same on a connection to a server of any kind: older ones know no users, and some take
-    /// no password.
+    /// Logs in to any Redis server. Older servers have no user names, and some have no password.
     pub fn tell_any_server(&self, client: &mut Client) -> anyhow::Result<()> {
         let needs_none = |text: &str| {
             text.contains("without any password configured") || text.contains("no password is set")
@@ -270,7 +271,7 @@ impl Login {
         }
     }
 
-    /// The header by which HTTP has it; empty if there is nothing to say.
+    /// The HTTP `Authorization` header line; empty if there are no credentials.
     pub fn header(&self) -> String {
         self.words().map_or_else(String::new, |(user, password)| {
             let both = base64(format!("{user}:{password}").as_bytes());
@@ -279,7 +280,7 @@ impl Login {
     }
 }
 
-/// The password in a file, or else that of the environment.
+/// Reads the password from `file`, or from the environment if no file is given.
 fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
     let Some(file) = file else { return Ok(of_environment(VARIABLE)) };
     let bytes = std::fs::read(file)

@@ -1,15 +1,15 @@
-//! How far something long has come, on standard error: one line that changes on a terminal, a line
-//! now and then in a file.
+//! Reports the progress of long operations on standard error: one updating line on a terminal, or
+//! periodic lines in a file.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-/// How often the line on a terminal changes.
+/// The interval between updates of the line on a terminal.
 const TERMINAL_EVERY: Duration = Duration::from_millis(200);
-/// How often a line is added to a file.
+/// The interval between lines in a file.
 const FILE_EVERY: Duration = Duration::from_secs(5);
 
-/// What is shown of how far something has come.
+/// A progress display.
 #[derive(Debug)]
 pub struct Progress {
     terminal: bool,
@@ -23,12 +23,12 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Nothing shown yet.
+    /// Creates a display that has shown nothing yet.
     pub fn new() -> Self {
         Self { terminal: std::io::stderr().is_terminal(), shown: Instant::now() }
     }
 
-    /// Shows `line` if it is time for one.
+    /// Shows `line` if the update interval has passed.
     pub fn show(&mut self, line: impl FnOnce() -> String) {
         let every = if self.terminal { TERMINAL_EVERY } else { FILE_EVERY };
         if self.shown.elapsed() < every {
@@ -39,33 +39,33 @@ impl Progress {
         print(&if self.terminal { format!("\r\x1b[K{line}") } else { format!("{line}\n") });
     }
 
-    /// Shows what is begun and may take long before there is more to show.
+    /// Shows `line` immediately on a terminal, before a step that may long report no progress.
     pub fn begin(&mut self, line: &str) {
         if self.terminal {
             print(&format!("\r\x1b[K{line}"));
         }
     }
 
-    /// Takes away what is shown of something that is over.
+    /// Erases the progress line of a finished step.
     pub fn clear(&mut self) {
         self.begin("");
     }
 
-    /// Shows a line that stays.
+    /// Prints a permanent line.
     pub fn say(&mut self, line: &str) {
         let clear = if self.terminal { "\r\x1b[K" } else { "" };
         print(&format!("{clear}{line}\n"));
     }
 }
 
-/// Whoever does not want to know is not told.
+/// Writes to standard error and ignores failures, since the reader may have closed it.
 fn print(text: &str) {
     let mut stderr = std::io::stderr().lock();
     let _ = stderr.write_all(text.as_bytes());
     let _ = stderr.flush();
 }
 
-/// A number of bytes for people.
+/// Formats a byte count in MiB.
 pub fn mib(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

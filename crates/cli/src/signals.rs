@@ -1,9 +1,9 @@
-//! The signals by which this program is asked to end.
+//! The signals that ask this program to exit.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// Ctrl-C, what `kill` sends, and the end of the terminal, unless that was to be ignored from the
-/// start on, as under `nohup`.
+/// Returns SIGINT, SIGTERM and SIGHUP. Omits SIGHUP if the process was started with that signal
+/// ignored, as under `nohup`.
 pub fn that_end() -> Vec<i32> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mut signals = vec![SIGINT, SIGTERM];
@@ -13,7 +13,7 @@ pub fn that_end() -> Vec<i32> {
     signals
 }
 
-/// Whether a process ignores a signal, by what the kernel says of it: bit 0 is signal 1 [proc(5)].
+/// Whether a process ignores a signal, according to its status file: bit 0 is signal 1 [proc(5)].
 fn ignores(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

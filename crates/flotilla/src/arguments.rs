@@ -1,4 +1,4 @@
-//! The verbs and flags of the binary.
+//! The subcommands and flags of the binary.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use flotilla_kv::command::{Rejected, resolve};
 use crate::tls::TlsFlags;
 use crate::units;
 
-/// No machine has more cores than this.
+/// The limit of `--lanes`; no machine has more cores.
 const LANES_MAX: u16 = 1_024;
 
 /// A distributed hash table on Raft that speaks the Redis protocol.
@@ -250,7 +250,7 @@ pub(crate) struct Sizes {
     pub(crate) known_level: Option<u8>,
 }
 
-/// Where the first nodes of `flotilla up` are, one of which may be down.
+/// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
 const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 
 /// `flotilla shell`
@@ -450,8 +450,8 @@ pub(crate) enum Thing {
     Dir,
 }
 
-/// An error of the command line, with the advice to use `shell` for a Redis command, and without
-/// the advice to use a verb that is not for people.
+/// Improves a parse error: suggests `shell` for a Redis command, and removes suggestions of hidden
+/// subcommands.
 pub(crate) fn explained(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
         && !matches!(

@@ -1,4 +1,4 @@
-//! What `up` says once its cluster is ready: where the nodes are and what to try.
+//! The banner that `up` prints when its cluster is ready: the nodes' addresses and commands to try.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -7,9 +7,9 @@ use flotilla_server::Status;
 
 use crate::cluster_file::ClusterFile;
 
-/// The text, given what the nodes say of themselves, and with which flag our own verbs tell a
-/// password if the nodes want one. `authority` is the file by which clients know nodes, if they may
-/// use TLS.
+/// Builds the banner from the nodes' statuses. `password_flag` passes the password to other
+/// subcommands, if the nodes require one. `authority` is the CA certificate for clients, if TLS is
+/// enabled.
 pub(crate) fn text(
     file: &ClusterFile,
     directory: &Path,
@@ -66,7 +66,7 @@ pub(crate) fn text(
     out
 }
 
-/// The way this program was called.
+/// The name by which this program was invoked.
 fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
 }

@@ -16,12 +16,12 @@ use crate::arguments::{Limits, Sizes};
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
 use crate::tls::Trial;
 
-/// How long nodes may take to stop cleanly.
+/// The time that nodes get to stop cleanly.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often processes are looked at while they stop.
+/// The interval for polling processes while they stop.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// The nodes of a local cluster. Dropped, they are killed.
+/// The processes of a local cluster. Dropping this value kills them.
 #[derive(Debug)]
 pub(crate) struct Children {
     running: Vec<Running>,
@@ -30,16 +30,16 @@ pub(crate) struct Children {
 /// A process.
 #[derive(Debug)]
 struct Running {
-    /// Its nodes, in words.
+    /// The process's nodes, as shown in messages.
     name: String,
     child: Child,
-    /// Passes its lines on, until there are no more.
+    /// The thread that forwards the process's standard error until its end.
     lines: Option<JoinHandle<()>>,
 }
 
 impl Children {
-    /// Starts all nodes. To be called on the main thread: nodes end when the thread that started
-    /// them does.
+    /// Starts all nodes. Must be called on the main thread, because the nodes exit when the thread
+    /// that started them does.
     pub(crate) fn start(
         directory: &Path,
         file: &ClusterFile,
@@ -61,7 +61,7 @@ impl Children {
                 command.arg("--data").arg(directory.join(format!("node-{node}")));
             }
             command.args(["--parent", &std::process::id().to_string()]);
-            // One of the environment is theirs too.
+            // The children inherit a password from the environment.
             if let Some(file) = &password.password_file {
                 command.arg("--password-file").arg(file);
             }
@@ -79,7 +79,7 @@ impl Children {
                     command.args([name, &number.to_string()]);
                 }
             }
-            // A group of its own keeps Ctrl-C for this process, which then stops the nodes.
+            // With its own process group, a child doesn't get Ctrl-C; this process stops the nodes.
             command.process_group(0);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
             let mut child = command.spawn().with_context(|| format!("can't start {name}"))?;
@@ -89,8 +89,8 @@ impl Children {
         Ok(children)
     }
 
-    /// Processes that have ended by themselves since the last call, by their nodes. What they said
-    /// is on the console.
+    /// Returns the names and exit statuses of the processes that have exited since the last call.
+    /// Their output has been forwarded completely.
     pub(crate) fn take_ended(&mut self) -> Vec<(String, ExitStatus)> {
         let mut ended = Vec::new();
         self.running.retain_mut(|it| match it.child.try_wait() {
@@ -104,12 +104,12 @@ impl Children {
         ended
     }
 
-    /// Whether none is left.
+    /// Whether all processes have exited.
     pub(crate) fn is_empty(&self) -> bool {
         self.running.is_empty()
     }
 
-    /// Asks all nodes to stop, and waits until they have; those that take too long are killed.
+    /// Sends SIGTERM to all processes and waits for them. Kills those that exceed the timeout.
     pub(crate) fn stop(mut self) {
         for Running { child, .. } in &self.running {
             let _ = i32::try_from(child.id())
@@ -134,13 +134,13 @@ impl Drop for Children {
     }
 }
 
-/// A process by its nodes: `node 1`, `nodes 1 and 4`.
+/// Names a process by its nodes: `node 1`, `nodes 1 and 4`.
 fn name(nodes: &[usize]) -> String {
     let numbers: Vec<String> = nodes.iter().map(usize::to_string).collect();
     format!("node{} {}", if nodes.len() == 1 { "" } else { "s" }, numbers.join(" and "))
 }
 
-/// Passes the lines of a process on, with its nodes in front.
+/// Forwards a process's output, with `name` as the prefix of each line.
 fn prefix_lines(name: String, lines: ChildStderr) -> JoinHandle<()> {
     thread::spawn(move || {
         for line in BufReader::new(lines).split(b'\n').map_while(Result::ok) {

@@ -1,4 +1,4 @@
-//! `cluster.json` in the directory of `up`: which cluster the data belongs to.
+//! `cluster.json` in the data directory of `up`, which describes the cluster that owns the data.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 /// The name of the file.
 pub(crate) const CLUSTER_FILE: &str = "cluster.json";
 
-/// The version of the file's form.
+/// The version of the file format.
 const FORMAT: u32 = 1;
 
-/// The numbers `up` was given, and the layout they stand for.
+/// The options of `up` that determine the layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Numbers {
-    /// How many nodes.
+    /// The number of nodes.
     pub(crate) nodes: usize,
-    /// How many of them share a process.
+    /// Nodes per process.
     #[serde(default = "one")]
     pub(crate) lanes: usize,
-    /// How many shards.
+    /// The number of shards.
     pub(crate) shards: usize,
     /// Replicas of each shard.
     pub(crate) replicas: usize,
@@ -29,37 +29,37 @@ pub(crate) struct Numbers {
     pub(crate) port: u16,
 }
 
-// Earlier versions knew no lanes.
+// Files of earlier versions have no `lanes` field.
 fn one() -> usize {
     1
 }
 
 impl Numbers {
-    /// How many processes run the nodes.
+    /// The number of processes.
     pub(crate) fn processes(&self) -> usize {
         self.nodes / self.lanes
     }
 
-    /// The nodes that each process runs, from 1: they take turns.
+    /// The nodes of each process, numbered from 1 and assigned round-robin.
     pub(crate) fn nodes_by_process(&self) -> impl Iterator<Item = Vec<usize>> {
         let (nodes, processes) = (self.nodes, self.processes());
         (1..=processes).map(move |first| (first..=nodes).step_by(processes).collect())
     }
 }
 
-/// What the file says. The layout is kept, not computed again: a later version of this program
-/// might compute another.
+/// The contents of the file. The layout is stored instead of recomputed, because a later version of
+/// this program might compute a different one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterFile {
     format: u32,
-    /// The numbers asked for at the first start.
+    /// The options of the first start.
     pub(crate) numbers: Numbers,
-    /// What they stand for.
+    /// The layout computed from these options.
     pub(crate) layout: Layout,
 }
 
 impl ClusterFile {
-    /// A cluster of these numbers on this host, with leaders on all nodes or on few.
+    /// Describes a new local cluster, with leaders either spread over all nodes or kept on a few.
     pub(crate) fn new(numbers: Numbers, spread_leaders: bool) -> anyhow::Result<Self> {
         let last = numbers.nodes.checked_sub(1).context("a cluster needs at least one node")?;
         if usize::from(numbers.port) + last > usize::from(u16::MAX) || numbers.port == 0 {
@@ -84,7 +84,8 @@ impl ClusterFile {
         Ok(Self { format: FORMAT, numbers, layout })
     }
 
-    /// Whether few nodes lead, as they would not in a new cluster with leaders on all.
+    /// Whether the leaders are on few nodes, and `--spread-leaders` would have placed them
+    /// differently.
     pub(crate) fn has_leaders_together(&self) -> anyhow::Result<bool> {
         let made = |spread_leaders| Self::new(self.numbers, spread_leaders);
         Ok(*self == made(false)? && *self != made(true)?)
@@ -111,7 +112,7 @@ impl ClusterFile {
         Ok(Some(file))
     }
 
-    /// Writes the file so that it is there whole or not at all.
+    /// Writes the file atomically.
     pub(crate) fn write(&self, directory: &Path) -> anyhow::Result<()> {
         let path = directory.join(CLUSTER_FILE);
         let temporary = directory.join("cluster.json.tmp");

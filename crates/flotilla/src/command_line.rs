@@ -1,7 +1,8 @@
-//! Brings a command line as people type it into the form that the parser takes.
+//! Normalizes a command line into the form that the parser accepts.
 //!
-//! Flags may stand before the verb and behind the command of `shell`, and the node may be named as
-//! for `redis-cli`. A command never goes to a default node while its words seem to name another.
+//! Flags may come before the subcommand and after the command of `shell`, and the node may be given
+//! as for `redis-cli`. A command is never sent to the default node if its arguments seem to name
+//! another node.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -12,15 +13,15 @@ use percent_encoding::percent_decode_str;
 
 /// The flags that name a node as `redis-cli` does; they are translated into `--at`.
 const NODE_FLAGS: [&str; 5] = ["-h", "--host", "-p", "--port", "-u"];
-/// The host of `-p` alone and the port of `-h` alone: the first node of `flotilla up`.
+/// The default host for `-p` and the default port for `-h`: the first node of `flotilla up`.
 const DEFAULT_NODE: (&str, &str) = ("127.0.0.1", "7001");
-/// The port of a URL that names none.
+/// The default port of a URL.
 const URL_PORT: u16 = 6379;
 
 type Words = VecDeque<OsString>;
 
-/// Returns the words with the verb first, with `--at` in place of `-h`, `-p` and `-u`, and with
-/// `--` between the flags of `shell` and its command.
+/// Returns the words with the subcommand first, with `--at` in place of `-h`, `-p` and `-u`, and
+/// with `--` between the flags of `shell` and its command.
 pub(crate) fn normalized(program: &Command, words: Vec<OsString>) -> Result<Vec<OsString>, Error> {
     let Some((place, verb)) = find_verb(program, &words) else { return Ok(words) };
     let mut rest = Words::from(words);
@@ -41,12 +42,13 @@ pub(crate) fn normalized(program: &Command, words: Vec<OsString>) -> Result<Vec<
     Ok(line)
 }
 
-/// Whether a verb is a client of a cluster.
+/// Whether a subcommand is a client of a cluster.
 pub(crate) fn asks_nodes(verb: &Command) -> bool {
     flag_of(verb, "--at").is_some()
 }
 
-/// The verb and its place: the first word, or the first behind flags of that verb.
+/// Finds the subcommand and its position: the first word, or the first word after that subcommand's
+/// flags.
 fn find_verb<'a>(program: &'a Command, words: &[OsString]) -> Option<(usize, &'a Command)> {
     (1..words.len()).find_map(|place| {
         let verb = program.find_subcommand(&words[place])?;
@@ -58,7 +60,7 @@ fn find_verb<'a>(program: &'a Command, words: &[OsString]) -> Option<(usize, &'a
     })
 }
 
-/// Takes the words up to `--` or up to the command of `shell`, and translates those of `redis-cli`.
+/// Takes the words up to `--` or up to the command of `shell`, and translates `redis-cli` flags.
 fn take_flags(verb: &Command, rest: &mut Words) -> Result<Vec<OsString>, Error> {
     let (mut flags, mut host, mut port) = (Vec::new(), None, None);
     let is_command = |word: &str| verb.get_name() == "shell" && !word.starts_with('-');
@@ -89,8 +91,8 @@ fn take_flags(verb: &Command, rest: &mut Words) -> Result<Vec<OsString>, Error> 
     Ok(flags)
 }
 
-/// Moves the flags behind the command of `shell` to the others. Other words stay arguments of the
-/// command, unless they seem to name a node and no `--at` stood in front.
+/// Moves flags that follow the command of `shell` into `flags`. Other words remain arguments of the
+/// command. Fails if such a word seems to name a node and no `--at` precedes the command.
 fn take_trailing_flags(
     verb: &Command,
     command: &mut Words,
@@ -132,7 +134,7 @@ fn take_trailing_flags(
     Ok(())
 }
 
-/// The flags that `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]` stands for.
+/// Translates `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]` into flags.
 fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
     let Some((scheme @ ("redis" | "rediss"), rest)) = url.split_once("://") else {
         return Err(refusal("-u takes a URL such as redis://USER:PASSWORD@HOST:PORT/DATABASE"));
@@ -141,7 +143,7 @@ fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
     let (user, password) = login.split_once(':').unwrap_or(("", login));
     let (node, database) = rest.split_once('/').unwrap_or((rest, ""));
     let node = if is_like_address(node) { node.to_owned() } else { format!("{node}:{URL_PORT}") };
-    // Other verbs than `shell` concern all databases.
+    // All subcommands except `shell` apply to all databases.
     let database = if flag_of(verb, "--db").is_some() { database } else { "" };
     let parts = [("at", &*node), ("user", user), ("pass", password), ("db", database)];
     let given = parts.into_iter().filter(|(_, value)| !value.is_empty());
@@ -151,7 +153,7 @@ fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
     Ok(flags.chain(tls).map(OsString::from).collect())
 }
 
-/// The argument of a verb that a word such as `--at` or `-n` names.
+/// Looks up a flag such as `--at` or `-n` among a subcommand's arguments.
 fn flag_of<'a>(verb: &'a Command, word: &str) -> Option<&'a Arg> {
     verb.get_arguments().find(|arg| match word.strip_prefix("--") {
         Some(long) => {
@@ -162,7 +164,7 @@ fn flag_of<'a>(verb: &'a Command, word: &str) -> Option<&'a Arg> {
     })
 }
 
-/// Whether the word after this one is its value.
+/// Whether `word` is a flag that takes the next word as its value.
 fn takes_value(verb: &Command, word: &str) -> bool {
     let needs_value = |arg: &Arg| {
         arg.get_action().takes_values() && arg.get_num_args().is_none_or(|it| it.min_values() > 0)
@@ -170,12 +172,12 @@ fn takes_value(verb: &Command, word: &str) -> bool {
     flag_of(verb, word).map_or(NODE_FLAGS.contains(&word) && asks_nodes(verb), needs_value)
 }
 
-/// `--at` of `--at=db1:7000`.
+/// Returns the name of a flag: `--at` for `--at=db1:7000`.
 fn name_of(word: &str) -> &str {
     word.split_once('=').map_or(word, |(name, _)| name)
 }
 
-/// Whether a word is written as flags are. `-1` and `-inf` are not.
+/// Whether a word looks like a flag. Numbers such as `-1` and `-inf` do not.
 fn is_like_flag(word: &str) -> bool {
     let letters = word.trim_start_matches('-');
     word.starts_with('-')
@@ -187,7 +189,7 @@ fn is_like_address(word: &str) -> bool {
     word.contains("://") || word.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u16>().is_ok())
 }
 
-/// A word that is no UTF-8 is no flag, and counts as empty.
+/// Treats a word that is not UTF-8 as empty, since such a word can't be a flag.
 fn text(word: &OsString) -> &str {
     word.to_str().unwrap_or_default()
 }
@@ -206,7 +208,7 @@ mod tests {
         arguments(words, |_| None).map_err(|error| error.to_string())
     }
 
-    /// The node, the database and the command of a line.
+    /// The node, database and command that a command line selects.
     fn sent(line: &str) -> Result<String, String> {
         let Verb::Shell(shell) = parsed(line)?.verb else { panic!("{line} is no shell") };
         let command = shell.command.join(" ".as_ref());

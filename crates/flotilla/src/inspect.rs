@@ -1,4 +1,4 @@
-//! `flotilla inspect`: what is on a node's disk. It only reads.
+//! `flotilla inspect`: shows the contents of a node's files without changing them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
 use crate::read_only::ReadOnly;
 use crate::status::table;
 
-/// Runs the verb. It exits with 1 if something is damaged or lost, or nothing is there.
+/// Runs the subcommand. Exits with 1 if data is damaged or lost, or if there is no data.
 pub(crate) fn run(asked: &Inspect) -> anyhow::Result<ExitCode> {
     let path = asked.path.as_path();
     let (report, is_whole) = match asked.what {
@@ -38,13 +38,13 @@ pub(crate) fn run(asked: &Inspect) -> anyhow::Result<ExitCode> {
     Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The same for programs and for people.
+/// A report as JSON and as text.
 struct Report {
     json: Value,
     text: String,
 }
 
-/// The directory of a file, and the file's name in it.
+/// Splits a path into a read-only directory and a file name.
 fn split(path: &Path) -> anyhow::Result<(ReadOnly, String)> {
     let name = path.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not a file", path.display()))?.to_owned();
@@ -187,8 +187,7 @@ fn snapshot(path: &Path) -> anyhow::Result<(Report, bool)> {
     Ok((Report { json, text }, flaw.is_none()))
 }
 
-/// Keys and bytes that a snapshot has of each kind of value, by the names that `TYPE` gives them.
-/// Keys that have expired are left out.
+/// Counts a snapshot's keys and bytes per value type, named as by `TYPE`. Skips expired keys.
 fn kinds_of_keys(
     reader: &SnapshotReader,
     disk: &mut ReadOnly,
@@ -204,7 +203,7 @@ fn kinds_of_keys(
     Ok(kinds)
 }
 
-/// A node's data directory, or that of `up`, which has one for each node.
+/// Inspects a node's data directory, or the data directory of `up`, which has one per node.
 fn directory(path: &Path) -> anyhow::Result<(Report, bool)> {
     let Some(cluster) = ClusterFile::read(&path.join(CLUSTER_FILE))? else {
         return node_directory(path);
@@ -234,7 +233,7 @@ fn node_directory(path: &Path) -> anyhow::Result<(Report, bool)> {
     Ok((report, whole.is_ok() && !lane.fresh))
 }
 
-/// Whether a node runs on a directory: it has that locked.
+/// Whether a running node holds the lock on a data directory.
 fn has_node(path: &Path) -> io::Result<bool> {
     let locked = flock(File::open(path)?, FlockOperation::NonBlockingLockShared);
     Ok(locked == Err(Errno::WOULDBLOCK))

@@ -1,4 +1,4 @@
-//! `flotilla where`: in which slot and shard keys are, and on which nodes.
+//! `flotilla where`: shows the slot, shard and nodes of keys.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use crate::print;
 use crate::status::{self, joined, table};
 use crate::view::ClusterView;
 
-/// Runs the verb. It exits with 1 if a key's shard has no leader.
+/// Runs the subcommand. Exits with 1 if a key's shard has no leader.
 pub(crate) fn run(asked: &Where) -> anyhow::Result<ExitCode> {
     let view = status::look_at_founded(&asked.at, &asked.login.read()?)?;
     let places: Vec<Place> =
@@ -34,16 +34,16 @@ pub(crate) fn run(asked: &Where) -> anyhow::Result<ExitCode> {
     Ok(if led { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Where a key is.
+/// The location of a key.
 #[derive(Debug, Serialize)]
 struct Place {
-    /// The key; bytes that are no text are replaced.
+    /// The key, with invalid UTF-8 replaced.
     key: String,
     #[serde(skip)]
     bytes: Vec<u8>,
     slot: u16,
     shard: u32,
-    /// The node that leads the shard, if any is known to.
+    /// The shard's leader, if known.
     leader: Option<Home>,
     /// All nodes with a replica of the shard.
     replicas: Vec<Home>,

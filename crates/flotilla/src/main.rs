@@ -1,4 +1,4 @@
-//! Flotilla, the one binary: nodes, local clusters, a shell, and what an operator asks.
+//! The Flotilla binary: nodes, local clusters, a shell, and the operator's tools.
 
 mod arguments;
 mod backup;
@@ -71,8 +71,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether somebody, like `head`, has read enough of standard output. Of a connection that broke it
-/// is said which one.
+/// Whether the reader of standard output, such as `head`, has closed the pipe. A broken network
+/// connection differs in that its error always has context.
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     kind == Some(std::io::ErrorKind::BrokenPipe) && error.chain().count() == 1

@@ -1,7 +1,7 @@
 //! `flotilla leave`, `stay` and `set`: an operator changes the planner's goal.
 //!
-//! Meta's leader judges a request at once. The verb repeats it until the cluster map shows it, so
-//! that a change of that leader loses nothing.
+//! The meta shard's leader validates a request immediately. The subcommand repeats the request
+//! until the cluster map reflects it, so that a leader change can't lose the request.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -17,14 +17,14 @@ use crate::status::{ANSWER_TIMEOUT, joined, look_at_founded, progress};
 use crate::units;
 use crate::view::ClusterView;
 
-/// A request is repeated this long while meta has no leader that can judge it.
+/// The time limit for retrying a request while the meta shard has no leader that can validate it.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The planner has heard of a shard's new leader, or of a node that is back, after this time.
+/// The planner learns of a shard's new leader, or of a restarted node, within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
-/// The time between two looks at the cluster.
+/// The interval for polling the cluster's status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Empties nodes, and watches until they have left.
+/// Drains nodes, and shows the progress until they have left.
 pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     let (mut cluster, mut out) = (Cluster::at(&leave.nodes)?, std::io::stdout());
     let nodes = cluster.numbers(&leave.nodes.names)?;
@@ -59,7 +59,7 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The line for a node that has left. Its process may run further nodes (`--lanes`) that stay.
+/// The message for a node that has left. Its process may run other nodes (`--lanes`) that stay.
 fn farewell(view: &ClusterView, node: u32, leaving: &[u32]) -> String {
     let process = |node: u32| {
         let known = view.nodes.iter().find(|it| it.id == node && it.up)?;
@@ -81,7 +81,7 @@ fn farewell(view: &ClusterView, node: u32, leaving: &[u32]) -> String {
     )
 }
 
-/// Takes a leave back.
+/// Cancels the removal of nodes.
 pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
     let mut cluster = Cluster::at(stay)?;
     let nodes = cluster.numbers(&stay.names)?;
@@ -120,7 +120,8 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The value of a setting as nodes of every version read it: in seconds, bytes or lower case.
+/// Converts a setting's value to the form that nodes of every version accept: seconds, bytes or
+/// lower case.
 fn plain_value(name: &str, value: &str) -> Result<String, String> {
     Ok(match name {
         "replace-after" => units::seconds(value)?.to_string(),
@@ -133,7 +134,7 @@ fn refusal(text: String) -> anyhow::Error {
     anyhow::anyhow!("{}", text.strip_prefix("ERR ").unwrap_or(&text))
 }
 
-/// A cluster as it was seen last.
+/// A cluster's last known state, and the login for it.
 struct Cluster {
     view: ClusterView,
     login: Login,
@@ -148,7 +149,7 @@ impl Cluster {
         Ok(Self { view: look_at_founded(at, &login)?, login })
     }
 
-    /// Looks again after a moment. The node that was named may have left, so any other will do.
+    /// Waits briefly and refreshes the view. Asks any node, since the original one may have left.
     fn look(&mut self) {
         thread::sleep(LOOK_EVERY);
         let mut nodes: Vec<_> = self.view.nodes.iter().collect();
@@ -159,13 +160,13 @@ impl Cluster {
         }
     }
 
-    /// The numbers of nodes that are named by number or address.
+    /// Resolves node numbers or addresses to node numbers.
     fn numbers(&self, names: &[String]) -> anyhow::Result<Vec<u32>> {
         let nodes: Vec<_> = self.view.nodes.iter().map(|it| (it.id, it.address.as_str())).collect();
         names.iter().map(|name| number_of(name, &nodes)).collect()
     }
 
-    /// Makes a request until the map shows it. Returns the moves that follow from it.
+    /// Repeats a request until the cluster map reflects it. Returns the resulting moves.
     fn request_until(
         &mut self,
         words: &[String],
@@ -184,7 +185,7 @@ impl Cluster {
         }
     }
 
-    /// Has meta's leader judge a request. Returns the moves that follow from it, a line each.
+    /// Submits a request to the meta shard's leader. Returns the resulting moves, one per line.
     fn request(&mut self, words: &[String]) -> anyhow::Result<String> {
         let mut command = vec![&b"FLOTILLA"[..], b"CHANGE"];
         command.extend(words.iter().map(String::as_bytes));
@@ -221,8 +222,8 @@ impl Cluster {
     }
 }
 
-/// The number of a node that is named by number or address. A node that has lost its disk shares
-/// its address with its successor for a while.
+/// Resolves a node number or address to a node number. A node that has lost its disk shares its
+/// address with its successor for a while.
 fn number_of(name: &str, nodes: &[(u32, &str)]) -> anyhow::Result<u32> {
     let there: Vec<u32> = nodes.iter().filter(|node| node.1 == name).map(|node| node.0).collect();
     match there[..] {

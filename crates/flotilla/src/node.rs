@@ -19,7 +19,7 @@ pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
     let layout = Layout::from_lists(&lists)?;
     let node = |lane| {
         let port = port_of_lane(run.port, lane)?;
-        // The index is the first node's.
+        // The partition index applies only to the first node.
         partitions::place(
             &lists,
             &run.ip_address,
@@ -49,13 +49,13 @@ pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
 }
 
 impl NodeFlags {
-    /// Whether nodes prove to each other that they belong together.
+    /// Whether nodes authenticate each other.
     pub(crate) fn authenticates_links(&self) -> bool {
         self.secret_file.is_some() || self.tls.covers_links()
     }
 
-    /// The node at `address`, which is `lane` ports after the first of this process. `data` stands
-    /// for `--data` if that is not given.
+    /// Configures the node at `address`, which is `lane` ports after this process's first node.
+    /// `data` is the default for `--data`.
     pub(crate) fn config(
         &self,
         layout: &Layout,
@@ -93,7 +93,7 @@ impl NodeFlags {
     }
 }
 
-/// The secrets in a file, one a line.
+/// Reads the secrets in a file, one per line.
 fn read_secrets(file: &Path) -> anyhow::Result<LinkSecrets> {
     let name = file.display();
     let bytes =
@@ -105,7 +105,7 @@ fn read_secrets(file: &Path) -> anyhow::Result<LinkSecrets> {
     Ok(secrets)
 }
 
-/// The machine and the process of the nodes whose first is at this address.
+/// The machine and process of the nodes in the process whose first node has this address.
 fn site_of(first: &str) -> Site {
     Site {
         zone: String::new(),
@@ -114,7 +114,7 @@ fn site_of(first: &str) -> Site {
     }
 }
 
-/// The parts of an address that was checked.
+/// Splits an address that has already been validated.
 pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     parts.unwrap_or((address, 0))
@@ -156,7 +156,7 @@ pub(crate) fn start(nodes: Vec<Config>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What is wished for the node that is so many ports after the first of this process.
+/// The port setting for the node that is `lane` ports after this process's first node.
 fn wish(asked: Option<u16>, lane: u16) -> anyhow::Result<PortSetting> {
     Ok(match asked {
         None => PortSetting::Default,
@@ -178,14 +178,15 @@ fn storage_options(sizes: Sizes) -> StorageOptions {
     options
 }
 
-/// The same however the address was spelled. Colons of IPv6 stay out of names of directories.
+/// The default data directory, which is the same for every spelling of an address. Replaces the
+/// colons of an IPv6 address.
 fn default_directory(address: &str) -> PathBuf {
     let (host, port) = host_and_port(address);
     let host = host.trim_matches(['[', ']']).replace(':', "_");
     PathBuf::from("flotilla-data").join(format!("{host}-{port}"))
 }
 
-/// The directory of another node of this process.
+/// The data directory of an additional node of this process.
 fn beside(data: &Path, port: u16) -> PathBuf {
     let mut name = data.file_name().unwrap_or_default().to_owned();
     name.push(format!("-{port}"));

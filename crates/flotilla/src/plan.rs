@@ -1,7 +1,8 @@
-//! `flotilla plan`: who owns what, and what more or fewer shards would move.
+//! `flotilla plan`: shows the slots of each shard, and the slots that adding or removing shards
+//! would move.
 //!
-//! It only looks and computes. The planner is the one that a cluster is founded with, and the map
-//! is a running cluster's or, without one, that of a new cluster.
+//! The subcommand changes nothing. It runs the planner that also lays out new clusters, on the
+//! slot map of a running cluster or of a hypothetical new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -16,13 +17,13 @@ use serde::Serialize;
 use crate::arguments::Plan;
 use crate::status::{self, joined, table};
 
-/// How many ranges stand in one line of a table.
+/// The number of ranges per line of a table.
 const RANGES_PER_LINE: usize = 6;
 
-/// Slots as both ends of ranges, inclusive.
+/// Inclusive slot ranges.
 type Ranges = Vec<(u16, u16)>;
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub(crate) fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
     let known = match plan.shards {
         Some(count) => Known::new_cluster(count)?,
@@ -43,10 +44,10 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The shards there are, each of weight 1, and their map.
+/// The current shards, each of weight 1, and their slot map.
 struct Known {
     map: SlotMap,
-    /// The nodes with a replica of each shard; none are known of a cluster that is not there.
+    /// The nodes with a replica of each shard; empty for a hypothetical cluster.
     shards: BTreeMap<ShardId, Vec<u32>>,
 }
 
@@ -66,7 +67,7 @@ impl Known {
         Ok(Self { map: view.slot_map()?, shards: nodes.collect() })
     }
 
-    /// What `count` more shards, with the next ids, would move.
+    /// Plans adding `count` shards with the next free ids.
     fn adding(&self, count: u32) -> anyhow::Result<Change> {
         check_count(self.shards.len() as u64 + u64::from(count))?;
         let highest = self.shards.keys().last().map_or(0, |shard| shard.0);
@@ -76,7 +77,7 @@ impl Known {
         Ok(self.change(add, vec![], &members))
     }
 
-    /// What the end of `shard` would move.
+    /// Plans removing `shard`.
     fn removing(&self, shard: ShardId) -> anyhow::Result<Change> {
         ensure!(
             self.shards.contains_key(&shard),
@@ -140,55 +141,55 @@ fn slots_in(ranges: &Ranges) -> u32 {
     ranges.iter().map(|&(first, last)| u32::from(last - first) + 1).sum()
 }
 
-/// How many slots have to move at least, until every one of `members` has its share, rounded up or
-/// down: all that can't stay where they are. It is counted, and knows nothing of the planner.
+/// The minimum number of slots that must move to give each of `members` its share, rounded up or
+/// down. Counts the slots that can't stay in place, independently of the planner.
 fn least_moved(map: &SlotMap, members: &BTreeSet<ShardId>) -> u32 {
     let held = map.slot_counts();
     let held = || members.iter().map(|shard| u32::from(held.get(shard).copied().unwrap_or(0)));
     let all = u32::from(SLOTS);
     let (share, remainder) = (all / members.len() as u32, all % members.len() as u32);
     let stay: u32 = held().map(|slots| slots.min(share)).sum();
-    // So many members may have one slot above the share that was rounded down.
+    // Up to `remainder` of these members may keep one slot more than the rounded-down share.
     let above = held().filter(|&slots| slots > share).count() as u32;
     all - stay - above.min(remainder)
 }
 
-/// What is printed.
+/// The output of the subcommand.
 #[derive(Debug, Serialize)]
 struct Answer {
     now: Shape,
     change: Option<Change>,
 }
 
-/// A map: how it is spread over the shards.
+/// The distribution of slots over shards.
 #[derive(Debug, Serialize)]
 struct Shape {
     epoch: u64,
     /// The largest shard's slots, divided by the mean of all.
     max_over_mean: f64,
-    /// How many ranges the map has.
+    /// The number of ranges in the map.
     ranges: usize,
     shards: Vec<Share>,
 }
 
-/// What one shard has.
+/// The slots and nodes of one shard.
 #[derive(Debug, Serialize)]
 struct Share {
     id: ShardId,
     slots: u32,
-    /// Where its replicas are; empty for a shard that does not exist yet.
+    /// The nodes with a replica; empty for a shard that does not exist yet.
     nodes: Vec<u32>,
     ranges: Ranges,
 }
 
-/// What other shards would mean.
+/// The effect of adding or removing shards.
 #[derive(Debug, Serialize)]
 struct Change {
     add: Vec<ShardId>,
     remove: Vec<ShardId>,
-    /// How many slots would move.
+    /// The number of slots that would move.
     moved: u32,
-    /// How many must move, whoever plans.
+    /// The minimum number of slots that any plan must move.
     least: u32,
     moves: Vec<Move>,
     after: Shape,
@@ -286,7 +287,7 @@ impl Answer {
     }
 }
 
-/// Ranges in lines that a terminal can show.
+/// Formats ranges in lines that fit a terminal.
 fn lines(ranges: &Ranges) -> String {
     let range = |&(first, last): &(u16, u16)| format!("{first}-{last}");
     let line = |part: &[(u16, u16)]| part.iter().map(range).collect::<Vec<_>>().join(" ");

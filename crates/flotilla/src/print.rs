@@ -1,24 +1,24 @@
-//! Showing replies: for people, as `redis-cli` does, or raw for programs.
+//! Formats replies: readably, as `redis-cli` does, or raw for programs.
 
 use std::fmt::Write as _;
 
 use flotilla_resp::Value;
 
-/// A reply for people: strings in quotes, types named, aggregates numbered.
+/// Formats a reply for a terminal, with quoted strings, type names and numbered elements.
 pub(crate) fn for_people(value: &Value) -> String {
     let mut out = String::new();
     shown(value, 0, &mut out);
     out
 }
 
-/// A reply for programs: strings as they are, the elements of aggregates one on a line.
+/// Formats a reply for programs, with unquoted strings and one element per line.
 pub(crate) fn raw(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     raw_into(value, &mut out);
     out
 }
 
-/// The same with the end of its line, which texts of several lines have of their own.
+/// Like `raw`, with a final newline unless a verbatim string is empty or already ends in one.
 pub(crate) fn raw_line(value: &Value) -> Vec<u8> {
     let mut line = raw(value);
     if !matches!(value, Value::Verbatim { .. }) || !(line.is_empty() || line.ends_with(b"\n")) {
@@ -77,7 +77,7 @@ fn map(pairs: &[(Value, Value)], indent: usize, out: &mut String) {
     }
 }
 
-/// The first element stands behind the mark of what it is in.
+/// Starts a new line, except for the first element, which follows its parent's number.
 fn start_line(at: usize, indent: usize, out: &mut String) {
     if at > 0 {
         write_to(out, format_args!("\n{:indent$}", ""));

@@ -1,4 +1,4 @@
-//! A directory whose files stay as they are.
+//! Read-only access to a directory.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use flotilla_storage::{Disk, DiskError};
 
-/// A directory that is only read. Nothing in it is synced either: what is shown may be lost yet.
+/// A read-only directory. Syncing does nothing, so the data that is read may not be durable yet.
 #[derive(Debug)]
 pub(crate) struct ReadOnly {
     directory: PathBuf,
-    /// The file read last, since reads come in rows.
+    /// The most recently read file, kept open because reads of one file are consecutive.
     open: Option<(String, File)>,
 }
 
 impl ReadOnly {
-    /// The files of `directory`.
+    /// Gives access to the files of `directory`.
     pub(crate) fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned(), open: None }
     }

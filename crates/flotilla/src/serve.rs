@@ -1,4 +1,4 @@
-//! `flotilla serve`: a node that finds its cluster by seeds, and founds or joins it.
+//! `flotilla serve`: a node that creates or joins a cluster through seed nodes.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -16,14 +16,14 @@ use crate::settings::items;
 
 const DEFAULT_SHARDS: u16 = 1;
 const DEFAULT_REPLICAS: u8 = 3;
-/// Blank seeds found a cluster when no member of an earlier one has called for this long.
+/// Seeds without data found a cluster after this time without contact from an earlier cluster.
 const FOUNDING_DELAY_MS: u64 = 5_000;
-/// A node waits this long for the names of seeds, any of which may be its own.
+/// The time to wait for the seeds' names to resolve, since any of them may be this node's name.
 const NAMES_PATIENCE: Duration = Duration::from_secs(10);
 /// The time between two lookups of these names.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs the verb until the process is told to stop.
+/// Runs the subcommand until the process is told to stop.
 pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
     let flags = &serve.node;
     ensure!(
@@ -67,7 +67,7 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
     start((0..flags.lanes).map(node).collect::<anyhow::Result<_>>()?)
 }
 
-/// The addresses of `--seeds`.
+/// Parses the addresses of `--seeds`.
 fn seeds_in(text: &str) -> anyhow::Result<Vec<String>> {
     let mut seeds = Vec::new();
     for word in items(text) {
@@ -84,7 +84,7 @@ fn address_of(text: &str, flag: &str) -> anyhow::Result<String> {
         .map_err(|why| anyhow!("{flag}: '{text}' {why}; an address is host:port, like a:7000"))
 }
 
-/// The shards and nodes that these processes would found a cluster with.
+/// The layout of a cluster founded by these processes.
 fn layout_of(processes: &[String], serve: &Serve) -> anyhow::Result<Layout> {
     let mut nodes = Vec::new();
     for lane in 0..serve.node.lanes {
@@ -97,7 +97,7 @@ fn layout_of(processes: &[String], serve: &Serve) -> anyhow::Result<Layout> {
     Ok(Layout::in_processes(&nodes, serve.node.lanes.into(), shards.into(), replicas)?)
 }
 
-/// The seed that this machine is, or else the address by which it reaches the seeds.
+/// Finds the seed address on this machine, or else the local address that routes to the seeds.
 fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
     let system = rustix::system::uname();
     let host_name = system.nodename().to_string_lossy().to_lowercase();
@@ -118,7 +118,7 @@ fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
             _ => bail!("several seeds are on this machine: use --port to say which one this is"),
         }
     };
-    // Connecting a UDP socket sends nothing; the system only chooses the way.
+    // Connecting a UDP socket sends nothing; the kernel only chooses the route.
     let source = |seed: &SocketAddr| {
         let any = if seed.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).ok()?;

@@ -1,12 +1,13 @@
-//! The settings of `serve` and `run`: flags, the environment, and a file in TOML. A flag
-//! is stronger than the environment, and that is stronger than the file.
+//! The settings of `serve` and `run`, from flags, the environment and a TOML file. Flags override
+//! the environment, which overrides the file.
 //!
-//! Each of their arguments has a key, `http-port` for `--http-port`, and a variable,
-//! `FLOTILLA_HTTP_PORT`. No list of them is kept: what file and environment say becomes the default
-//! of the argument, so that new flags have theirs, and all values are checked alike.
+//! Each argument has a key, such as `http-port` for `--http-port`, and a variable, such as
+//! `FLOTILLA_HTTP_PORT`. There is no list of keys: a value from the file or the environment becomes
+//! the argument's default. New flags therefore get a key automatically, and all values are
+//! validated in the same way.
 //!
-//! The verbs that ask a cluster take their address and login from the same places, also from the
-//! settings of a node ([`client`]).
+//! Client subcommands read their address and login from the same sources, including a node's
+//! settings ([`client`]).
 
 mod client;
 
@@ -23,16 +24,16 @@ use toml::de::{DeTable, DeValue};
 use crate::arguments::Arguments;
 use crate::command_line::{asks_nodes, normalized};
 
-/// The verbs that start nodes, and have a setting for each argument.
+/// The subcommands that start nodes, and have a setting for each argument.
 const VERBS: [&str; 2] = ["run", "serve"];
-/// The flag that names the file, which is no setting itself.
+/// The flag that names the configuration file. The flag has no key in that file.
 const CONFIG: &str = "config";
-/// A service named `flotilla` has Kubernetes set `FLOTILLA_PORT` to an address that begins so.
+/// For a service named `flotilla`, Kubernetes sets `FLOTILLA_PORT` to an address with this prefix.
 const ADDRESS_OF_SERVICE: &str = "tcp://";
-/// Names that are less alike are not suggested, from 0 to 1.
+/// The minimum similarity, from 0 to 1, for suggesting a key.
 const ALIKE: f64 = 0.7;
 
-/// A value, and where it stands.
+/// A value and its source.
 #[derive(Debug)]
 struct Setting {
     value: OsString,
@@ -42,17 +43,17 @@ struct Setting {
 /// The settings, by the ids of their arguments.
 type Settings = BTreeMap<String, Setting>;
 
-/// Reads a command line and the rest of its settings; `variable` looks into the environment.
+/// Parses a command line and applies the other settings. `variable` reads the environment.
 pub(crate) fn arguments(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Arguments, Error> {
-    // Where a variable can't be left out it is empty.
+    // Treat an empty variable as unset, since some environments can't omit one.
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
     let mut command = Arguments::command().mut_subcommands(client::with_config_flag);
     let words = normalized(&command, words.into_iter().collect())?;
     let verb = words.get(1).and_then(|word| command.find_subcommand(word)).cloned();
-    // Whatever is wrong with the words is said below, by the command as people know it.
+    // Errors in the arguments are reported below, by the unmodified parser.
     if let Some(verb) = verb.filter(|verb| VERBS.contains(&verb.get_name()) || asks_nodes(verb))
         && let Ok(given) = all_optional(verb.clone()).try_get_matches_from(&words[1..])
     {
@@ -93,12 +94,12 @@ fn variable_of(key: &str) -> String {
     format!("FLOTILLA_{}", key.to_uppercase().replace('-', "_"))
 }
 
-/// What is not on the command line may be elsewhere.
+/// Makes all arguments optional, since the file or the environment may supply them.
 fn all_optional(run: Command) -> Command {
     run.mut_args(|arg| arg.required(false))
 }
 
-/// All together: to change one argument alone would move it behind the others.
+/// Sets all defaults in one pass, because changing a single argument moves it to the end.
 fn with_defaults(run: Command, settings: &Settings) -> Command {
     run.mut_args(|arg| match settings.get(arg.get_id().as_str()) {
         Some(setting) => arg.default_value(setting.value.clone()),
@@ -106,7 +107,7 @@ fn with_defaults(run: Command, settings: &Settings) -> Command {
     })
 }
 
-/// Has each value judged as if it were a flag's, so that an error can name its place.
+/// Validates each value separately with its flag's parser, so that an error can name the source.
 fn check(run: &Command, settings: &Settings) -> Result<(), Error> {
     for (id, Setting { value, place }) in settings {
         let alone = all_optional(run.clone());
@@ -157,7 +158,7 @@ fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
     Ok(settings)
 }
 
-/// The key that is most like a wrong one, of those that people know.
+/// Finds the documented key that is most similar to an unknown one.
 fn nearest(run: &Command, wrong: &str) -> Option<String> {
     let wrong = wrong.to_lowercase().replace('_', "-");
     let shown = keyed(run).filter(|(_, arg)| !arg.is_hide_set());
@@ -166,7 +167,7 @@ fn nearest(run: &Command, wrong: &str) -> Option<String> {
     best.filter(|(alike, _)| *alike > ALIKE).map(|(_, key)| key)
 }
 
-/// A value as it is written after a flag; in lists texts have quotes.
+/// Formats a TOML value as a flag's value. Strings inside lists are quoted.
 fn text_of(value: &DeValue<'_>, is_quoted: bool) -> Option<String> {
     Some(match value {
         DeValue::String(text) if is_quoted => serde_json::to_string(text).ok()?,
@@ -222,7 +223,7 @@ http-port = 0
 max-memory = '2gb'
 ";
 
-    /// What `run` is started with by a file, the environment, and flags.
+    /// Parses the arguments of `run` from a file, environment variables and flags.
     fn run(text: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Run, String> {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join("flotilla.toml");

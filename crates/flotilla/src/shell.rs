@@ -1,7 +1,7 @@
 //! `flotilla shell`: one command, commands from a file or pipe, or a line editor.
 //!
-//! Whether a person or a program reads is told by the terminal, as for `redis-cli`: programs get
-//! replies as they are. Errors go to standard error, and the exit code says if there were any.
+//! Like `redis-cli`, the shell formats replies for a terminal and prints them raw otherwise. Errors
+//! go to standard error, and the exit code shows whether there were any.
 
 mod help;
 mod history;
@@ -26,10 +26,10 @@ use self::history::HistoryFile;
 use crate::arguments::Shell;
 use crate::print;
 
-/// How long a reply may take: longer than a node holds a request through an election.
+/// The reply timeout, which exceeds the time that a node holds a request during an election.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs the verb. It exits with 1 if a reply is an error, unless the commands are typed.
+/// Runs the subcommand. Exits with 1 if a reply is an error, except in interactive mode.
 pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
     let mut door =
         Door { address: &shell.at, login: shell.login.read()?, database: shell.database };
@@ -45,7 +45,7 @@ pub(crate) fn run(shell: &Shell) -> anyhow::Result<ExitCode> {
     if std::io::stdin().is_terminal() { type_commands(&mut door) } else { read_commands(&door) }
 }
 
-/// Where the commands go, and as whose.
+/// The address, login and database for connecting.
 struct Door<'a> {
     address: &'a str,
     login: Login,
@@ -57,7 +57,7 @@ impl Door<'_> {
     fn connect(&self) -> anyhow::Result<Client> {
         let mut client = self.login.connect(self.address, REPLY_TIMEOUT)?;
         let said = client.command(&[b"HELLO", b"3"])?;
-        // Who has no password yet may type it.
+        // Ignore NOAUTH, since the user can still type AUTH.
         if let Some(error) = said.as_error().filter(|error| error.starts_with("ERR ")) {
             let refused = || Refused(format!("{} rejected HELLO: {error}", self.address));
             return Err(Refused::in_reply(self.address, error).unwrap_or_else(refused).into());
@@ -72,8 +72,8 @@ impl Door<'_> {
     }
 }
 
-/// Sends a command and returns its reply, for which a blocking command may take any time. After a
-/// subscription or `MONITOR`, prints all that arrives and returns only an error.
+/// Sends a command and returns its reply; a blocking command has no timeout. After a subscription
+/// or `MONITOR`, prints every message and returns only on an error.
 fn execute(client: &mut Client, args: &[&[u8]]) -> anyhow::Result<Value> {
     let command = ArgsBuf::from_slices(args);
     let name = resolve(command.as_args()).map_or("", |spec| spec.name);
@@ -91,7 +91,7 @@ fn execute(client: &mut Client, args: &[&[u8]]) -> anyhow::Result<Value> {
     }
 }
 
-/// Prints a reply; the exit code says whether it is an error.
+/// Prints a reply, and returns a failure exit code if the reply is an error.
 fn told(reply: &Value) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     if let Value::Error(text) = reply {
@@ -107,7 +107,7 @@ fn told(reply: &Value) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Executes the lines of standard input, all of them whatever the replies are.
+/// Executes the lines of standard input, continuing after error replies.
 fn read_commands(door: &Door<'_>) -> anyhow::Result<ExitCode> {
     let mut client = door.connect()?;
     let mut code = ExitCode::SUCCESS;
@@ -175,8 +175,8 @@ fn ends(args: &[Vec<u8>]) -> bool {
     })
 }
 
-/// Sends a command; a connection that breaks is made anew for the next one, with the database that
-/// was selected. The command itself is not sent twice, since it may have been done.
+/// Sends a command. If the connection breaks, the next command reconnects and selects the same
+/// database. The failed command is not resent, since it may have been applied.
 fn ask(
     client: &mut Option<Client>,
     door: &mut Door<'_>,
@@ -201,7 +201,7 @@ fn ask(
 /// Splits a line into arguments with the quoting rules of inline commands.
 fn split(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    // A blank in front keeps a line that begins with `*` from being taken for an array.
+    // The leading space prevents a line that begins with `*` from being parsed as an array.
     let bytes = [b" ", line.trim_ascii(), b"\n"].concat();
     let mut decoder = RequestDecoder::new(Limits::default());
     let request = decoder.decode(&bytes).map_err(|_| anyhow!("Invalid argument(s)"))?;

@@ -1,4 +1,4 @@
-//! `flotilla status`: asks a node, then every node it names, and shows the whole.
+//! `flotilla status`: asks one node, then every node that it lists, and shows the whole cluster.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -19,19 +19,17 @@ use crate::arguments::Status;
 use crate::upgrade::standing;
 use crate::view::{ClusterView, NodeView, ShardView};
 
-/// How long a node may take to answer.
+/// The timeout for a node's reply.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Replicas are always a moment behind their leader: they have so long to get what it had when it
-/// was asked.
+/// Followers always lag slightly. They get this time to reach the commit index of the first poll.
 const MOMENT: Duration = Duration::from_millis(500);
-/// The time between two looks within such a moment.
+/// The polling interval while replicas catch up.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The time between two looks at a cluster that is waited for.
+/// The polling interval of `--wait` and `--watch`.
 const WAIT_EVERY: Duration = Duration::from_millis(300);
 
-/// Runs the verb. It exits with 1 unless any one node may be stopped: if a node does not answer or
-/// is not ready or has no room for more data, a shard has no leader, or a replica has not caught
-/// up.
+/// Runs the subcommand. Exits with 0 only if any one node may be stopped. Exits with 1 if a node is
+/// unreachable, not ready or out of space, a shard has no leader, or a replica has not caught up.
 pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
     let until = Instant::now() + Duration::from_secs(status.wait.unwrap_or(0).into());
     let login = status.login.read()?;
@@ -54,8 +52,8 @@ fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-/// Shows the cluster again whenever its nodes or moves change. Once the cluster is known, any of
-/// its nodes will do, so that watching outlasts the node that was named.
+/// Shows the cluster again whenever its nodes or moves change. Later polls ask any member, so that
+/// watching continues without the original node.
 fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
     let (mut view, mut shown) = (look_for_a_moment(&status.at, login)?, None);
     loop {
@@ -120,7 +118,7 @@ fn risks(view: &ClusterView) -> String {
     groups.iter().map(group).collect::<Vec<_>>().join("\n")
 }
 
-/// Looks until each replica has what was committed at the first look, or for a moment.
+/// Polls until each replica has the entries committed at the first poll, or until `MOMENT` passes.
 fn look_for_a_moment(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     look_until_caught_up(|| look(first, login))
 }
@@ -129,8 +127,8 @@ fn look_until_caught_up(
     mut look: impl FnMut() -> anyhow::Result<ClusterView>,
 ) -> anyhow::Result<ClusterView> {
     let mut view = look()?;
-    // Nodes answer one after the other, so under load the first look always finds one behind. The
-    // moment begins after that look, however long it took.
+    // Nodes answer at different times, so under load the first poll always finds one behind. The
+    // grace period starts after that poll, however long the poll took.
     let (committed, until) = (view.committed(), Instant::now() + MOMENT);
     loop {
         view.compare_with(&committed);
@@ -189,7 +187,7 @@ fn look(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     Ok(view)
 }
 
-/// Why a node gives no answer, if there is more to say than that nobody listens.
+/// Explains why a node did not answer; empty if the connection was simply refused.
 fn why(error: &anyhow::Error) -> String {
     let cause = error.root_cause().downcast_ref::<std::io::Error>();
     if cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::ConnectionRefused) {
@@ -198,12 +196,12 @@ fn why(error: &anyhow::Error) -> String {
     format!("{error:#}")
 }
 
-/// Whether two nodes can be of one cluster, by its name; one that is not founded has none yet.
+/// Whether two cluster ids may belong to the same cluster. An unfounded cluster's id is empty.
 fn is_same(one: &str, other: &str) -> bool {
     one == other || one.is_empty() || other.is_empty()
 }
 
-/// The same, of a cluster that has a map.
+/// Like `look`, but fails if the cluster is not founded yet.
 pub(crate) fn look_at_founded(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     let view = look(first, login)?;
     if view.cluster.is_empty() {
@@ -212,7 +210,7 @@ pub(crate) fn look_at_founded(first: &str, login: &Login) -> anyhow::Result<Clus
     Ok(view)
 }
 
-/// What the node at `address` says of itself.
+/// Fetches the status of the node at `address`.
 pub(crate) fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
     let mut client = login.connect(address, ANSWER_TIMEOUT)?;
     let reply = client.command(&[b"FLOTILLA", b"STATUS"]).map_err(|error| {
@@ -341,14 +339,14 @@ fn replicas(shard: &ShardView) -> String {
     }))
 }
 
-/// A table without lines.
+/// A table without borders.
 pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
     table
 }
 
-/// Items with commas between them, `-` if there is none.
+/// Joins items with commas; returns `-` if there are none.
 pub(crate) fn joined(items: impl Iterator<Item = impl Display>) -> String {
     let items: Vec<_> = items.map(|item| item.to_string()).collect();
     if items.is_empty() { "-".to_owned() } else { items.join(", ") }
@@ -362,7 +360,7 @@ fn port(port: u16) -> String {
     if port == 0 { "off".to_owned() } else { port.to_string() }
 }
 
-/// The number of times a node was started, and its disk if that is not the first.
+/// The number of times a node was started, and its disk number if the disk was replaced.
 fn starts(node: &NodeView) -> String {
     match node.disk {
         0 => known(node.up, node.starts),

@@ -39,10 +39,10 @@ impl TlsFlags {
         self.tls_ca.is_some()
     }
 
-    /// What the node gets that is so many ports after the first of its process.
+    /// The TLS configuration of the node that is `lane` ports after its process's first node.
     pub(crate) fn config(&self, lane: u16) -> anyhow::Result<Option<TlsConfig>> {
         let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) else {
-            // The parser can't check this: each of them may come from a file or the environment.
+            // The parser can't check this, since each flag may come from a file or the environment.
             let is_wanted = self.tls_cert.is_some()
                 || self.tls_key.is_some()
                 || self.tls_ca.is_some()
@@ -72,12 +72,12 @@ impl TlsFlags {
     }
 }
 
-/// Certificates of a local cluster, in a directory beside its data.
+/// The test certificates of a local cluster, in a subdirectory of its data directory.
 #[derive(Debug)]
 pub(crate) struct Trial(PathBuf);
 
 impl Trial {
-    /// Those of the cluster in `data`, which are made if there are none.
+    /// Finds the certificates of the cluster in `data`, and creates them if they are missing.
     pub(crate) fn at(data: &Path) -> anyhow::Result<Self> {
         let trial = Self(data.join("tls"));
         let TlsConfig { certificate, key, .. } = Self::config(&trial.0);
@@ -91,7 +91,7 @@ impl Trial {
         Ok(trial)
     }
 
-    /// What a node gets of such a directory.
+    /// A node's TLS configuration for the certificates in `directory`.
     pub(crate) fn config(directory: &Path) -> TlsConfig {
         TlsConfig {
             certificate: directory.join("node.pem"),
@@ -103,12 +103,12 @@ impl Trial {
         }
     }
 
-    /// Where they are.
+    /// The directory of the certificates.
     pub(crate) fn directory(&self) -> &Path {
         &self.0
     }
 
-    /// The certificate by which clients know the nodes.
+    /// The CA certificate with which clients verify the nodes.
     pub(crate) fn authority(&self) -> PathBuf {
         self.0.join("ca.pem")
     }

@@ -1,6 +1,6 @@
-//! Sizes and times as people write them: `1.5G`, `512Mi`, `2 GiB`, `90s`, `5 min`.
+//! Parses human-readable sizes and durations: `1.5G`, `512Mi`, `2 GiB`, `90s`, `5 min`.
 
-/// The units of sizes. Those that Redis knows mean the same here: `k` is 1,000 and `kb` 1,024.
+/// The size units. The units of Redis keep their meaning: `k` is 1,000 and `kb` is 1,024.
 const BYTES: [(&[&str], u64); 9] = [
     (&["", "b"], 1),
     (&["k"], 1_000),
@@ -25,7 +25,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// Parses a size that is enough for a node's memory.
+/// Parses a memory limit, and rejects one that is too small for a node.
 pub(crate) fn memory(text: &str) -> Result<u64, String> {
     let bytes = bytes(text)?;
     flotilla_server::memory_bytes(&bytes.to_string())
@@ -39,7 +39,7 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1.5h")?)
 }
 
-/// Multiplies a decimal number by its unit. Returns the whole part, and whether that is all.
+/// Multiplies a decimal number by its unit. Returns the integer part, and whether it is exact.
 fn quantity(text: &str, units: &[(&[&str], u64)]) -> Option<(u64, bool)> {
     let text = text.trim().to_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));

@@ -1,7 +1,7 @@
 //! `flotilla up`: a local cluster, ready to use.
 //!
-//! The nodes are processes of this same binary. They end when this process does, however it ends;
-//! a node that ends by itself is reported, and the cluster goes on without it.
+//! The nodes are child processes of this binary, and exit when this process ends for any reason. If
+//! a node exits on its own, `up` reports the exit and the cluster continues without that node.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -32,13 +32,13 @@ const DEFAULT_SHARDS: usize = 1;
 const DEFAULT_REPLICAS: usize = 3;
 const DEFAULT_PORT: u16 = 7001;
 
-/// How often nodes are asked whether they are ready, and whether they still run.
+/// The interval for checking whether nodes are ready and still running.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Runs the verb until a signal, or until no node is left.
+/// Runs the subcommand until a signal arrives or all nodes have exited.
 pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
     let found = ClusterFile::read(&up.data.join(CLUSTER_FILE))?;
-    // Before any advice: what is wrong with the numbers may be that this cluster runs.
+    // Lock first: if the cluster is already running, advice about its options would mislead.
     let locked = found.as_ref().map(|_| lock(&up.data)).transpose()?;
     let file = match found {
         Some(found) => found.checked_against(up)?,
@@ -67,7 +67,7 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
     watch(children, &stop)
 }
 
-/// The numbers of a cluster that is new.
+/// The options of a new cluster, with defaults filled in.
 fn asked(up: &Up) -> Numbers {
     let lanes = up.lanes.map_or(1, usize::from);
     let nodes = up.nodes.unwrap_or(DEFAULT_PROCESSES * lanes);
@@ -82,7 +82,7 @@ fn asked(up: &Up) -> Numbers {
 }
 
 impl ClusterFile {
-    /// Numbers that were given must be those of the data; those that were not are taken from it.
+    /// Checks that the given options match the existing cluster. Omitted options keep its values.
     fn checked_against(self, up: &Up) -> anyhow::Result<Self> {
         let has = self.numbers;
         let same = up.nodes.is_none_or(|nodes| nodes == has.nodes)
@@ -132,7 +132,7 @@ fn create(directory: &Path, file: &ClusterFile) -> anyhow::Result<File> {
     Ok(locked)
 }
 
-/// Keeps another `up` out of the directory.
+/// Locks the data directory against another `up`.
 fn lock(directory: &Path) -> anyhow::Result<File> {
     let handle = File::open(directory).with_context(|| directory.display().to_string())?;
     if flock(&handle, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -144,7 +144,7 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
     Ok(handle)
 }
 
-/// Says when this process was asked to end.
+/// Returns a channel that receives a message for each stop signal.
 fn stop_signals() -> anyhow::Result<Receiver<()>> {
     let mut signals = Signals::new(signals::that_end()).context("can't install signal handlers")?;
     let (sender, receiver) = channel();
@@ -156,12 +156,12 @@ fn stop_signals() -> anyhow::Result<Receiver<()>> {
     Ok(receiver)
 }
 
-/// Whether it is time to stop; waits a moment to find out.
+/// Waits briefly for a stop signal, and returns whether one arrived.
 fn is_asked_to_stop(stop: &Receiver<()>) -> bool {
     !matches!(stop.recv_timeout(LOOK_EVERY), Err(RecvTimeoutError::Timeout))
 }
 
-/// What the nodes say once all that have not left are ready; `None` if it is time to stop.
+/// Waits until all remaining members are ready and returns their statuses; `None` on a stop signal.
 fn wait_until_ready(
     file: &ClusterFile,
     children: &mut Children,

@@ -1,8 +1,8 @@
-//! `flotilla upgrade`: at which feature level a cluster is, and how it gets to the next.
+//! `flotilla upgrade`: shows or raises a cluster's feature level.
 //!
-//! Nodes are replaced by those of a later version one by one, and the cluster stays at its level,
-//! so that each can be replaced by the former version again. `--finish` ends that: the cluster goes
-//! to the next level, with what that brings, and no node can go back.
+//! During a rolling upgrade the cluster keeps its feature level, so each node can be rolled back to
+//! the previous version. `--finish` raises the level, which enables the new features and makes
+//! rollback impossible.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -16,14 +16,14 @@ use crate::arguments::Upgrade;
 use crate::status::{joined, look_at_founded};
 use crate::view::{ClusterView, NodeView};
 
-/// The nodes agree within this time, unless something hinders them.
+/// The time limit for all nodes to agree on the new level.
 const AGREED_WITHIN: Duration = Duration::from_secs(15);
-/// How often they are asked to, and how far they are.
+/// The interval for repeating the request and polling the nodes.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How long a node may take to answer.
+/// The timeout for a node's reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub(crate) fn run(upgrade: &Upgrade) -> anyhow::Result<ExitCode> {
     let login = upgrade.login.read()?;
     let view = look_at_founded(&upgrade.at, &login)?;
@@ -32,7 +32,7 @@ pub(crate) fn run(upgrade: &Upgrade) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Has the cluster go to the highest level that all its nodes know.
+/// Raises the cluster to the highest level that all its nodes support.
 fn finish(at: &str, login: &Login, mut view: ClusterView) -> anyhow::Result<ClusterView> {
     let until = Instant::now() + AGREED_WITHIN;
     let mut hindrance = String::new();
@@ -69,7 +69,7 @@ fn finish(at: &str, login: &Login, mut view: ClusterView) -> anyhow::Result<Clus
     }
 }
 
-/// Where the cluster stands, in a sentence.
+/// Describes the state of the upgrade in one sentence.
 pub(crate) fn standing(view: &ClusterView) -> String {
     let (level, count) = (view.level, view.nodes.len());
     let next = level + 1;
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// Three nodes at level 0 that know these levels.
+    /// The summary for three nodes at level 0 that support these levels.
     fn knowing(levels: [u8; 3]) -> String {
         let node = |id: u32| NodeStatus {
             id,

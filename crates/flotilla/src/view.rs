@@ -1,4 +1,4 @@
-//! The cluster as its nodes see it: what each says of itself, put together.
+//! A view of the whole cluster, merged from the statuses of its nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use serde::Serialize;
 /// The whole cluster.
 #[derive(Debug, Serialize)]
 pub(crate) struct ClusterView {
-    /// Its id in hex; empty before the founding.
+    /// The cluster's id in hex; empty before the founding.
     pub(crate) cluster: String,
     /// The highest epoch of the map that a node knows.
     pub(crate) epoch: u64,
-    /// The highest feature level that a node knows the cluster to have.
+    /// The highest feature level that any node reports for the cluster.
     pub(crate) level: u8,
     /// The nodes, ascending.
     pub(crate) nodes: Vec<NodeView>,
@@ -22,124 +22,124 @@ pub(crate) struct ClusterView {
     pub(crate) shards: Vec<ShardView>,
     /// The operator's settings.
     pub(crate) settings: Settings,
-    /// The changes of voters that are under way.
+    /// The membership changes in progress.
     pub(crate) moves: Vec<MoveStatus>,
-    /// Why the planner does less than an operator may expect.
+    /// The reasons why the planner does less than an operator may expect.
     pub(crate) planner_notes: Vec<String>,
 }
 
 /// One node.
 #[derive(Debug, Serialize)]
 pub(crate) struct NodeView {
-    /// Its number, from 1.
+    /// The node's number, from 1.
     pub(crate) id: u32,
-    /// 40 hex digits.
+    /// The node's name, 40 hex digits.
     pub(crate) name: String,
     /// `ip:port`.
     pub(crate) address: String,
-    /// 0 if off.
+    /// The port for Redis Cluster clients; 0 if disabled.
     pub(crate) cluster_port: u16,
-    /// 0 if off.
+    /// The HTTP port; 0 if disabled.
     pub(crate) http_port: u16,
-    /// Whether it stays.
+    /// The membership state, such as active or leaving.
     pub(crate) state: MemberState,
-    /// Its zone; empty if it has none.
+    /// The node's zone; empty if none is set.
     pub(crate) zone: String,
-    /// The snapshots that it has received since its start.
+    /// The number of snapshots received since the node started.
     pub(crate) snapshots_received: u64,
-    /// Whether it answered.
+    /// Whether the node answered.
     pub(crate) up: bool,
-    /// The cluster's feature level, as it knows it.
+    /// The cluster's feature level according to this node.
     pub(crate) level: u8,
-    /// The highest feature level that its program knows.
+    /// The highest feature level that the node's version supports.
     pub(crate) known_level: u8,
-    /// Whether it can serve.
+    /// Whether the node can serve requests.
     pub(crate) ready: bool,
-    /// Why not.
+    /// The reasons why the node is not ready.
     pub(crate) waiting_for: Vec<String>,
-    /// Whether its disk has no room for more data.
+    /// Whether the disk has no room for more data.
     pub(crate) disk_full: bool,
-    /// Free bytes of its disk; 0 if that is not known.
+    /// Free disk space in bytes; 0 if unknown.
     pub(crate) disk_free_bytes: u64,
-    /// The size of its disk, bytes.
+    /// The disk's size in bytes.
     pub(crate) disk_total_bytes: u64,
-    /// Whether its process uses all the memory that it may.
+    /// Whether the process has reached its memory limit.
     pub(crate) memory_full: bool,
     /// Memory that the process uses, bytes.
     pub(crate) used_memory: u64,
-    /// The most memory that the process may use, bytes; 0 if there is no limit.
+    /// The process's memory limit in bytes; 0 if there is none.
     pub(crate) max_memory: u64,
-    /// Warnings about a disk or memory that is nearly or quite full, in words.
+    /// Warnings that the disk or memory is full or nearly full.
     pub(crate) shortages: Vec<String>,
-    /// The number of its boot, which rises by more than one when its disk is replaced.
+    /// The boot counter, which rises by more than one when the disk is replaced.
     pub(crate) incarnation: u64,
-    /// How often it was started with this disk.
+    /// The number of starts with the current disk.
     pub(crate) starts: u64,
-    /// Which of its disks this is, 0 for the one it was founded with.
+    /// The disk's number; 0 for the node's original disk.
     pub(crate) disk: u64,
-    /// The id of its process, 0 if that is not known.
+    /// The process id; 0 if unknown.
     pub(crate) process: u32,
-    /// Why there is no answer of it; empty if there is one.
+    /// The reason why the node did not answer; empty if it answered.
     pub(crate) silence: String,
-    /// Milliseconds since its start.
+    /// Milliseconds since the node started.
     pub(crate) uptime_ms: u64,
     /// Connected clients.
     pub(crate) clients: u64,
-    /// Commands processed since its start.
+    /// Commands processed since the node started.
     pub(crate) commands: u64,
-    /// The shards it leads.
+    /// The shards that the node leads.
     pub(crate) leads: Vec<u32>,
 }
 
 /// One shard.
 #[derive(Debug, Serialize)]
 pub(crate) struct ShardView {
-    /// Its number; 0 is meta.
+    /// The shard's number; 0 is the meta shard.
     pub(crate) id: u32,
-    /// How many slots it owns.
+    /// The number of slots that the shard owns.
     pub(crate) slots: u32,
-    /// Which, both ends inclusive.
+    /// The shard's slots, as inclusive ranges.
     pub(crate) ranges: Vec<(u16, u16)>,
-    /// The node of its leader, if any node that answered leads it or knows who does.
+    /// The leader's node, if any node that answered is the leader or knows the leader.
     pub(crate) leader: Option<u32>,
     /// The term of that leader.
     pub(crate) term: u64,
     /// The highest commit index that a replica knows.
     pub(crate) commit: u64,
-    /// Keys in the table of the replica that has applied most.
+    /// The number of keys on the replica with the highest applied index.
     pub(crate) keys: u64,
-    /// Its replicas, by node.
+    /// The replicas, ordered by node.
     pub(crate) replicas: Vec<ReplicaView>,
 }
 
 /// One replica.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReplicaView {
-    /// Its node.
+    /// The replica's node.
     pub(crate) node: u32,
-    /// Whether it votes.
+    /// Whether the replica is a voter.
     pub(crate) voter: bool,
-    /// What it says of itself; `unknown` if its node did not answer.
+    /// The role that the replica reports; `unknown` if its node did not answer.
     pub(crate) role: String,
-    /// Its term.
+    /// The current term.
     pub(crate) term: u64,
-    /// Its commit index.
+    /// The commit index.
     pub(crate) commit: u64,
-    /// Its applied index.
+    /// The applied index.
     pub(crate) applied: u64,
-    /// Its last durable index.
+    /// The last durable index.
     pub(crate) durable: u64,
-    /// The last index at which a transaction over several shards may have been open.
+    /// The last index at which a cross-shard transaction may have been open.
     #[serde(skip)]
     pub(crate) last_transaction: u64,
-    /// How many entries it lags behind the leader, which knows.
+    /// The number of entries by which the replica lags, according to the leader.
     pub(crate) lag: Option<u64>,
-    /// Whether it durably has and has applied what was committed when the first node was asked.
+    /// Whether the replica has persisted and applied all entries committed at the first poll.
     pub(crate) caught_up: bool,
 }
 
 impl ClusterView {
-    /// Puts together what the nodes said; at least one did.
+    /// Merges the nodes' statuses, of which there is at least one.
     pub(crate) fn merge(said: &BTreeMap<u32, Status>) -> Self {
         let newest = newest(said);
         let mut moves = newest.map(|status| status.moves.clone()).unwrap_or_default();
@@ -163,12 +163,12 @@ impl ClusterView {
         }
     }
 
-    /// Whether a node is a member that does not leave.
+    /// Whether a node is a member and is not leaving.
     pub(crate) fn is_active(&self, node: u32) -> bool {
         self.nodes.iter().any(|known| known.id == node && known.state == MemberState::Active)
     }
 
-    /// The shards that would stop if one more node failed, with these nodes.
+    /// The shards that would stop if one more node failed, each with the nodes that it depends on.
     pub(crate) fn at_risk(&self) -> Vec<(u32, Vec<u32>)> {
         let risk = |shard: &ShardView| {
             let voters = || shard.replicas.iter().filter(|replica| replica.voter);
@@ -179,7 +179,7 @@ impl ClusterView {
         self.shards.iter().filter_map(risk).collect()
     }
 
-    /// Notes which replicas have what was committed at these indexes, by shard.
+    /// Marks the replicas that have reached their shard's index in `committed` as caught up.
     pub(crate) fn compare_with(&mut self, committed: &BTreeMap<u32, u64>) {
         for shard in &mut self.shards {
             let committed = committed.get(&shard.id).copied().unwrap_or(0);
@@ -202,8 +202,9 @@ impl ClusterView {
         replicas().all(|replica| replica.caught_up || !is_up(replica.node))
     }
 
-    /// Whether all is well, so that any one node may be stopped: each answers, is ready and has
-    /// room for more data, each shard has a leader, each replica has caught up, and none moves.
+    /// Whether the cluster is healthy, so that any one node may be stopped. Each node must answer,
+    /// be ready and have space. Each shard must have a leader, and each replica must have caught
+    /// up. No move may be in progress.
     pub(crate) fn is_well(&self) -> bool {
         !self.cluster.is_empty()
             && self.moves.is_empty()
@@ -214,7 +215,7 @@ impl ClusterView {
             })
     }
 
-    /// The map that the shards' ranges make up.
+    /// Builds the slot map from the shards' ranges.
     pub(crate) fn slot_map(&self) -> Result<SlotMap, SlotMapError> {
         let range = |shard: &ShardView, &(first, last): &(u16, u16)| {
             (Slot(first), Slot(last), ShardId(shard.id))
@@ -235,7 +236,7 @@ impl ClusterView {
     }
 }
 
-/// The part of an incarnation that counts the starts with one disk; above it is the disk's number.
+/// The mask for the bits of an incarnation that count starts. The higher bits number the disk.
 const STARTS: u64 = u32::MAX as u64;
 
 /// The node with the newest maps. A node that has left knows only itself.
@@ -251,7 +252,7 @@ fn shard_ids(said: &BTreeMap<u32, Status>) -> impl Iterator<Item = u32> {
 impl NodeView {
     fn merge(node: &NodeStatus, said: &BTreeMap<u32, Status>, shards: &[ShardView]) -> Self {
         let own = said.get(&node.id);
-        // A node knows best which optional ports it has.
+        // Prefer the node's own report of its optional ports.
         let known = own
             .and_then(|status| status.nodes.iter().find(|other| other.id == node.id))
             .unwrap_or(node);
@@ -291,7 +292,7 @@ impl NodeView {
 }
 
 impl NodeView {
-    /// `ip:port` of its HTTP port.
+    /// The `ip:port` of the node's HTTP port.
     pub(crate) fn http_address(&self) -> String {
         let ip = self.address.rsplit_once(':').map_or(self.address.as_str(), |(ip, _)| ip);
         format!("{ip}:{}", self.http_port)
@@ -340,7 +341,7 @@ impl ShardView {
     }
 }
 
-/// Who leads, and in which term: a replica that says so of itself counts more than hearsay.
+/// Finds the leader and its term. A replica's own claim overrides the reports of other nodes.
 fn leader(views: &[&ShardStatus], replicas: &[(u32, &ReplicaStatus)]) -> (Option<u32>, u64) {
     let itself = replicas
         .iter()
@@ -446,7 +447,7 @@ mod tests {
         assert_eq!(committed, BTreeMap::from([(1, 100)]));
         view.compare_with(&committed);
         assert!(!view.is_well() && !view.has_caught_up());
-        // Under load there is always more than that by then.
+        // Under load, the commit index has always advanced further by the next poll.
         let mut view = ClusterView::merge(&said(0).collect());
         view.compare_with(&committed);
         assert!(view.is_well() && view.has_caught_up());

@@ -1,4 +1,4 @@
-//! The generator beside servers that answer as they are told.
+//! Tests of the generator against scripted servers.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -116,7 +116,7 @@ fn a_server_that_leaves_with_its_last_reply_is_told() {
     let mut requests = Requests::fill(1, Sizes::of(1));
     let until = Until::Elapsed(Duration::ZERO);
     let mut tally = generator.run_closed(&mut requests, until, &mut ignore).expect("it listens");
-    // The reply and the end arrive before anybody looks.
+    // The reply and end-of-file both arrive before the generator polls.
     thread.join().expect("the server ends");
     let mut turn = || generator.turn(Duration::from_secs(1), &mut tally, None);
     let outcome = std::iter::repeat_with(&mut turn).find(|outcome| !matches!(outcome, Ok(true)));
@@ -171,7 +171,7 @@ fn an_open_loop_counts_what_a_stall_delays() {
     let arrivals = Arrivals::within(Duration::from_millis(500), 1_000.0, 1);
     let tally = generator.run_open(&mut requests, arrivals, &mut ignore).expect("it replies");
     assert!(tally.longest_gap >= STALL);
-    // One request met the stall; those that were due meanwhile have waited for its end.
+    // One request hit the stall; the requests that were due meanwhile waited for its end.
     let latencies = tally.latencies();
     let half = latencies.count_above(STALL / 2);
     assert!(half > 50, "{half} of {} saw half of the stall", latencies.count());
@@ -206,7 +206,7 @@ fn an_open_loop_counts_the_wait_on_a_connection_that_breaks() {
 #[test]
 fn an_open_loop_ends_without_a_server_that_can_not_keep_up() {
     let (listener, server) = listen();
-    // It takes the first request only.
+    // The server never replies, so it receives only the first request.
     let thread = thread::spawn(move || {
         let (mut socket, _) = listener.accept().expect("a connection");
         let mut input = [0; 1_024];

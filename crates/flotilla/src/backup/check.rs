@@ -1,5 +1,5 @@
-//! Is a backup what was written? Each byte of it is under a checksum, and each shard as a whole
-//! under the hash that the machine itself gave it.
+//! Verifies a backup. Checksums cover every byte, and the hash that the state machine computed
+//! covers each shard as a whole.
 
 use std::path::Path;
 
@@ -12,11 +12,11 @@ use flotilla_storage::{SnapshotFile, SnapshotReader};
 use super::manifest::{Manifest, ShardCopy};
 use crate::read_only::ReadOnly;
 
-/// Reads a copy of a shard through and gives its keys to `on_key`; after each chunk `on_chunk` is
-/// told how many there were, of how many.
+/// Reads a whole shard snapshot and passes each key to `on_key`. After each chunk, calls `on_chunk`
+/// with the number of chunks read and the total.
 ///
 /// # Errors
-/// The file is damaged, which the error says with its name, or `on_key` failed.
+/// The file is damaged, in which case the error names the file, or `on_key` failed.
 pub(crate) fn read_through(
     directory: &Path,
     name: &str,
@@ -48,7 +48,7 @@ pub(crate) fn read_through(
     Ok((reader.file(), audited))
 }
 
-/// Reads a whole backup through. Each error names the file.
+/// Reads and verifies a whole backup. Each error names the file.
 pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result<Manifest> {
     let manifest = Manifest::read(directory)?;
     for shard in &manifest.shards {
@@ -66,7 +66,7 @@ pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result
     Ok(manifest)
 }
 
-/// Every slot is in one shard.
+/// Checks that every slot belongs to exactly one shard.
 pub(crate) fn check_slots(shards: &[ShardCopy]) -> anyhow::Result<()> {
     let mut owners = vec![0_u32; usize::from(SLOTS)];
     for shard in shards {

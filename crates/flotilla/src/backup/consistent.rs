@@ -1,10 +1,10 @@
-//! Keeps each transaction over several shards whole in a backup, or out of it (P25).
+//! Ensures that a backup contains each cross-shard transaction completely or not at all (P25).
 //!
 //! Shards are copied at different indexes. These indexes are *consistent* if no shard has had a
-//! transaction open from its index on, as seen after all indexes were fixed. Without transactions
-//! that is always so. Otherwise the backup makes a *cut*: it pauses the clients of all nodes for a
-//! moment, waits for the open transactions to end, and has the snapshots of all shards begin at
-//! once. The pause only makes success likely; the same check decides.
+//! transaction open from its index on, as seen after all indexes were fixed. Without transactions,
+//! indexes are always consistent. Otherwise the backup makes a *cut*: it briefly pauses the clients
+//! of all nodes, waits for the open transactions to end, and starts the snapshots of all shards at
+//! once. The pause only makes success likely; the same consistency check decides.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use super::fetch::{Answer, post};
 use super::{Sources, Task, answering};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
-/// The first pause of the clients. Each further attempt doubles it.
+/// The duration of the first client pause. Each retry doubles the pause.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Attempts at a cut end after this time.
+/// The time limit for all attempts at a cut.
 const CUT_WITHIN: Duration = Duration::from_secs(30);
-/// A replica applies the end of its log within this time, unless that is never committed.
+/// A replica applies the last entry of its log within this time, unless that entry never commits.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -40,7 +40,7 @@ impl Task<'_> {
     /// Whether copies at these indexes are known to split no transaction.
     pub(super) fn are_consistent(&self, indexes: &Indexes) -> anyhow::Result<bool> {
         let (until, mut open) = (Instant::now() + APPLIED_WITHIN, indexes.clone());
-        // All that is committed by now is in the logs up to these indexes.
+        // These log indexes cover every entry that is committed by now.
         let mut ends = Indexes::new();
         while !open.is_empty() && Instant::now() < until {
             let view = self.look()?;
@@ -61,7 +61,7 @@ impl Task<'_> {
         Ok(open.is_empty())
     }
 
-    /// Makes a cut, with pauses that grow until one is long enough.
+    /// Makes a cut, lengthening the pause until the open transactions end within it.
     pub(super) fn cut(&self) -> anyhow::Result<Cut> {
         let (until, mut pause) = (Instant::now() + CUT_WITHIN, PAUSE_FIRST);
         loop {
@@ -113,8 +113,8 @@ impl Task<'_> {
     }
 }
 
-/// For each data shard, a node whose replica has no open transaction and has applied all that was
-/// committed `before`. `None` if a shard has no such replica yet.
+/// For each data shard, finds a node whose replica has no open transaction and has applied all
+/// entries committed in `before`. Returns `None` if a shard has no such replica yet.
 fn quiet_sources(before: &ClusterView, view: &ClusterView) -> Option<BTreeMap<u32, u32>> {
     let source = |shard: &ShardView| {
         let from = Sources::of(before, shard.id).ok()?.from;

@@ -1,4 +1,4 @@
-//! Getting the copy of a shard from a node's HTTP port.
+//! Downloads a shard's snapshot from a node's HTTP port.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -8,48 +8,48 @@ use anyhow::Context as _;
 use flotilla_cli::client::Stream;
 use flotilla_cli::login::Login;
 
-/// How long connecting may take.
+/// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the node may take to make its snapshot.
+/// The time that the node may take to create its snapshot.
 const MAKING_TIMEOUT: Duration = Duration::from_mins(10);
-/// How long the node may send nothing of a copy that it has begun to send.
+/// The read timeout once the download has begun.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
-/// The header that says about how long a copy is at most, bytes.
+/// The response header with an approximate upper bound on the snapshot's size in bytes.
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
-/// A longer head of an answer is none.
+/// The size limit of a response's status line and headers.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
 
-/// What is asked for.
+/// A request for a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted<'a> {
     /// The HTTP port of the node, `ip:port`.
     pub(crate) at: &'a str,
-    /// Who asks.
+    /// The client's credentials.
     pub(crate) login: &'a Login,
     /// The shard.
     pub(crate) shard: u32,
-    /// The copy must have the entry at this index in it.
+    /// The snapshot must include the entry at this index.
     pub(crate) from: u64,
-    /// How fast the node is to send.
+    /// The rate at which the node should send.
     pub(crate) bytes_per_second: u64,
 }
 
-/// Why a node has not given its copy.
+/// The reason why a node did not send its snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// Another backup is being taken from this node.
+    /// Another backup is in progress on this node.
     Busy,
-    /// The node rejects the user's password or rights: in words.
+    /// The node rejected the user's password or permissions, with this message.
     Denied(String),
-    /// The node has no copy now, or the connection broke: in words.
+    /// The node has no snapshot now, or the connection broke, with this message.
     Failed(String),
 }
 
-/// Asks for a copy and writes all that comes into the file: whether that is all of it, its own end
-/// says. `on_bytes` is told how much has come of at most how much. A failure of this side's own
-/// disk is the outer error.
+/// Requests a snapshot and writes the response body to `file`. Only the snapshot's trailer shows
+/// whether the download is complete. Calls `on_bytes` with the bytes received and their upper
+/// bound. The outer error is a failure of the local disk.
 pub(crate) fn fetch(
     wanted: Wanted<'_>,
     file: &mut File,
@@ -87,7 +87,7 @@ pub(crate) fn fetch(
     }
 }
 
-/// The head of an answer; its body comes next.
+/// An HTTP response whose headers have been read and whose body has not.
 pub(super) struct Answer {
     pub(super) code: u16,
     bytes_at_most: u64,
@@ -103,7 +103,7 @@ impl Answer {
     }
 }
 
-/// Sends a request to the HTTP port `at`, and waits for the head of the answer.
+/// Sends a request to the HTTP port `at`, and waits for the response headers.
 pub(super) fn post(
     at: &str,
     login: &Login,
@@ -135,7 +135,7 @@ fn read_head(stream: &mut BufReader<Stream>) -> anyhow::Result<String> {
     Ok(head)
 }
 
-/// Status code, and how long the copy is at most, 0 if that is not said.
+/// Returns the status code and the snapshot's maximum size, which is 0 if the header is missing.
 fn parse_head(head: &str) -> Option<(u16, u64)> {
     let mut lines = head.split("\r\n");
     let mut words = lines.next()?.split(' ');

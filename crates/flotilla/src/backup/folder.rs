@@ -1,7 +1,7 @@
 //! The directory a backup is written into.
 //!
-//! A note stands in it from the first to the last moment, and the manifest comes last: so whatever
-//! happens on the way, nobody takes it for a whole backup, and the next attempt may clear it.
+//! The directory holds a marker file during the whole backup, and the manifest is written last. An
+//! interrupted backup therefore never looks complete, and the next attempt may delete its files.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -12,20 +12,20 @@ use rustix::fs::{Advice, FlockOperation, fadvise, flock};
 
 use super::manifest;
 
-/// Stands in a directory while its backup is not whole.
+/// The marker file of an unfinished backup.
 const NOTE: &str = "UNFINISHED";
 const NOTE_TEXT: &str = "The backup in this directory is not whole. `flotilla backup --to` this \
                          directory begins it anew.\n";
-/// Ends the names of files that are not whole.
+/// The suffix of incomplete files.
 const PART: &str = ".part";
-/// Ends the names of the copies of shards.
+/// The suffix of shard snapshots.
 const SNAPSHOT: &str = ".snap";
 
-/// A directory that nobody else writes a backup into meanwhile.
+/// A backup directory, locked against other backups.
 #[derive(Debug)]
 pub(crate) struct Folder {
     path: PathBuf,
-    /// Open, and thereby locked.
+    /// The open handle, which holds the lock.
     directory: File,
 }
 
@@ -33,7 +33,8 @@ impl Folder {
     /// Begins a backup.
     ///
     /// # Errors
-    /// The directory has something else in it, or a whole backup, or another process writes one.
+    /// The directory contains other files or a complete backup, or another process is writing a
+    /// backup there.
     pub(crate) fn begin(path: &Path) -> anyhow::Result<Self> {
         let shown = path.display();
         std::fs::create_dir_all(path).with_context(|| format!("can't create {shown}"))?;
@@ -49,25 +50,25 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Begins a file, which is no part of the backup until it is kept.
+    /// Creates a temporary file, which `keep` later adds to the backup.
     pub(crate) fn create(&self, name: &str) -> anyhow::Result<File> {
         let path = self.path.join(part(name));
         File::create(&path).with_context(|| format!("can't create {}", path.display()))
     }
 
-    /// A begun file is right, and gets its name.
+    /// Renames a verified temporary file to its final name.
     pub(crate) fn keep(&self, name: &str) -> anyhow::Result<()> {
         let (from, to) = (self.path.join(part(name)), self.path.join(name));
         std::fs::rename(&from, &to).with_context(|| format!("can't rename {}", from.display()))?;
         self.sync()
     }
 
-    /// Everything is there: the manifest makes it a backup.
+    /// Completes the backup: writes the manifest and removes the marker file.
     pub(crate) fn finish(self, manifest: &str) -> anyhow::Result<()> {
         self.write(&part(manifest::FILE), manifest.as_bytes())?;
         self.keep(manifest::FILE)?;
@@ -75,7 +76,7 @@ impl Folder {
         self.sync()
     }
 
-    /// Removes what an unfinished backup has left.
+    /// Removes the files of an unfinished backup.
     fn clear(&self) -> anyhow::Result<()> {
         let shown = self.path.display();
         let mut names = Vec::new();
@@ -114,11 +115,11 @@ impl Folder {
     }
 }
 
-/// Makes a begun file durable, and lets go of what of it is in the cache, so that whoever reads it
-/// next gets what the disk has. Gives the name it has until it is kept.
+/// Syncs a temporary file and evicts it from the page cache, so that the next read comes from the
+/// disk. Returns the file's temporary name.
 pub(crate) fn settle(name: &str, file: File) -> anyhow::Result<String> {
     file.sync_all().with_context(|| format!("can't sync {name}"))?;
-    // Some file systems have no cache, or no say in it; then there is nothing to let go of.
+    // Ignore errors: some file systems have no cache, or allow no control over it.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     Ok(part(name))
 }

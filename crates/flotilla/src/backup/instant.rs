@@ -1,11 +1,11 @@
-//! Moments as people read them.
+//! Human-readable timestamps.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const DAY_MS: u64 = 86_400_000;
 /// Days from 0000-03-01 to 1970-01-01.
 const DAYS_BEFORE_1970: u64 = 719_468;
-/// Days of 400 years, after which the calendar repeats.
+/// Days in 400 years, after which the calendar repeats.
 const DAYS_OF_400_YEARS: u64 = 146_097;
 
 /// The wall clock, in milliseconds since 1970.
@@ -14,7 +14,7 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A moment given in milliseconds since 1970, in UTC, as ISO 8601 has it.
+/// Formats milliseconds since 1970 as an ISO 8601 timestamp in UTC.
 pub(crate) fn utc(ms: u64) -> String {
     // Years are counted from March here, so that a leap day is the last one of its year.
     let days = ms / DAY_MS + DAYS_BEFORE_1970;

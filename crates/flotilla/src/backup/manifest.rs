@@ -1,6 +1,7 @@
-//! The manifest of a backup: what belongs to it, and by what it is known to be whole.
+//! The manifest of a backup: its list of files, and the checksums that verify them.
 //!
-//! It is written last. A directory without one holds no backup, whatever else is in it.
+//! The manifest is written last. A directory without a manifest holds no backup, whatever other
+//! files it contains.
 
 use std::path::Path;
 
@@ -11,29 +12,29 @@ use serde::{Deserialize, Serialize};
 
 use super::instant::utc;
 
-/// The name of its file.
+/// The manifest's file name.
 pub(crate) const FILE: &str = "manifest.json";
-/// The version of the format of manifests and of which files they name.
+/// The format version of the manifest and of the files that it lists.
 const FORMAT: u64 = 1;
 
-/// What a backup is. Numbers of 64 bits that stand for nothing to count are in hex, since many
-/// readers of JSON round them.
+/// The description of a backup. 64-bit values other than counts are in hex, because many JSON
+/// parsers round large numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
     /// The version of this format.
     pub(crate) format: u64,
-    /// Which program wrote it.
+    /// The name and version of the program that wrote the backup.
     pub(crate) program: String,
     /// The backup's own id: 32 random hex digits.
     pub(crate) id: String,
     /// The id of the cluster.
     pub(crate) cluster: String,
-    /// The hash seed of the cluster, by which digests are made.
+    /// The cluster's hash seed, from which digests are computed.
     pub(crate) hash_seed: String,
-    /// When the backup was begun: every write acknowledged before is in it.
+    /// The start time. The backup contains every write acknowledged before this time.
     pub(crate) began: String,
-    /// When the last shard had been copied.
+    /// The time at which the last shard had been copied.
     pub(crate) ended: String,
     /// The shards, ascending.
     pub(crate) shards: Vec<ShardCopy>,
@@ -44,13 +45,13 @@ pub(crate) struct Manifest {
     pub(crate) checksum: String,
 }
 
-/// One shard as it was at one moment.
+/// The snapshot of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ShardCopy {
-    /// Its number.
+    /// The shard's number.
     pub(crate) shard: u32,
-    /// Its slots: ranges with a space between them, both ends included.
+    /// The shard's slots, as inclusive ranges separated by spaces.
     pub(crate) slots: String,
     /// The index of the last entry applied.
     pub(crate) index: u64,
@@ -58,28 +59,28 @@ pub(crate) struct ShardCopy {
     pub(crate) term: u64,
     /// The shard's clock at that entry, milliseconds since 1970.
     pub(crate) clock_ms: u64,
-    /// The same for people; empty if no entry has set the clock.
+    /// `clock_ms` in readable form; empty if no entry has set the clock.
     pub(crate) clock: String,
     /// Keys that had not expired by that clock.
     pub(crate) keys: u64,
     /// Keys in the file that had expired and were not yet purged.
     pub(crate) expired_keys: u64,
-    /// Lengths of the keys that had not expired and their values, bytes.
+    /// The total size of the unexpired keys and their values, in bytes.
     pub(crate) bytes: u64,
-    /// Sum of the words of these keys, values and expiries.
+    /// The sum of the digests of these keys, covering their values and expiry times.
     pub(crate) digest: String,
-    /// The node it was copied from.
+    /// The address of the node that sent the snapshot.
     pub(crate) node: String,
-    /// The file.
+    /// The file name.
     pub(crate) file: String,
     /// The size of the file, bytes.
     pub(crate) file_bytes: u64,
-    /// CRC-64/NVMe of the file's header and its list of chunks, as its trailer has it.
+    /// CRC-64/NVMe of the file's header and chunk list, as stored in the file's trailer.
     pub(crate) file_digest: String,
 }
 
 impl ShardCopy {
-    /// What is in a file, and where it came from.
+    /// Describes a verified snapshot file that came from `node`.
     pub(crate) fn new(file: &SnapshotFile, audited: &Audited, node: &str) -> Self {
         let slots = audited.slots.iter().map(|(first, last)| format!("{first}-{last}"));
         Self {
@@ -100,7 +101,7 @@ impl ShardCopy {
         }
     }
 
-    /// Its slots one by one.
+    /// Expands the slot ranges into single slots.
     pub(crate) fn slots(&self) -> anyhow::Result<Vec<u16>> {
         let mut slots = Vec::new();
         for range in self.slots.split_whitespace() {
@@ -113,7 +114,7 @@ impl ShardCopy {
 }
 
 impl Manifest {
-    /// A manifest of these shards, to be sealed.
+    /// Creates a manifest with no shards and no checksum yet.
     pub(crate) fn new(cluster: &str, id: &str, hash_seed: u64, began_ms: u64) -> Self {
         Self {
             format: FORMAT,
@@ -129,7 +130,7 @@ impl Manifest {
         }
     }
 
-    /// The seed by which digests are made.
+    /// The hash seed from which digests are computed.
     pub(crate) fn seed(&self) -> anyhow::Result<u64> {
         u64::from_str_radix(&self.hash_seed, 16).context("the hash seed is not hexadecimal")
     }
@@ -143,14 +144,14 @@ impl Manifest {
         })
     }
 
-    /// Takes the payload of `FUNCTION DUMP`.
+    /// Stores the payload of `FUNCTION DUMP`.
     pub(crate) fn set_functions(&mut self, payload: &[u8]) {
         let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
         let digits = payload.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]);
         self.functions = digits.collect();
     }
 
-    /// That payload, if there are functions.
+    /// The payload of `FUNCTION DUMP`, if the backup has functions.
     pub(crate) fn functions(&self) -> anyhow::Result<Option<Vec<u8>>> {
         let pairs = self.functions.as_bytes().chunks(2);
         let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap_or_default(), 16);
@@ -159,7 +160,7 @@ impl Manifest {
         Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 
-    /// The same with its checksum.
+    /// Returns the manifest with its checksum filled in.
     pub(crate) fn sealed(mut self) -> anyhow::Result<Self> {
         self.checksum = self.checksum_now()?;
         Ok(self)
@@ -173,7 +174,7 @@ impl Manifest {
     /// Reads the manifest of a directory.
     ///
     /// # Errors
-    /// There is none, another version wrote it, or it is not what was written. The error names the
+    /// The manifest is missing, has another format version, or is damaged. The error names the
     /// file.
     pub(crate) fn read(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join(FILE);
@@ -214,7 +215,7 @@ impl Manifest {
     }
 }
 
-/// 16 hex digits.
+/// Formats a number as 16 hex digits.
 pub(crate) fn hex(number: u64) -> String {
     format!("{number:016x}")
 }

@@ -1,11 +1,11 @@
-//! `flotilla backup`: a copy of each shard of a cluster that goes on serving.
+//! `flotilla backup`: copies each shard of a cluster while the cluster keeps serving.
 //!
-//! A shard is copied from any replica, as that replica's snapshot file: its state at one applied
-//! index, so nothing uncommitted. That index is at least every index that a majority of the
-//! shard's voters had in their logs after the backup was begun; what had been acknowledged by then
-//! was in the log of one of them, so it is in the copy. Each copy is read back from disk and
-//! checked before the next shard is asked for. If the copies may split a transaction, all shards
-//! are copied again from one moment ([`consistent`]).
+//! Any replica can supply a shard, as a snapshot file. A snapshot is the state at one applied
+//! index, so it contains nothing uncommitted. This index is at least the highest log index that a
+//! majority of the shard's voters reported after the backup began. Every write acknowledged by then
+//! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
+//! from disk and verified before the next shard is requested. If the snapshots may split a
+//! transaction, all shards are copied again from one point in time ([`consistent`]).
 
 mod check;
 mod consistent;
@@ -37,26 +37,26 @@ pub(crate) use self::check::{check, read_through};
 pub(crate) use self::instant::{now_ms, utc};
 pub(crate) use self::manifest::{Manifest, ShardCopy};
 
-/// How long no replica of a shard may have a copy to give, before the backup is given up.
+/// The backup fails if no replica of a shard supplies a snapshot within this time.
 const PATIENCE: Duration = Duration::from_mins(1);
-/// The most cuts that one backup makes: a cut is lost with any of its nodes.
+/// The maximum number of cuts per backup. A cut is lost if any of its nodes fails.
 const CUTS_MAX: usize = 4;
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
-/// How long a node may take to answer the check of the user's rights.
+/// The timeout for checking the user's permissions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node's HTTP port may lag behind a change of the users. A later refusal is final.
+/// The time by which a node's HTTP port may lag behind an ACL change. A later denial is final.
 const USERS_LAG: Duration = Duration::from_secs(2);
 /// The advice after a node has refused the user.
 const RIGHTS: &str = "a backup needs a user (--user, --password-file) with these ACL rules: \
                       +flotilla|status +dump %R~* +function|list +function|dump";
 
-/// What the name of the key begins with that stands in a cluster while a restore fills it. Its end
-/// is the id of the backup. By its tag it is always in the same slot: where that slot's shard is
-/// copied first and has no mark, a restore that was under way has ended before all others are.
+/// The prefix of the marker key that exists in a cluster during a restore. The backup's id follows
+/// the prefix. The hash tag keeps the key in a fixed slot, and a backup copies that slot's shard
+/// first. If that shard has no marker, any restore ended before the other shards are copied.
 pub(crate) const RESTORE_MARK: &[u8] = b"{flotilla.restore}:";
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     if let Some(directory) = &backup.verify {
@@ -81,7 +81,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     };
     let mut manifest = task.copy_consistently(&view, &mut progress)?;
     task.copy_functions(&mut manifest)?;
-    // Whoever reads what is printed may have gone.
+    // Finish the backup before printing, since the reader of the output may have gone.
     let manifest = manifest.sealed()?;
     folder.finish(&manifest.text()?)?;
     progress.say(&format!("the backup in {} is whole", to.display()));
@@ -89,11 +89,11 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A backup being taken.
+/// A backup in progress.
 struct Task<'a> {
     /// The cluster's id.
     cluster: &'a str,
-    /// Whom to ask about the cluster, until one answers.
+    /// The nodes to ask for the cluster's status, in order, until one answers.
     nodes: Vec<String>,
     login: Login,
     folder: &'a Folder,
@@ -133,8 +133,8 @@ impl Task<'_> {
         bail!("{}", reasons.join("; "))
     }
 
-    /// Copies all data shards, one after the other, from the cut if it has them. `None` as soon as
-    /// the copies may split a transaction.
+    /// Copies all data shards one by one, using the cut's snapshots if there are any. Returns
+    /// `None` as soon as the copies may split a transaction.
     fn copy_all(
         &self,
         view: &ClusterView,
@@ -150,7 +150,7 @@ impl Task<'_> {
         };
         let mut shards: Vec<_> = view.shards.iter().filter(|shard| shard.id != 0).collect();
         shards.sort_by_key(|shard| !has_mark(shard));
-        // Feature level 0 has no transactions, and one shard has one moment.
+        // Feature level 0 has no transactions, and a single shard is always consistent.
         let may_split = view.level > 0 && shards.len() > 1;
         let mut indexes = Indexes::new();
         for shard in shards {
@@ -193,7 +193,7 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// Copies a shard from the first replica that has a copy which turns out whole.
+    /// Copies a shard from the first replica whose snapshot passes verification.
     fn copy(
         &self,
         shard: u32,
@@ -216,8 +216,8 @@ impl Task<'_> {
         }
     }
 
-    /// Asks each replica once, beginning with that of node `first`. The lowest index that any
-    /// attempt requires will do: a log may lose entries that were never committed.
+    /// Tries each replica once, starting with the one on node `first`. The lowest index that any
+    /// attempt required is sufficient, because a log may lose entries that were never committed.
     fn attempt(
         &self,
         shard: u32,
@@ -256,8 +256,8 @@ impl Task<'_> {
         Ok(Attempt::NotNow { busy, reasons })
     }
 
-    /// Copies a shard from a node and checks the copy. The inner error says why there is none; the
-    /// outer one is final.
+    /// Copies a shard from a node and verifies the copy. The inner error says why this node
+    /// supplied no copy; the outer error is fatal.
     fn copy_from(
         &self,
         node: &NodeView,
@@ -311,8 +311,8 @@ impl Task<'_> {
     }
 }
 
-/// Fails before any shard is copied if the user may not copy the functions. Other failures may
-/// pass until the functions are copied.
+/// Fails before any shard is copied if the user lacks permission to copy the functions. Ignores
+/// other errors, which may clear up before the functions are copied.
 fn check_function_rights(view: &ClusterView, login: &Login) -> anyhow::Result<()> {
     let connect = |node: &NodeView| login.connect(&node.address, CHECK_TIMEOUT).ok();
     let Some(mut client) = view.nodes.iter().find_map(connect) else { return Ok(()) };
@@ -322,7 +322,7 @@ fn check_function_rights(view: &ClusterView, login: &Login) -> anyhow::Result<()
     }
 }
 
-/// The payload of `FUNCTION DUMP`, if there are libraries. A cluster of the first release has none,
+/// The payload of `FUNCTION DUMP`, if there are libraries. The first release has neither libraries
 /// nor the command.
 fn functions(
     ask: &mut impl FnMut(&[&[u8]]) -> anyhow::Result<Value>,
@@ -344,37 +344,37 @@ fn functions(
     }
 }
 
-/// Adds the rights that a backup needs to an error that says that a node has refused the user.
+/// Appends the permissions that a backup needs to an access-denied error.
 fn with_advice(error: anyhow::Error) -> anyhow::Error {
     if error.is::<login::Refused>() { anyhow!("{error:#}; {RIGHTS}") } else { error }
 }
 
-/// What came of asking each replica of a shard.
+/// The result of trying each replica of a shard.
 enum Attempt {
-    /// What was copied, and the hash seed of the cluster.
+    /// The copy's description, and the cluster's hash seed.
     Copied(Box<(ShardCopy, u64)>),
     NotNow {
-        /// Whether a node has another backup taken of it.
+        /// Whether another backup is in progress on one of the nodes.
         busy: bool,
         reasons: Vec<String>,
     },
 }
 
-/// Where a shard can be copied from.
+/// The nodes from which a shard can be copied.
 struct Sources<'a> {
-    /// The nodes of its replicas, those that lead last.
+    /// The nodes with a replica, the leader last.
     nodes: Vec<&'a NodeView>,
-    /// The least index that a copy must have.
+    /// The minimum index of a copy.
     from: u64,
 }
 
 impl<'a> Sources<'a> {
-    /// What the nodes say now; an error says in words why that is not enough.
+    /// Finds the sources in the current view. The error explains why the shard can't be copied now.
     fn of(view: &'a ClusterView, shard: u32) -> Result<Self, String> {
         let found = view.shards.iter().find(|found| found.id == shard);
         let found = found.ok_or("no node that answered knows the shard")?;
         let voters = found.replicas.iter().filter(|replica| replica.voter);
-        // A blank disk that was given a new replica is a learner still, and knows nothing.
+        // A new replica on an empty disk is still a learner, and its log proves nothing.
         let heard = answering(found).filter(|it| it.voter && it.role != "learner").count();
         if heard <= voters.count() / 2 {
             return Err(format!("only {heard} of the shard's voters answer, not a majority"));
@@ -412,7 +412,7 @@ fn moment(copy: &ShardCopy) -> &str {
     if copy.clock.is_empty() { "nothing written yet" } else { &copy.clock }
 }
 
-/// Shows what is in a backup; for programs that is its manifest.
+/// Prints a summary of a backup, or its manifest as JSON.
 fn print(manifest: &Manifest, directory: &Path, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         std::io::stdout().lock().write_all(manifest.text()?.as_bytes())?;

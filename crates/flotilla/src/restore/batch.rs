@@ -1,48 +1,48 @@
-//! Keys on their way from a backup to a cluster, many at a time.
+//! Batches of keys to restore.
 
 use flotilla_kv::SnapshotItem;
 
 use super::parts::Parts;
 
-/// A batch is closed when it has so many bytes; one large value can make it larger.
+/// A batch is full at this size in bytes; one large value can exceed the limit.
 const BYTES: usize = 256 << 10;
-/// A batch is closed when it has so many keys.
+/// A batch is full at this number of keys.
 const KEYS: usize = 512;
 
-/// Some keys.
+/// Keys that are written or verified together.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) items: Vec<Item>,
     bytes: usize,
 }
 
-/// A key with all that the cluster is asked for its sake.
+/// A key, with the data needed to write and verify it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Item {
     /// The key.
     pub(crate) key: Vec<u8>,
-    /// Its database.
+    /// The key's database.
     pub(crate) database: u8,
-    /// When it expires, in Unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     pub(crate) expires_at_ms: Option<u64>,
-    /// What it adds to the sums of the backup: bytes, and a word of the digest.
+    /// The key's contribution to the backup's totals: its size in bytes and its digest.
     pub(crate) sums: (u64, u64),
-    /// What it has.
+    /// The key's value.
     pub(crate) value: Wanted,
 }
 
-/// The value that a key is to have.
+/// The value to restore.
 #[derive(Clone, Debug)]
 pub(crate) enum Wanted {
     /// A string.
     String(Vec<u8>),
     /// A collection.
     Collection {
-        /// What `FLOTILLA DIGEST` is to give.
+        /// The expected reply to `FLOTILLA DIGEST`.
         digest: String,
-        /// When the first field of a hash expires, in Unix milliseconds.
+        /// The earliest expiry time of a hash field, in Unix milliseconds.
         changes_at_ms: Option<u64>,
-        /// The commands that make it.
+        /// The commands that build the collection.
         commands: Parts,
     },
 }
@@ -84,14 +84,14 @@ impl Item {
         }
     }
 
-    /// Whether it has expired at `now_ms`.
+    /// Whether the key has expired at `now_ms`.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }
 }
 
 impl Batch {
-    /// Adds a key; says whether the batch is full.
+    /// Adds a key, and returns whether the batch is full.
     pub(crate) fn push(&mut self, item: &SnapshotItem<'_>) -> bool {
         let item = Item::new(item);
         self.bytes += item.key.len();

@@ -1,8 +1,8 @@
-//! The mark that stands in a cluster while it is being filled from a backup.
+//! The marker key that exists in a cluster during a restore.
 //!
-//! It is a key that names the backup, made first and removed last, and only if every key was found
-//! as the backup has it. So a cluster that is not whole can be told by it, an interrupted restore
-//! can be repeated, and anything else in a cluster is a reason to refuse.
+//! The key names the backup. A restore writes the marker first, and deletes it last, only after
+//! verifying every key. The marker therefore identifies an incomplete cluster and allows an
+//! interrupted restore to be repeated. Without a marker, any key in the cluster prevents a restore.
 
 use anyhow::bail;
 use flotilla_kv::keyspace::DATABASES;
@@ -11,7 +11,7 @@ use flotilla_resp::Value;
 use super::pipe::Pipe;
 use crate::backup::{Manifest, RESTORE_MARK, now_ms, utc};
 
-/// The mark of this process in a cluster.
+/// This process's marker key and value.
 #[derive(Debug)]
 pub(crate) struct Mark {
     key: Vec<u8>,
@@ -22,7 +22,7 @@ impl Mark {
     /// Claims a cluster for the backup.
     ///
     /// # Errors
-    /// It has keys; or a restore of this backup was begun, and `again` was not asked for.
+    /// The cluster has keys, or a restore of this backup was already started and `again` is false.
     pub(crate) fn set(pipe: &mut Pipe, manifest: &Manifest, again: bool) -> anyhow::Result<Self> {
         let key = [RESTORE_MARK, manifest.id.as_bytes()].concat();
         let process = std::process::id();
@@ -45,7 +45,7 @@ impl Mark {
             None => {}
         }
         pipe.ask(&[b"SET", &mark.key, &mark.value, b"NX"])?;
-        // The reply does not say whose mark it is if the request was sent twice.
+        // If the request was sent twice, the reply does not show which process set the marker.
         mark.check(pipe)?;
         if key_count(pipe)? != 1 {
             mark.remove(pipe)?;
@@ -62,7 +62,7 @@ impl Mark {
         }
     }
 
-    /// Removes it: the cluster is whole.
+    /// Deletes the marker, which declares the restore complete.
     pub(crate) fn remove(&self, pipe: &mut Pipe) -> anyhow::Result<()> {
         match pipe.ask(&[b"DEL", &self.key])? {
             Value::Integer(_) => Ok(()),
@@ -81,7 +81,7 @@ impl Mark {
     }
 }
 
-/// How many keys the cluster has, in all databases.
+/// Counts the keys in all databases of the cluster.
 pub(crate) fn key_count(pipe: &mut Pipe) -> anyhow::Result<u64> {
     let mut sum = 0;
     pipe.settle(
@@ -96,7 +96,7 @@ pub(crate) fn key_count(pipe: &mut Pipe) -> anyhow::Result<u64> {
         &mut |_, replies| {
             for pair in replies.chunks_exact(2) {
                 match pair {
-                    // Before feature level 1 there is only one.
+                    // Below feature level 1 there is only one database.
                     [Value::Error(_), _] => {}
                     [_, Value::Integer(count)] => sum += u64::try_from(*count)?,
                     [_, other] => {

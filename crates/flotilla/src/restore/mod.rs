@@ -1,8 +1,8 @@
-//! `flotilla restore`: a new, empty cluster gets the keys of a backup.
+//! `flotilla restore`: writes the keys of a backup into a new, empty cluster.
 //!
-//! It goes in by the front door, as requests over many connections, so the new cluster may have any
-//! number of nodes and shards. The backup is checked whole first; a mark in the cluster says that
-//! it is being filled; every key is read back and compared; only then the mark goes.
+//! The keys are sent as ordinary commands over many connections, so the new cluster may have any
+//! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
+//! writes the keys, reads every key back for comparison, and only then deletes the marker.
 
 mod batch;
 mod mark;
@@ -32,10 +32,10 @@ use crate::arguments::Restore;
 use crate::backup::{Manifest, check, read_through};
 use crate::status::look_at_founded;
 
-/// What is done with a batch.
+/// An operation on a batch: writing or comparing.
 type Work = fn(&mut Pipe, &Batch) -> anyhow::Result<Tally>;
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let manifest = check(&restore.from, &mut progress)?;
@@ -88,7 +88,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The nodes of the cluster that can be asked.
+/// The addresses of the cluster's reachable nodes.
 fn addresses(at: &str, login: &Login) -> anyhow::Result<Vec<String>> {
     let view = look_at_founded(at, login)?;
     let up = view.nodes.iter().filter(|node| node.up);
@@ -99,8 +99,8 @@ fn addresses(at: &str, login: &Login) -> anyhow::Result<Vec<String>> {
     Ok(addresses)
 }
 
-/// The cluster has the keys of the backup, the mark, and nothing else. Keys that have expired may
-/// be counted or not: it depends on whether they were purged.
+/// Checks that the cluster holds only the backup's keys and the marker. Expired keys may or may not
+/// be counted, depending on whether they have been purged.
 fn check_count(pipe: &mut Pipe, found: Tally) -> anyhow::Result<()> {
     let count = key_count(pipe)?.saturating_sub(1);
     let least = found.there.keys - found.expiring_keys;
@@ -125,9 +125,9 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Reads the backup once, and has the work done on all its keys by many connections.
+    /// Reads the backup once, and applies `work` to all its keys over many connections.
     fn pass(&self, what: &str, work: Work, progress: &mut Progress) -> anyhow::Result<Tally> {
-        // Of a batch each for the workers and as many ahead of them: memory is bounded.
+        // One batch in progress and one queued per worker keep memory bounded.
         let (batches, to_do) = sync_channel(self.connections);
         let to_do = Mutex::new(to_do);
         let (sum, failed) = (Mutex::new(Tally::default()), AtomicBool::new(false));
@@ -138,7 +138,7 @@ impl Task<'_> {
                     let (to_do, sum, failed) = (&to_do, &sum, &failed);
                     scope.spawn(move || {
                         let worked = self.work(first, work, to_do, sum);
-                        // What is on its way is taken all the same, or the feeder would wait.
+                        // Drain the queue even after a failure, or the feeder would block.
                         failed.fetch_or(worked.is_err(), Ordering::Relaxed);
                         while lock(to_do).recv().is_ok() {}
                         worked

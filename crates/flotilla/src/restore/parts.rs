@@ -1,7 +1,7 @@
-//! Writes a large collection part by part, so that a passing error repeats only one part.
+//! Writes a large collection in parts, so that a transient error repeats only one part.
 //!
-//! A failed attempt may have applied any of a part's commands. Hashes, sets and sorted sets take
-//! the same commands twice. A list is first cut back to the earlier parts. A stream refuses an id
+//! A failed attempt may have applied any of a part's commands. The commands for hashes, sets and
+//! sorted sets are idempotent. A list is first trimmed to the earlier parts. A stream rejects an id
 //! below its last one, so its parts are transactions, which leave no gaps.
 
 use flotilla_resp::{Value, encode_command};
@@ -10,10 +10,10 @@ use super::batch::Item;
 use super::pipe::{Pipe, Requests};
 use super::write::{check_replies, in_database};
 
-/// A part is closed when it has so many bytes: a node applies it well within its time limit.
+/// A part is full at this size in bytes, which a node applies well within its time limit.
 const PART_BYTES: usize = 256 << 10;
 
-/// The commands that make a collection.
+/// The commands that build a collection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parts {
     all: Vec<Part>,

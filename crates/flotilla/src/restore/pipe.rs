@@ -1,4 +1,4 @@
-//! A connection that sends many requests at once, and goes to another node if its own is gone.
+//! A pipelined connection that fails over to another node.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
@@ -8,16 +8,16 @@ use flotilla_cli::client::Stream;
 use flotilla_cli::login::Login;
 use flotilla_resp::{Value, encode_command, parse_value};
 
-/// How long a node may take to answer, which includes how long it holds a request.
+/// The reply timeout, which includes the time that a node holds a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long nothing may succeed before the attempt is given up.
+/// Retries end after this time without a successful request.
 const PATIENCE: Duration = Duration::from_mins(1);
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
-/// Bytes read at once.
+/// The size of each read.
 const READ_BYTES: usize = 64 << 10;
 
-/// Errors after which the same request may succeed later. What is sent here may be sent twice.
+/// Transient errors, after which a request is retried. Every request must be safe to send twice.
 const RETRIED: [&str; 5] = ["CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "LOADING", "UNAVAILABLE"];
 
 /// A connection to some node of a cluster.
@@ -25,7 +25,7 @@ const RETRIED: [&str; 5] = ["CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "LOADING", "
 pub(crate) struct Pipe {
     addresses: Vec<String>,
     login: Login,
-    /// Which of them is next.
+    /// The index of the address to use, modulo the number of addresses.
     next: usize,
     open: Option<Open>,
 }
@@ -34,11 +34,11 @@ pub(crate) struct Pipe {
 struct Open {
     stream: Stream,
     unread: Vec<u8>,
-    /// Where in `unread` the next reply begins.
+    /// The offset of the next reply in `unread`.
     start: usize,
 }
 
-/// Requests that are sent together, each of as many commands as the batch says.
+/// The encoded commands of requests that are sent together. A request may have several commands.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     bytes: Vec<u8>,
@@ -60,19 +60,19 @@ impl Requests {
 }
 
 impl Pipe {
-    /// Not connected yet; the first address is tried first.
+    /// Creates an unconnected pipe, which starts with the address at index `first`.
     pub(crate) fn new(addresses: Vec<String>, login: Login, first: usize) -> Self {
         Self { addresses, login, next: first, open: None }
     }
 
-    /// Sends one command until it is answered by what is no passing trouble.
+    /// Sends one command, retrying after transient errors.
     pub(crate) fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         self.ask_all(&mut |requests| requests.push(words))?
             .pop()
             .context("a reply for each command")
     }
 
-    /// Sends the commands of one request until none is answered by passing trouble.
+    /// Sends the commands of one request, retrying until no reply is a transient error.
     pub(crate) fn ask_all(
         &mut self,
         build: &mut dyn FnMut(&mut Requests),
@@ -85,9 +85,8 @@ impl Pipe {
         Ok(answers)
     }
 
-    /// Sends `count` requests, built by `build`, until each has replies without passing trouble in
-    /// them, and gives these to `take`. All are in flight at once; those with trouble are sent
-    /// again.
+    /// Pipelines `count` requests, built by `build`, and passes each request's replies to `take`.
+    /// Retries a request if any of its replies is a transient error.
     pub(crate) fn settle(
         &mut self,
         count: usize,
@@ -109,8 +108,8 @@ impl Pipe {
         Ok(())
     }
 
-    /// Sends the open requests once, and takes those out that have their replies. Gives the trouble
-    /// there was, if any; an error is final.
+    /// Sends the open requests once, and removes the completed ones from `open`. Returns the
+    /// transient error, if there was one; an `Err` is fatal.
     fn attempt(
         &mut self,
         open: &mut Vec<usize>,
@@ -166,7 +165,7 @@ impl Pipe {
         Ok(open)
     }
 
-    /// The connection is of no use any more: the next attempt goes to the next node.
+    /// Drops the broken connection, so that the next attempt uses the next node.
     fn lost(&mut self, error: &anyhow::Error) -> String {
         let address = self.addresses[self.next % self.addresses.len()].clone();
         self.open = None;
@@ -175,7 +174,7 @@ impl Pipe {
     }
 }
 
-/// The text of an error after which the same request may succeed.
+/// The text of the reply if it is a transient error.
 fn passing(reply: &Value) -> Option<&str> {
     let text = reply.as_error()?;
     let code = text.split(' ').next().unwrap_or_default();

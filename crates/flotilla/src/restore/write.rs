@@ -1,4 +1,4 @@
-//! Writing a batch of keys into the cluster, and comparing what the cluster has with a batch.
+//! Writes a batch of keys to the cluster, and compares the cluster's data with a batch.
 
 use anyhow::{Context as _, bail};
 use flotilla_kv::KeySums;
@@ -8,23 +8,23 @@ use super::batch::{Batch, Item, Wanted};
 use super::pipe::{Pipe, Requests};
 use crate::backup::now_ms;
 
-/// The clocks of the cluster and of this machine may differ by so much, milliseconds. A key that
-/// expires so close to now is written and may be gone: the cluster's clock decides.
+/// The allowed clock skew between the cluster and this machine, in milliseconds. A key that expires
+/// within this margin of now is written but may be missing: the cluster's clock decides.
 const CLOCK_SKEW_MS: u64 = 10_000;
 
-/// What has become of keys.
+/// The totals of the processed keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Written, or found as they should be.
+    /// Keys that were written, or that matched the backup.
     pub(crate) there: KeySums,
-    /// Those of them that expire some time.
+    /// The number of these keys that have an expiry time.
     pub(crate) expiring_keys: u64,
-    /// Not written or not found, since they had expired.
+    /// Keys that were skipped or missing because they had expired.
     pub(crate) expired: KeySums,
 }
 
 impl Tally {
-    /// Both together.
+    /// Adds two tallies.
     pub(crate) fn with(self, other: Self) -> Self {
         Self {
             there: self.there.with(other.there),
@@ -43,7 +43,7 @@ impl Tally {
     }
 }
 
-/// Asks in the database of a key, and goes back to the first one.
+/// Selects the key's database for the commands of `ask`, and then database 0 again.
 pub(super) fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce(&mut Requests)) {
     if item.database > 0 {
         requests.push(&[b"SELECT", item.database.to_string().as_bytes()]);
@@ -54,7 +54,7 @@ pub(super) fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce
     }
 }
 
-/// Writes the keys that have not expired. It does no harm to do it twice.
+/// Writes the unexpired keys. Repeating the write is harmless.
 pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
     let certain_ms = now_ms().saturating_sub(CLOCK_SKEW_MS);
@@ -97,17 +97,17 @@ fn write_item(item: &Item, requests: &mut Requests) {
             requests.push(&[b"SET", &item.key, value, b"PXAT", at.as_bytes()]);
         }
         (Wanted::Collection { commands, .. }, _) => {
-            // An attempt before this one may have made a part of it.
+            // An earlier attempt may have written part of the collection.
             requests.push(&[b"DEL", &item.key]);
             commands.first(requests);
         }
     }
 }
 
-/// Reads the keys back and compares.
+/// Reads the keys back and compares them with the backup.
 ///
 /// # Errors
-/// A key is not there, or is another.
+/// A key is missing or differs from the backup.
 pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
     pipe.settle(
@@ -140,15 +140,15 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
     Ok(tally)
 }
 
-/// Whether the cluster has the key as it should be, by the replies to GET or FLOTILLA DIGEST, and
-/// to PEXPIRETIME; `false` if it has expired.
+/// Checks a key against the replies to GET or FLOTILLA DIGEST, and to PEXPIRETIME. Returns `false`
+/// if the key has expired.
 fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let (value, expiry) = (&replies[0], &replies[1]);
     if let Wanted::Collection { changes_at_ms: Some(at), .. } = wanted.value
         && at <= now_ms() + CLOCK_SKEW_MS
         && value.as_error().is_none()
     {
-        // Fields have expired since: what is left of it is the cluster's to say.
+        // Fields may have expired since the backup, so accept whatever remains of the hash.
         return Ok(*value != Value::Null);
     }
     let Value::Integer(expiry) = expiry else { bail!("its expiry is {}", text(expiry)) };
@@ -186,7 +186,7 @@ fn text(reply: &Value) -> String {
     crate::print::for_people(reply)
 }
 
-/// A key for people, cut if it is long.
+/// Formats a key for a message, truncating a long one.
 fn shown(key: &[u8]) -> String {
     const MOST: usize = 100;
     let dots = if key.len() > MOST { "…" } else { "" };

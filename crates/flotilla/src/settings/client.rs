@@ -1,7 +1,7 @@
-//! The settings of verbs that ask a cluster: its address, the login and TLS.
+//! The settings of client subcommands: the cluster's address, the login and TLS.
 //!
-//! A node's own file will do: without `at`, the verb asks the node or its seeds. No other flag has
-//! a setting, so that no variable turns on something like `--finish`.
+//! A node's configuration file also works: without `at`, the client contacts that node or its
+//! seeds. No other flag has a setting, so that no variable can enable a flag such as `--finish`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::command_line::asks_nodes;
 /// The ids of the arguments that have settings.
 const IDS: [&str; 6] = ["at", "user", "password_file", "tls_ca", "tls_cert", "tls_key"];
 
-/// Adds `--config` to a verb that asks a cluster.
+/// Adds `--config` to a client subcommand.
 pub(super) fn with_config_flag(verb: Command) -> Command {
     if !asks_nodes(&verb) {
         return verb;
@@ -34,14 +34,14 @@ pub(super) fn with_config_flag(verb: Command) -> Command {
     })
 }
 
-/// A command with an argument for each key that the file of such a verb may have.
+/// Builds a command with one argument for each key that a client's file may contain.
 pub(super) fn known_keys(program: &Command) -> Command {
     let nodes = VERBS.iter().filter_map(|verb| program.find_subcommand(verb));
     let own = ["at", "user"].map(Arg::new);
     Command::new("client").args(own).args(nodes.flat_map(Command::get_arguments))
 }
 
-/// Picks the settings of a verb from those of the file and those of the environment.
+/// Selects a client's settings from those of the file and the environment.
 pub(super) fn settings(
     layers: [Settings; 2],
     given: &ArgMatches,
@@ -57,7 +57,7 @@ pub(super) fn settings(
     if let Some(at) = at {
         all.insert("at".to_owned(), Setting { value: list(&at).into(), place: String::new() });
     }
-    // Operators often can't read a node's key, and need it only where clients show certificates.
+    // Operators often can't read a node's private key, and need it only for client certificates.
     let uses_tls = all.contains_key("tls_ca") || given.contains_id("tls_ca");
     let shows_certificate = uses_tls && (is_of_client || all.contains_key("tls_clients_ca"));
     all.retain(|id, _| match id.as_str() {
@@ -80,7 +80,7 @@ mod tests {
     const OF_NODE: &str = "\u{feff}seeds = ['db1:7000', 'db2:7000']\r\ndata = '/data'\r\n\
         password-file = 'password'\r\ntls-ca = 'ca.pem'\r\ntls-cert = 'node.pem'\r\n";
 
-    /// The arguments of a verb, as text.
+    /// Parses a command line with this configuration file and these environment variables.
     fn parsed(line: &str, file: &str, variables: &[(&str, &str)]) -> Result<Verb, String> {
         let config = tempfile::NamedTempFile::new().expect("a file for the test");
         std::fs::write(&config, file).expect("there is room");

@@ -1,5 +1,4 @@
-//! What the shell knows of commands while they are typed: help, completion, arguments to come. All
-//! of it is read from the command table.
+//! The shell's help, tab completion and argument hints, all derived from the command table.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -11,7 +10,7 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-/// The text that a line asks for which begins with `help` or `?`.
+/// Returns the help text if the line begins with `help` or `?`.
 pub(super) fn asked(args: &[Vec<u8>]) -> Option<String> {
     let (name, words) = args.split_first()?;
     if !name.eq_ignore_ascii_case(b"help") && name != b"?" {
@@ -40,7 +39,7 @@ fn overview() -> String {
     text
 }
 
-/// A command, or all that a container has.
+/// Describes a command, or all subcommands of a container command.
 fn described(name: &[u8], verb: Option<&Vec<u8>>) -> Option<String> {
     let spec = find(name)?;
     let spec = match verb {
@@ -68,7 +67,7 @@ fn usage(spec: &Spec) -> String {
     format!("{name} {}", spec.syntax).trim_end().to_owned()
 }
 
-/// Helps while a line is typed.
+/// Provides completion and hints to the line editor.
 pub(super) struct Assistant;
 
 impl Helper for Assistant {}
@@ -100,8 +99,7 @@ impl Hinter for Assistant {
     }
 }
 
-/// Where the word begins that ends the line, and what it may become: the name of a command, or of a
-/// subcommand.
+/// Returns the start of the line's last word, and the command or subcommand names that complete it.
 fn completed(line: &str) -> (usize, Vec<String>) {
     let start = line.rfind(' ').map_or(0, |blank| blank + 1);
     let (before, word) = line.split_at(start);
@@ -123,7 +121,7 @@ fn completed(line: &str) -> (usize, Vec<String>) {
     (start, names.into_iter().filter(fits).map(cased).collect())
 }
 
-/// The arguments of the command on the line, once nothing but its name is there.
+/// Returns the argument syntax if the line holds only a command's name and a space.
 fn hint(line: &str) -> Option<String> {
     let name = line.strip_suffix(' ')?;
     let words: Vec<&str> = name.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! The lines typed into the shell, kept from one time to the next.
+//! The shell's command history, saved between sessions.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -6,14 +6,14 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// So many lines are offered again.
+/// The number of lines that can be recalled.
 pub(super) const LINES_MAX: usize = 1_000;
 
-/// Where they are, if not in the home directory.
+/// The environment variable that overrides the default file in the home directory.
 const VARIABLE: &str = "FLOTILLA_HISTORY";
 const FILE_NAME: &str = ".flotilla_history";
 
-/// The file they are kept in. Where it can't be used, nothing is kept, and the shell works.
+/// The history file. If the file can't be used, the shell works without saving its history.
 #[derive(Debug, Default)]
 pub(super) struct HistoryFile {
     file: Option<File>,
@@ -21,7 +21,7 @@ pub(super) struct HistoryFile {
 }
 
 impl HistoryFile {
-    /// That of this user.
+    /// Opens the current user's history.
     pub(super) fn open() -> Self {
         place(std::env::var_os(VARIABLE), std::env::var_os("HOME"))
             .map(|path| Self::at(&path))
@@ -30,7 +30,7 @@ impl HistoryFile {
 
     fn at(path: &Path) -> Self {
         let mut options = OpenOptions::new();
-        // Others have no business with what was typed.
+        // Only the owner may read the history.
         options.read(true).append(true).create(true).mode(0o600);
         let Ok(mut file) = options.open(path) else { return Self::default() };
         let mut text = Vec::new();
@@ -45,12 +45,12 @@ impl HistoryFile {
         Self { file: Some(file), lines }
     }
 
-    /// The lines of earlier times, oldest first.
+    /// The lines of earlier sessions, oldest first.
     pub(super) fn lines(&self) -> &[String] {
         &self.lines
     }
 
-    /// Keeps a line, unless a password is in it.
+    /// Saves a line, unless the line may contain a password.
     pub(super) fn add(&mut self, line: &str, args: &[Vec<u8>]) {
         let is_telling = |word: &Vec<u8>| {
             let words: [&[u8]; 3] = [b"auth", b"setuser", b"requirepass"];
@@ -63,7 +63,7 @@ impl HistoryFile {
     }
 }
 
-/// The file by the environment: an empty name stands for none.
+/// The path of the history file. An empty variable disables the file.
 fn place(named: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
     match named {
         Some(named) => (!named.is_empty()).then(|| named.into()),
