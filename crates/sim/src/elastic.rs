@@ -159,12 +159,14 @@ pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 /// A node is away while another one changes its address.
 pub(crate) fn late(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
+    with_few_requests(config);
     config.layout = local(*random.pick(&[3, 5]), 1, 3);
 }
 
 /// A cluster has grown from a single seed, whose disk is lost.
 pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
+    with_few_requests(config);
     config.layout = local(1, random.between(1, 3) as usize, 1);
     config.joiners = random.between(2, 3) as usize;
 }
@@ -173,6 +175,9 @@ pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random)
 pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &mut Random) {
     without_faults(config, mix);
     let play = Play::ALL[seed as usize % Play::ALL.len()];
+    if play != Play::LongReplay {
+        with_few_requests(config);
+    }
     // Of three shards, a fifth node gets one replica.
     let shards = if play == Play::TargetLeaves { 3 } else { random.between(3, 5) as usize };
     config.layout = local(3, shards, 3);
@@ -207,6 +212,13 @@ pub(crate) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.workload.filler = 1_000;
     config.workload.read_percent = 10;
     config.workload.ballast = random.between(20, 120);
+}
+
+/// Slows the clients down, whose requests would take most of a play's time.
+fn with_few_requests(config: &mut Config) {
+    let workload = &mut config.workload;
+    (workload.plain_clients, workload.pipeline_max) = (3, 2);
+    (workload.rest, workload.pace) = (400 * MILLI, 0);
 }
 
 /// Turns random faults off, for a family whose events are scripted.

@@ -14,8 +14,6 @@ use crate::scenario::{MILLI, Mix};
 pub(crate) const PASSWORD: &str = "open-sesame";
 /// The longest value with [`Feature::Limits`], bytes. Only oversized values exceed this.
 pub(crate) const VALUE_BYTES_MAX: usize = 2_500;
-/// The share of seeds without features. Such runs are the quickest, and keep shards idle.
-const PLAIN_PERCENT: u64 = 35;
 /// The shortest request timeout with collections, milliseconds. Their snapshots take longer, and a
 /// follower whose log is full takes no entries until its snapshot is written.
 const COLLECTIONS_TIMEOUT_MS: u64 = 1_000;
@@ -85,11 +83,13 @@ impl Features {
     /// No feature: clients use strings alone.
     pub const NONE: Self = Self(0);
 
-    /// Draws a seed's features. `is_rich` asks for sessions and for many features.
-    pub(crate) fn draw(seed: u64, is_rich: bool) -> Self {
+    /// Draws a seed's features. `plain_percent` of the seeds get none: such runs are the quickest,
+    /// and keep shards idle. A share of 0 asks for sessions and for many features.
+    pub(crate) fn draw(seed: u64, plain_percent: u64) -> Self {
+        let is_rich = plain_percent == 0;
         // Another sequence than the family's and the world's.
         let mut random = Random::new(seed ^ 0xfea7_u64 << 40);
-        if !is_rich && random.chance(PLAIN_PERCENT) {
+        if !is_rich && random.chance(plain_percent) {
             return Self::NONE;
         }
         let density = *random.pick(if is_rich { &[60, 80, 100] } else { &[30, 60, 90] });
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn features_are_read_as_they_are_written() {
-        for features in (0..50).map(|seed| Features::draw(seed, false)) {
+        for features in (0..50).map(|seed| Features::draw(seed, 35)) {
             assert_eq!(features.to_string().parse(), Ok(features));
         }
         assert!("scripts,colour".parse::<Features>().is_err_and(|it| it.contains("'colour'")));

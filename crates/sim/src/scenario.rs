@@ -19,7 +19,8 @@ use crate::world::address;
 pub(crate) const MILLI: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// The families, each with the number of its seeds in every `TURN` consecutive ones.
+/// The families, each with the number of its seeds in a turn. The family `planning` has every
+/// `PLAY_EVERY`th seed, between those of the turns.
 pub const FAMILIES: [(&str, u64); 47] = [
     ("founding", 1),
     ("leaders crash", 1),
@@ -52,20 +53,20 @@ pub const FAMILIES: [(&str, u64); 47] = [
     ("upgrades", 3),
     ("moving", 2),
     ("elastic", 4),
-    (elastic::LATE, 1),
-    (elastic::LOST_SEED, 1),
-    (elastic::COPIES, 1),
-    (elastic::PLANNING, 5),
+    (elastic::LATE, 3),
+    (elastic::LOST_SEED, 2),
+    (elastic::COPIES, 2),
+    (elastic::PLANNING, 0),
     ("collections", 1),
     ("consumers", 1),
     ("transactions", 1),
     ("appends", 2),
     (LOCKS, 2),
     ("queues", 1),
-    (CALM, 8),
+    (CALM, 12),
     (ORDERLY, 2),
     (RESTARTS, 6),
-    ("swarm", 27),
+    ("swarm", 24),
     ("speed", 0),
     ("sectors", 0),
 ];
@@ -84,6 +85,9 @@ const LIVES_MAX_MS: u64 = 1_500;
 
 /// The families take turns with this period: a prime, so that a family's seeds have all remainders.
 const TURN: u64 = 127;
+/// Every seed that this number divides is a play of the family `planning`. Plays are quick, and
+/// each is the only test of some rule.
+const PLAY_EVERY: u64 = 5;
 
 /// What goes wrong, and how often.
 #[derive(Clone, Debug)]
@@ -98,9 +102,13 @@ pub(crate) struct Mix {
 
 /// The run that a seed stands for.
 pub fn scenario(seed: u64) -> Config {
+    if seed.is_multiple_of(PLAY_EVERY) {
+        return family(elastic::PLANNING, seed);
+    }
+    let position = (seed - seed / PLAY_EVERY) % TURN;
     // Each round has the families with seeds left, so neighbouring seeds are of different families.
     let round = |number| FAMILIES.iter().filter(move |(_, seeds)| *seeds > number);
-    let drawn = (0..TURN).flat_map(round).nth((seed % TURN) as usize);
+    let drawn = (0..TURN).flat_map(round).nth(position as usize);
     family(drawn.expect("the families share a whole turn").0, seed)
 }
 
@@ -111,7 +119,12 @@ pub fn is_family(name: &str) -> bool {
 
 /// The run of a family with a seed and the seed's features. Panics if there is no such family.
 pub fn family(name: &str, seed: u64) -> Config {
-    family_with(name, seed, Features::draw(seed, matches!(name, CALM | ORDERLY | RESTARTS)))
+    let plain_percent = match name {
+        CALM | ORDERLY | RESTARTS => 0,
+        elastic::LATE | elastic::LOST_SEED | elastic::PLANNING => 85,
+        _ => 35,
+    };
+    family_with(name, seed, Features::draw(seed, plain_percent))
 }
 
 /// The run of a family with a seed and these features, as far as the family can have them. Panics

@@ -23,12 +23,10 @@ pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
     let (base, from, budget) = (number(0)?, number(1)?, number(2)?);
     setrlimit(Resource::As, limit(MEMORY_MAX))?;
     std::panic::set_hook(Box::new(|_| {}));
-    let mut random = Random::new(base);
-    for number in 0.. {
-        let seed = random.word() % SEEDS;
-        if number < from {
-            continue;
-        }
+    // Consecutive seeds, as in `sim-many`: these have each family in its share.
+    let first = Random::new(base).word() % SEEDS;
+    for number in from.. {
+        let seed = first + number;
         let config = config(seed, number, arguments.get(3));
         println!("begin {number} {seed} {}", config.family);
         let began = cpu::of_thread();

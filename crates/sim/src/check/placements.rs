@@ -7,6 +7,8 @@ use flotilla_node::Node;
 use flotilla_raft::{Configuration, EntryKind, ReplicaId, Write};
 use flotilla_shard::{MemberState, Membership, NodeId, Placement, ShardId};
 
+use crate::trace::mixed;
+
 /// What the nodes have shown of maps and replicas so far.
 #[derive(Debug, Default)]
 pub(crate) struct Placements {
@@ -20,6 +22,8 @@ pub(crate) struct Placements {
     admitted: BTreeSet<(ShardId, ReplicaId)>,
     /// By machine: its boot, and the replicas that it had or its map wanted after its last turn.
     expected: BTreeMap<usize, (u64, BTreeSet<ShardId>)>,
+    /// By machine: a hash of the boot, the map's version and the replicas that `expected` is of.
+    judged: BTreeMap<usize, u64>,
 }
 
 impl Placements {
@@ -97,12 +101,19 @@ impl Placements {
         me: NodeId,
         node: &Node,
     ) -> Result<(), String> {
+        let id_in = |shard| node.core(shard).map_or(ReplicaId(0), flotilla_raft::Raft::id);
+        let ids = node.inspect().map(|it| id_in(it.shard).0 ^ mixed(it.shard.0.into()));
+        let words = [boot, node.map_versions().0].into_iter().chain(ids);
+        let hash = words.fold(1, |sum, word| mixed(sum ^ word));
+        if self.judged.get(&at) == Some(&hash) {
+            return Ok(());
+        }
         let members = node.members();
         let placed = members.placements().map(|(shard, _)| shard);
         let mut now: BTreeSet<ShardId> = placed.filter(|it| members.wants(*it, me)).collect();
         let before = self.expected.get(&at).filter(|(of, _)| *of == boot);
         for shard in node.inspect().map(|replica| replica.shard) {
-            let id = node.core(shard).map_or(ReplicaId(0), flotilla_raft::Raft::id);
+            let id = id_in(shard);
             if id.0 >> 32 > 0 && !self.admitted.contains(&(shard, id)) {
                 return Err(format!("shard {shard}: no leader has given node {me} the id {id}"));
             }
@@ -115,6 +126,7 @@ impl Placements {
         // A node starts the replicas on its disk some turns after its boot.
         if node.has_all_memberships().is_some() && members.state_of(me) != MemberState::Left {
             self.expected.insert(at, (boot, now));
+            self.judged.insert(at, hash);
         }
         Ok(())
     }

@@ -254,7 +254,8 @@ impl World {
     /// able to vote.
     pub(super) fn see_voters(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
-        if process.node.has_all_memberships().is_some() {
+        let is_news = self.places.machines.get(&process.node.id()) != Some(&at);
+        if is_news && process.node.has_all_memberships().is_some() {
             // A machine whose place another one has taken has announced that number at its start.
             self.places.machines.insert(process.node.id(), at);
         }
