@@ -44,6 +44,8 @@ impl Raft {
             Role::Follower(follower) => follower.is_needed,
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => true,
         };
+        // The voters of an uncommitted configuration may not know that they may campaign.
+        let is_needed = is_needed || self.configurations.current_index() > self.commit_index;
         match self.stall() {
             None => false,
             Some(Stall::Apply) if is_needed => false,

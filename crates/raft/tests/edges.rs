@@ -430,6 +430,19 @@ fn a_replica_without_a_state_leaves_the_lead_to_others() {
     assert_eq!(role_after(&mut replica), RoleName::PreCandidate);
 }
 
+/// The new voters may still take themselves for learners, and then no other replica campaigns.
+#[test]
+fn a_replica_without_a_state_campaigns_while_its_configuration_is_uncommitted() {
+    let mut replica = Alone::new(&[1, 1], 1);
+    replica.hear(2, 1, append((2, 1), 0, vec![change(3, 1, &[1, 4, 5])]));
+    replica.written();
+    replica.step(Input::StateLost);
+    while replica.now < Time(4 * TIMEOUT) {
+        replica.wake();
+    }
+    assert_eq!(replica.raft.status().role, RoleName::PreCandidate);
+}
+
 /// The disks of the voters have as much time as an election takes, however long the candidate's own
 /// has taken.
 #[test]
