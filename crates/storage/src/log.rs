@@ -260,7 +260,11 @@ impl Log {
     fn can_free_segments(&self) -> bool {
         let waits = self.floors.attested < self.floors.proven;
         let holds = self.segments.chain[0].number < self.floors.proven;
-        waits && holds && (self.fits_empty_frame() || self.segments.may_begin_another())
+        // If a checkpoint leaves room for one frame only, empty frames would begin segments for ever.
+        let is_futile =
+            self.last_is_empty && self.segments.active().first_sequence + 1 >= self.sequence;
+        let may_begin = self.segments.may_begin_another() && !is_futile;
+        waits && holds && (self.fits_empty_frame() || may_begin)
     }
 
     /// Returns the damage found at run time, each item once. The node reports damaged entries to

@@ -3,6 +3,12 @@
 
 use super::world::{Seen, run};
 
+/// In this run a segment holds only its checkpoint and one frame.
+#[test]
+fn a_log_with_long_checkpoints_stops_writing_empty_frames() {
+    run(20_908_109_808_713);
+}
+
 /// `LANE_SEED=n` runs one seed.
 #[test]
 fn what_was_reported_durable_comes_back_and_nothing_else() {

@@ -316,7 +316,11 @@ impl World {
         while !self.in_flight.is_empty() {
             self.sync();
         }
-        while self.log.needs_frame() {
+        for count in 0.. {
+            if !self.log.needs_frame() {
+                break;
+            }
+            assert!(count < 1_000, "an idle log stops asking for frames");
             let frame = self.log.append(None, &[]);
             self.launch(frame);
             self.sync();
