@@ -201,6 +201,14 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_node_that_leaves_refuses_a_change_of_users_at_once() {
+        let mut fixture = Fixture::new();
+        fixture.0.node.cx.is_draining = true;
+        let reply = fixture.admin("CONFIG SET requirepass secret");
+        assert!(reply.starts_with("-UNAVAILABLE this node leaves"), "{reply}");
+    }
+
     const NO_COMMAND: &str = "-NOPERM this user has no permissions to run the 'set' command\r\n";
     const NO_KEY: &str =
         "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";

@@ -34,7 +34,7 @@ use crate::shards::Shards;
 const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
 
 /// The error of a node that is leaving the cluster.
-const LEAVING: &[u8] =
+pub(super) const LEAVING: &[u8] =
     b"-UNAVAILABLE this node leaves the cluster: the command was not applied; use another node\r\n";
 
 /// Whether a command needs other nodes than the client's own.

@@ -13,6 +13,7 @@ use flotilla_resp::encode;
 
 use crate::clients::Clients;
 use crate::clients::cross_shard::WaitingClient;
+use crate::clients::dispatch::LEAVING;
 use crate::clients::documents::documents;
 use crate::clients::plan::NOT_FOUNDED;
 use crate::clients::requests::queue::RequestKind;
@@ -133,6 +134,10 @@ impl Clients {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if cx.map.is_none() {
             return caller.client.reply(NOT_FOUNDED);
+        }
+        if cx.is_draining {
+            caller.is_refused = true;
+            return caller.client.reply(LEAVING);
         }
         if cx.level == 0 {
             let text = b"-ERR users need feature level 1: run \"flotilla upgrade --finish\"\r\n";
