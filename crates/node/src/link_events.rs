@@ -107,7 +107,7 @@ impl Node {
         let pause = self.cx.options.heartbeat_ms * 1_000;
         if peer.link == Some(conn) && now.time.since(peer.notified_at) >= pause {
             peer.notified_at = now.time;
-            self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::Arriving, now);
+            self.shards.on_partial_packet(&mut self.cx, node, now);
         }
     }
 

@@ -25,6 +25,16 @@ impl Shards {
         }
     }
 
+    /// Counts a part of a packet from `node` as contact, in the shards that this node or `node`
+    /// leads. A leader that has stepped down must not keep its followers from electing another.
+    pub(crate) fn on_partial_packet(&mut self, cx: &mut Context, node: NodeId, now: Now) {
+        for shard in self.replicas.shards_of(|_| true) {
+            if self.leaders.get(shard).1.is_some_and(|leader| leader == node || leader == cx.me) {
+                self.notify_raft_of_peer(cx, shard, (node, Input::Arriving), now);
+            }
+        }
+    }
+
     /// Passes an input about the replicas on `node` to one shard's Raft core.
     pub(crate) fn notify_raft_of_peer(
         &mut self,

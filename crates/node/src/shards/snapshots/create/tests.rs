@@ -48,6 +48,18 @@ fn a_log_of_small_writes_counts_with_what_it_takes_on_disk() {
     assert_eq!(made(&host), SHARDS, "but each may take blocks of its own");
 }
 
+/// The sender has died without closing its connection, and the log has brought the entries.
+#[test]
+fn a_node_is_ready_beside_a_snapshot_that_the_log_has_overtaken() {
+    let mut host = host();
+    let mut receiving = arriving(&host, SHARDS[0]);
+    let needless = std::mem::replace(&mut receiving.meta.index, Index(1_000));
+    host.node.shards.snapshots.receiving.insert(SHARDS[0], receiving);
+    assert!(!host.status().ready);
+    host.node.shards.snapshots.receiving.entry(SHARDS[0]).and_modify(|it| it.meta.index = needless);
+    assert!(host.status().ready);
+}
+
 /// Part of a snapshot has arrived when its connection breaks; then the replica catches up by the
 /// log. No peer will send the rest, and the log grows.
 #[test]
