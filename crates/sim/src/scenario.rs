@@ -53,7 +53,7 @@ pub const FAMILIES: [(&str, u64); 47] = [
     ("upgrades", 3),
     ("moving", 2),
     ("elastic", 4),
-    (elastic::LATE, 3),
+    (elastic::LATE, 5),
     (elastic::LOST_SEED, 2),
     (elastic::COPIES, 2),
     (elastic::PLANNING, 0),
@@ -66,7 +66,7 @@ pub const FAMILIES: [(&str, u64); 47] = [
     (CALM, 12),
     (ORDERLY, 2),
     (RESTARTS, 6),
-    ("swarm", 24),
+    ("swarm", 22),
     ("speed", 0),
     ("sectors", 0),
 ];

@@ -7,6 +7,7 @@ use flotilla_shard::LEVEL_2;
 
 use super::arguments::Arguments;
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
+use super::focus::{Foci, Focus};
 use super::model::Model;
 use super::vocabulary::{DRAWN, Entry, TYPES, is_among, is_enabled};
 use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace};
@@ -38,6 +39,7 @@ pub(crate) struct Theme {
     types: [&'static str; KEYS],
     /// A command that stands here several times is drawn more often.
     commands: Vec<&'static Entry>,
+    foci: Foci,
 }
 
 /// Draws calls.
@@ -78,7 +80,11 @@ impl Composer {
         // Level 0 has strings alone.
         let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
         let random = self.random();
-        let first = *random.pick(&enabled);
+        let foci = Foci::draw(features, random);
+        let can_block = |it: &&&(&str, _, _)| matches!(it.0, "list" | "sorted-set" | "stream");
+        let blocking: Vec<_> = enabled.iter().filter(can_block).copied().collect();
+        let blocks = foci.has(Focus::Blocking) && !blocking.is_empty();
+        let first = *random.pick(if blocks { &blocking } else { &enabled });
         let second = if random.chance(50) { first } else { *random.pick(&enabled) };
         let types = [first.0, first.0, second.0, second.0];
         let mut commands = Vec::new();
@@ -97,11 +103,16 @@ impl Composer {
                 _ if spec.is_of_node() => (if spec.name == "spublish" { 50 } else { 6 }, 1),
                 _ => (40, if spec.is_write() { 2 } else { 1 }),
             };
-            if random.chance(percent) {
-                commands.extend(std::iter::repeat_n(entry, weight));
+            let is_focused = percent > 5 && focus_of(spec).is_some_and(|focus| foci.has(focus));
+            let is_rare = spec.is_write() && foci.has(Focus::Reads);
+            if is_focused {
+                commands.extend(std::iter::repeat_n(entry, 4 * weight));
+            } else if random.chance(percent) {
+                commands
+                    .extend(std::iter::repeat_n(entry, if is_rare { weight / 4 } else { weight }));
             }
         }
-        Theme { keys, level, types, commands }
+        Theme { keys, level, types, commands, foci }
     }
 
     /// The calls that begin a connection.
@@ -147,17 +158,20 @@ impl Composer {
         if is_watching && self.random().chance(3) {
             return Call::Unchecked(step_of("UNWATCH"));
         }
+        let foci = theme.foci;
         if self.uses(Feature::Transactions, if is_watching { 45 } else { 12 }) {
-            let count = self.random().between(u64::from(!is_watching), 4);
+            let most = if foci.has(Focus::Watches) { 2 } else { 4 };
+            let count = self.random().between(u64::from(!is_watching), most);
             let items = (0..count).map(|_| self.item(role, theme, true)).collect();
-            let closing = match self.random().below(40) {
-                0 => Closing::Discard,
-                1 => Closing::Spoiled,
-                _ => Closing::Exec,
+            let closing = if self.random().chance(foci.percent(Focus::Failures, 5)) {
+                *self.random().pick(&[Closing::Discard, Closing::Spoiled])
+            } else {
+                Closing::Exec
             };
             return Call::Transaction(items, closing);
         }
-        if self.uses(Feature::Transactions, 12) {
+        let percent = if is_watching { 12 } else { foci.percent(Focus::Watches, 12) };
+        if self.uses(Feature::Transactions, percent) {
             let keys = 1 << self.random().below(4) | 1 << self.random().below(4);
             let names = Script::names(&theme.keys, keys);
             let mut words: Vec<&[u8]> = vec![b"WATCH"];
@@ -173,7 +187,7 @@ impl Composer {
     }
 
     fn item(&mut self, role: Role, theme: &Theme, is_queued: bool) -> Item {
-        if self.uses(Feature::Scripts, 15) {
+        if self.uses(Feature::Scripts, theme.foci.percent(Focus::Scripts, 12)) {
             let (has_shebang, is_tidy) = (self.random().chance(25), self.random().chance(30));
             return self.script(role, theme, Source::Text { has_shebang, is_tidy });
         }
@@ -208,13 +222,14 @@ impl Composer {
             if matches!(source, Source::Text { is_tidy: true, .. }) { 2 } else { 30 };
         let hides = self.random().chance(hides_percent);
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
+        let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let ending = match self.random().below(100) {
             99 if self.uses(Feature::Jobs, 50) => Ending::Long,
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
             }
-            0..4 => Ending::Error,
-            4..7 => Ending::Limit,
+            0..50 if fails => Ending::Error,
+            _ if fails => Ending::Limit,
             _ => Ending::Return,
         };
         let declared = Script::names(&theme.keys, declared);
@@ -291,6 +306,19 @@ impl Composer {
                 Call::Change(change, Document::User, version)
             }
         }
+    }
+}
+
+/// The focus that makes a command frequent.
+fn focus_of(spec: &Spec) -> Option<Focus> {
+    match spec.name {
+        "pexpire" | "psetex" | "hpexpire" | "persist" => Some(Focus::Expiry),
+        _ if spec.has_flag("blocking") || is_among(spec, "xread xreadgroup") => {
+            Some(Focus::Blocking)
+        }
+        _ if is_of_keyspace(spec) && spec.is_write() => Some(Focus::Flushes),
+        _ if spec.has_keys() && !spec.has_one_key() => Some(Focus::SeveralKeys),
+        _ => None,
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `vocabulary.rs` | selects the commands; names the excluded ones, each with a reason |
 //! | `syntax.rs` | expands a command's syntax into keywords and placeholders |
 //! | `arguments.rs` | fills the placeholders |
+//! | `focus.rs` | makes a few kinds of calls frequent |
 //! | `composer.rs` | combines commands into calls |
 //! | `call.rs` | a call and its bytes |
 //! | `model.rs` | the sequential specification |
@@ -19,6 +20,7 @@ pub(crate) mod arguments;
 pub(crate) mod call;
 pub(crate) mod composer;
 pub(crate) mod families;
+mod focus;
 pub(crate) mod model;
 pub(crate) mod replies;
 mod syntax;

@@ -215,6 +215,8 @@ impl World {
         self.places.stopping.insert(at);
         if !may_go && now < until {
             self.stir(at);
+            // Calls should be under way when the node stops.
+            self.after(STOP_LOOK.saturating_sub(2 * self.config.latency), Happening::Hurry { at });
             return self.after(STOP_LOOK, Happening::Stop { at, boot, until });
         }
         if may_go && let Some(shard) = self.loses_majority(at) {

@@ -1,6 +1,8 @@
 //! Stories about locks (P16), played while clients work and nothing else goes wrong: a key that is
-//! always locked can be read, full disks keep no key locked, and a node's wrong clock does not
-//! change the life of keys that it borrows.
+//! always locked can be read, neither full disks nor a shard out of reach keep a key locked, and a
+//! node's wrong clock does not change the life of keys that it borrows.
+
+use flotilla_shard::{ShardId, slot_of};
 
 use super::World;
 use crate::client::Ask;
@@ -21,9 +23,10 @@ impl World {
     pub(super) fn play_with_locks(&mut self) -> Result<(), String> {
         self.await_step("the cluster is founded", Self::is_unhurt)?;
         self.run_until(self.now + SECOND)?;
-        match self.random.below(3) {
+        match self.random.below(4) {
             0 => self.read_busy_keys()?,
             1 => self.fill_disks_under_locks()?,
+            2 => self.lose_a_shard()?,
             _ => self.borrow_with_a_wrong_clock()?,
         }
         self.await_reply(0, &[&[&b"DEL"[..]], &KEYS[..]].concat(), Shape::Count)
@@ -53,6 +56,34 @@ impl World {
         read.map_err(|late| format!("a busy key is never read: {late}"))?;
         self.clients[writers..].iter_mut().for_each(|client| client.script.clear());
         self.await_answers(writers, self.now + WITHIN)
+    }
+
+    /// The leader of shard 1 can't reach the leader of shard 2, and has a transaction over both.
+    fn lose_a_shard(&mut self) -> Result<(), String> {
+        let (near, far) = (self.await_leader(ShardId(1))?, self.await_leader(ShardId(2))?);
+        if near == far {
+            return Ok(());
+        }
+        let owned = self.shard_clocks.owned();
+        let key_of = |shard| {
+            let owns =
+                |slot| owned[&shard].iter().any(|(first, last)| (*first..=*last).contains(&slot));
+            KEYS.into_iter().find(|key| owns(slot_of(key).0)).expect("every shard has a key")
+        };
+        let (near_key, far_key) = (key_of(ShardId(1)), key_of(ShardId(2)));
+        self.set_cut([(near, far), (far, near)]);
+        let write = self.ask_strictly(near, &[b"SET", far_key, b"x"], Shape::Ok);
+        self.clients[write].strict = false;
+        // Transactions that began before the node noticed the cut end at their timeout.
+        self.run_until(self.now + WITHIN + self.config.node.request_timeout_ms * 1_000)?;
+        let both = self.ask_strictly(near, &[b"MSET", near_key, b"x", far_key, b"x"], Shape::Ok);
+        self.clients[both].strict = false;
+        self.run_until(self.now + SECOND / 10)?;
+        let written = self.await_reply(near, &[b"SET", near_key, b"y"], Shape::Ok);
+        written.map_err(|late| format!("a key stays locked for a shard out of reach: {late}"))?;
+        self.set_cut([]);
+        self.await_answers(write, self.now + 2 * WITHIN)?;
+        self.run_until(self.now + WITHIN)
     }
 
     /// A script over all shards runs on a node whose clock is wrong by more than its keys live.

@@ -147,6 +147,8 @@ pub(crate) enum Happening {
     WalkAway { worker: usize, dials: u64, since: Micros },
     /// A session may go on.
     SessionStep { session: usize },
+    /// The idle sessions of a machine send at once.
+    Hurry { at: usize },
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for much.
@@ -330,6 +332,7 @@ impl World {
             Happening::Work { worker } => self.work(worker),
             Happening::WalkAway { worker, dials, since } => self.walk_away(worker, dials, since),
             Happening::SessionStep { session } => self.session_step(session),
+            Happening::Hurry { at } => self.hurry_sessions(at),
             Happening::HangUp { session, id } => self.hang_up_session(session, id),
             Happening::MemoryReturns { at } => drop(self.measure_memory(at, false)),
             Happening::Gulp { client, id } => self.gulp(client, id),

@@ -370,6 +370,16 @@ impl World {
         self.step_session_later(at, usual);
     }
 
+    /// Lets the idle sessions of a machine send at once.
+    pub(super) fn hurry_sessions(&mut self, machine: usize) {
+        for at in 0..self.sessions.all.len() {
+            let Session { link, connection, .. } = &self.sessions.all[at];
+            if matches!(link, Link::Up(_)) && connection.machine == machine {
+                self.session_step(at);
+            }
+        }
+    }
+
     /// A call that a machine has read and not answered. Blocked calls do not count.
     pub(super) fn owed_reply(&self, machine: usize) -> Option<String> {
         self.sessions.all.iter().find_map(|Session { link, connection, .. }| {

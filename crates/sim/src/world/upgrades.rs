@@ -101,7 +101,10 @@ impl World {
         }
         let Some(process) = &self.machines[at].process else { return };
         let takes_older = |(machine, number): (&Machine, u32)| {
-            let is_as_it_was = !machine.ever_spoiled && !machine.lying && machine.away.is_none();
+            let is_as_it_was = !machine.ever_spoiled
+                && !machine.spoiled
+                && !machine.lying
+                && machine.away.is_none();
             let has_left = process.node.members().state_of(NodeId(number)) == MemberState::Left;
             level > 0 && is_as_it_was && !has_left && !levels::refuses_older(&machine.disk, level)
         };

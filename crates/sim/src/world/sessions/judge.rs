@@ -12,6 +12,7 @@ use crate::features::VALUE_BYTES_MAX;
 use crate::marks::Mark;
 use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
+use crate::mixed::composer::timeout_ms;
 use crate::mixed::replies::code;
 use crate::queue::Micros;
 
@@ -261,7 +262,11 @@ impl<'a> Judge<'a> {
                 self.marks.push(Mark::NoMemory);
                 world.has_lacked_memory()
             }
-            "NOAUTH" => false,
+            // A blocked client gets this when its user is deleted.
+            "NOAUTH" => {
+                self.sees(Document::User, |it| it == 0)?;
+                self.role == Role::Restricted && steps.iter().any(|it| timeout_ms(it).is_some())
+            }
             _ if DENIALS.into_iter().any(has) => {
                 self.marks.push(Mark::Denied);
                 let denies = |it| it == 0 || !steps.iter().all(|step| Rights::of(it).allows(step));

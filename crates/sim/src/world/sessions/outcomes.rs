@@ -21,6 +21,8 @@ use crate::transactions::LOCKS;
 const SETTLED_AFTER: Micros = 1_500 * MILLI;
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;
+/// In a calm cluster, a blocked client learns within this time that it has lost its right.
+const INTERRUPTED_WITHIN: Micros = 100 * MILLI;
 /// A shard ends a watch after this time on its clock, which may jump ahead.
 const WATCH_LIFETIME_MS: u64 = 3_600_000;
 
@@ -56,6 +58,7 @@ impl World {
                 self.sessions.documents.refuse(document, pending.number);
             }
         }
+        self.judge_lost_right(at, pending)?;
         self.record_messages(at, pending, &steps)?;
         self.record(at, Operation { kind, ..self.operation(id, pending, steps) }, pending);
         Ok(())
@@ -105,6 +108,22 @@ impl World {
             _ => {}
         }
         Ok(Kind::Plain)
+    }
+
+    /// In a calm cluster, a blocked client that loses its right gets an error without delay.
+    fn judge_lost_right(&self, at: usize, pending: &Pending) -> Result<(), String> {
+        let Call::Single(Item::Command(step)) = &pending.call else { return Ok(()) };
+        let allows = |version| version > 0 && Rights::of(version).allows(step);
+        let is_judged = self.sessions.all[at].role == Role::Restricted
+            && self.is_calm_at(pending.sent)
+            && timeout_ms(step).is_some()
+            && pending.replies == [Value::Null];
+        match self.sessions.documents.visible_until(Document::User, allows) {
+            Some(until) if is_judged && until < self.now.saturating_sub(INTERRUPTED_WITHIN) => Err(
+                format!("the client stays blocked without its right, which ended at {until} µs"),
+            ),
+            _ => Ok(()),
+        }
     }
 
     fn record_messages(
