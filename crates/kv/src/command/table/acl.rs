@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     name: "acl",
     arity: -2,
     flags: &[],
-    summary: "Asks about and sets up users and what they may do.",
+    summary: "Manages ACL users and their permissions.",
     syntax: "subcommand [argument ...]",
     complexity: "Depends on the subcommand",
     subcommands: ACL_COMMANDS,
@@ -35,7 +35,7 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|cat",
         arity: -2,
-        summary: "Lists the categories of commands, or the commands of one.",
+        summary: "Lists the ACL categories, or the commands in one category.",
         syntax: "[category]",
         complexity: "O(N) in the number of commands",
         ..ACL
@@ -43,16 +43,16 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|deluser",
         arity: -3,
-        summary: "Deletes users, and closes their connections.",
+        summary: "Deletes users and closes their connections.",
         syntax: "username [username ...]",
-        difference: "Not inside `MULTI`.",
+        difference: "Not allowed inside `MULTI`.",
         level: 1,
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|dryrun",
         arity: -4,
-        summary: "Says whether a user may do a command, which is not done.",
+        summary: "Checks whether a user may run a command, without running it.",
         syntax: "username command [argument ...]",
         since: "7.0.0",
         complexity: "O(1)",
@@ -61,17 +61,17 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|genpass",
         arity: -2,
-        summary: "Makes a password that nobody can guess, in hexadecimal digits.",
+        summary: "Generates a secure random password in hexadecimal.",
         syntax: "[bits]",
         ..ACL
     },
     Spec {
         name: "acl|getuser",
         arity: 3,
-        summary: "Describes a user.",
+        summary: "Returns a user's ACL rules.",
         syntax: "username",
         complexity: "O(N) in the number of its rules",
-        difference: "Rules about commands are those that were given, in their order, as in Redis \
+        difference: "Command rules are listed as given and in their original order, as in Redis \
                      7.2.",
         ..ACL_ADMIN
     },
@@ -81,41 +81,47 @@ const ACL_COMMANDS: &[Spec] = &[
         summary: "Lists the subcommands.",
         ..ACL
     },
-    Spec { name: "acl|list", summary: "Describes all users, a line each.", ..ACL_ADMIN },
+    Spec {
+        name: "acl|list",
+        summary: "Lists all users with their ACL rules, one per line.",
+        ..ACL_ADMIN
+    },
     Spec {
         name: "acl|load",
-        summary: "Reads the users from a file.",
-        difference: "There is no such file: the answer is an error.",
+        summary: "Loads users from an ACL file.",
+        difference: "Always returns an error, because Flotilla has no ACL file.",
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|log",
         arity: -2,
-        summary: "Lists what users were denied lately, or forgets it.",
+        summary: "Lists recent ACL denials, or clears the ACL log.",
         syntax: "[count | RESET]",
         complexity: "O(N) in the number of entries",
-        difference: "Of the node that is asked. The last 128 entries, with 1 KiB of a key.",
+        difference: "Covers only the connected node. The log keeps the last 128 entries and \
+                     truncates keys to 1 KiB.",
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|save",
-        summary: "Writes the users to a file.",
-        difference: "There is no such file: the answer is an error.",
+        summary: "Saves users to an ACL file.",
+        difference: "Always returns an error, because Flotilla has no ACL file.",
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|setuser",
         arity: -3,
-        summary: "Makes a user, or changes what it may do.",
+        summary: "Creates a user or changes the user's ACL rules.",
         syntax: "username [rule [rule ...]]",
         complexity: "O(N) in the number of rules",
-        difference: "Counts on every node, also for connected clients; those of a user that is \
-                     `off` are closed. Not inside `MULTI`. A user has at most 64 KiB of rules, a \
-                     pattern 1 KiB. Errors repeat no passwords. A rule about a command that only \
-                     Redis has, such as `-shutdown`, is kept and has no effect.",
+        difference: "Takes effect on all nodes, including for connected clients; setting a user to \
+                     `off` closes the user's connections. Not allowed inside `MULTI`. A user's \
+                     rules are limited to 64 KiB, and each pattern to 1 KiB. Error replies never \
+                     include passwords. A rule for a command that only Redis has, such as \
+                     `-shutdown`, is stored but has no effect.",
         level: 1,
         ..ACL_ADMIN
     },
     Spec { name: "acl|users", summary: "Lists the names of all users.", ..ACL_ADMIN },
-    Spec { name: "acl|whoami", summary: "Gives the name of the client's user.", ..ACL },
+    Spec { name: "acl|whoami", summary: "Returns the name of the connection's user.", ..ACL },
 ];

@@ -19,7 +19,7 @@ const WRITE_BITS: Spec = Spec {
     group: "bitmap",
     level: 1,
     acl_categories: &["@write", "@bitmap", "@slow"],
-    difference: "A result above 16 MiB is refused (Redis: 512 MiB).",
+    difference: "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).",
     ..WRITE
 };
 
@@ -27,7 +27,7 @@ const WRITE_BITS: Spec = Spec {
 pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "bitcount",
-        summary: "Counts the ones in a part of a string.",
+        summary: "Counts the 1 bits in a string or in a range of it.",
         syntax: "key [start end [BYTE | BIT]]",
         since: "2.6.0",
         run: Run::Read(bitmap::bitcount),
@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "bitfield",
         arity: -2,
         key_flags: &["RW", "access", "update", "variable_flags"],
-        summary: "Reads and changes numbers of any width that stand in a string.",
+        summary: "Reads and modifies integers of any bit width inside a string.",
         syntax: "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] \
                  SET encoding offset value | INCRBY encoding offset increment ...]",
         since: "3.2.0",
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "bitfield_ro",
         flags: &["readonly", "fast"],
         acl_categories: &["@read", "@bitmap", "@fast"],
-        summary: "Reads numbers of any width that stand in a string.",
+        summary: "Reads integers of any bit width inside a string.",
         syntax: "key [GET encoding offset [GET encoding offset ...]]",
         since: "6.0.0",
         complexity: "O(1) for each number",
@@ -64,18 +64,18 @@ pub(super) const COMMANDS: &[Spec] = &[
         last_key: -1,
         key_flags: &["OW", "update"],
         other_key_flags: &["RO", "access"],
-        summary: "Stores what strings give when they are combined bit by bit.",
+        summary: "Combines strings with a bitwise operation and stores the result.",
         syntax: "AND | OR | XOR | NOT destkey key [key ...]",
         since: "2.6.0",
         complexity: "O(N) in the length of all sources",
-        difference: "Sources of over 256 MiB together are refused.",
+        difference: "Fails if the source strings total more than 256 MiB.",
         run: Run::Write(bitmap::bitop),
         ..WRITE_BITS
     },
     Spec {
         name: "bitpos",
         arity: -3,
-        summary: "Finds the first one or the first zero in a part of a string.",
+        summary: "Returns the position of the first 1 or 0 bit in a string or in a range of it.",
         syntax: "key bit [start [end [BYTE | BIT]]]",
         since: "2.8.7",
         run: Run::Read(bitmap::bitpos),
@@ -86,7 +86,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 3,
         flags: &["readonly", "fast"],
         acl_categories: &["@read", "@bitmap", "@fast"],
-        summary: "Gives a bit of a string.",
+        summary: "Returns the bit at an offset in a string.",
         syntax: "key offset",
         since: "2.2.0",
         complexity: "O(1)",
@@ -96,7 +96,8 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "setbit",
         arity: 4,
-        summary: "Sets a bit of a string, padding it with zero bytes, and gives the old one.",
+        summary: "Sets a bit, padding the string with zero bytes if needed, and returns the old \
+                  bit.",
         syntax: "key offset value",
         since: "2.2.0",
         run: Run::Write(bitmap::setbit),

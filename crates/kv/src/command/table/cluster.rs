@@ -21,39 +21,42 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "asking",
         flags: &["fast"],
-        summary: "Announces a command that follows an ASK redirection.",
-        difference: "Accepted; a slot that moves needs no ASK.",
+        summary: "Marks the next command as following an ASK redirection.",
+        difference: "Has no effect: hash slots never move between shards, so Flotilla never \
+                     replies with `ASK`.",
         ..MODE
     },
     Spec {
         name: "cluster",
         arity: -2,
         flags: &[],
-        summary: "Asks about nodes and slots in the words of Redis Cluster.",
+        summary: "Reports nodes and hash slots in the format of Redis Cluster.",
         syntax: "subcommand [argument ...]",
         since: "3.0.0",
         complexity: "Depends on the subcommand",
-        difference: "It only asks: nodes and slots are changed by Flotilla's own commands.",
+        difference: "Only the read-only subcommands exist. Use the `flotilla` command line to add \
+                     or remove nodes.",
         subcommands: CLUSTER_COMMANDS,
         ..CLUSTER
     },
     Spec {
         name: "readonly",
-        summary: "Tells a replica that the connection may read from it.",
-        difference: "It never weakens a read: a replica asks the leader.",
+        summary: "Allows the connection to read from replicas.",
+        difference: "Reads stay linearizable, because the replica checks with the leader first.",
         ..MODE
     },
-    Spec { name: "readwrite", summary: "Takes READONLY back.", ..MODE },
+    Spec { name: "readwrite", summary: "Cancels READONLY.", ..MODE },
 ];
 
 const CLUSTER_COMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|countkeysinslot",
         arity: 3,
-        summary: "Counts the keys of a slot.",
+        summary: "Counts the keys in a hash slot.",
         syntax: "slot",
         since: "3.0.0",
-        difference: "Of this node's replica, which may lag; 0 where it has none.",
+        difference: "Counts the keys in this node's replica, which may lag. Returns 0 if the node \
+                     has no replica of the slot's shard.",
         ..CLUSTER
     },
     Spec {
@@ -66,7 +69,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|info",
         difference: "On the plain port, go-redis and RESP3 clients without a library name get the \
-                     error of a server without a cluster.",
+                     error that a standalone Redis returns.",
         tips: &["nondeterministic_output"],
         summary: "Describes the state of the cluster.",
         since: "3.0.0",
@@ -75,7 +78,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|keyslot",
         arity: 3,
-        summary: "Gives the slot of a key.",
+        summary: "Returns the hash slot of a key.",
         syntax: "key",
         since: "3.0.0",
         complexity: "O(N) in the length of the key",
@@ -89,23 +92,24 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         complexity: PER_NODE,
         ..CLUSTER
     },
-    Spec { name: "cluster|myid", summary: "Gives the id of this node.", since: "3.0.0", ..CLUSTER },
+    Spec { name: "cluster|myid", summary: "Returns this node's ID.", since: "3.0.0", ..CLUSTER },
     Spec {
         name: "cluster|myshardid",
         tips: &["nondeterministic_output"],
-        summary: "Gives the id of this node's shard.",
+        summary: "Returns the ID of this node's shard.",
         since: "7.2.0",
-        difference: "A node may have replicas of several shards; the first that it leads counts.",
+        difference: "A node may hold replicas of several shards; the reply identifies the first \
+                     shard that the node leads.",
         ..CLUSTER
     },
     Spec {
         name: "cluster|nodes",
         tips: &["nondeterministic_output"],
-        summary: "Describes the nodes, a line each.",
+        summary: "Describes the nodes, one per line.",
         since: "3.0.0",
         complexity: PER_NODE,
-        difference: "Every node that leads a shard is a master. On the plain port it answers as a \
-                     server without a cluster.",
+        difference: "Every node that leads a shard is listed as a master. On the plain port, the \
+                     reply is the same as from a standalone Redis.",
         ..CLUSTER
     },
     Spec {
@@ -122,7 +126,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|shards",
         tips: &["nondeterministic_output"],
-        summary: "Describes the shards, their slots and nodes.",
+        summary: "Describes the shards with their hash slots and nodes.",
         since: "7.0.0",
         complexity: PER_NODE,
         ..CLUSTER
@@ -130,11 +134,12 @@ const CLUSTER_COMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|slots",
         tips: &["nondeterministic_output"],
-        summary: "Lists ranges of slots with the nodes that serve them.",
+        summary: "Lists hash slot ranges with the nodes that serve them.",
         since: "3.0.0",
         complexity: PER_NODE,
-        difference: "The ports are cluster ports; of a node that has none, the plain one. On the \
-                     plain port, rueidis gets the error of a server without a cluster.",
+        difference: "Lists each node's cluster port, or its plain port if the node has no cluster \
+                     port. On the plain port, rueidis gets the error that a standalone Redis \
+                     returns.",
         ..CLUSTER
     },
 ];

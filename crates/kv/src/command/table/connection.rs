@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "client",
         arity: -2,
         acl_categories: &["@slow"],
-        summary: "Asks about and sets up client connections.",
+        summary: "Inspects and configures client connections.",
         syntax: "subcommand [argument ...]",
         since: "2.4.0",
         group: "connection",
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "echo",
         arity: 2,
         flags: &["loading", "stale", "fast"],
-        summary: "Gives the argument back.",
+        summary: "Returns its argument.",
         syntax: "message",
         since: "1.0.0",
         ..ALWAYS
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hello",
         arity: -1,
-        summary: "Names the server and chooses the protocol version.",
+        summary: "Selects the protocol version and returns server information.",
         syntax: "[protover [AUTH username password] [SETNAME clientname]]",
         since: "6.0.0",
         ..ALWAYS
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: &["fast"],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        summary: "Answers PONG, or the argument.",
+        summary: "Returns PONG, or the argument if there is one.",
         syntax: "[message]",
         since: "1.0.0",
         ..ALWAYS
@@ -76,13 +76,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "quit",
         arity: -1,
-        summary: "Closes the connection after the replies that are due.",
+        summary: "Closes the connection after sending all pending replies.",
         since: "1.0.0",
         ..ALWAYS
     },
     Spec {
         name: "reset",
-        summary: "Puts the connection back to its first state.",
+        summary: "Restores the connection's initial state.",
         since: "6.2.0",
         ..ALWAYS
     },
@@ -90,10 +90,10 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "select",
         arity: 2,
         flags: &["loading", "stale", "fast"],
-        summary: "Chooses the database.",
+        summary: "Switches the connection to another database.",
         syntax: "index",
         since: "1.0.0",
-        difference: "On the cluster port there is one database, 0.",
+        difference: "The cluster port has only database 0.",
         ..ALWAYS
     },
 ];
@@ -102,21 +102,21 @@ const CLIENT_COMMANDS: &[Spec] = &[
     Spec {
         name: "client|caching",
         arity: 3,
-        summary: "Says whether the keys of the next command are tracked.",
+        summary: "Turns client-side caching on or off for the keys of the next command.",
         syntax: "YES | NO",
         since: "6.0.0",
-        difference: "As `CLIENT TRACKING`.",
+        difference: "Client-side caching is not supported; see `CLIENT TRACKING`.",
         ..CLIENT
     },
     Spec {
         name: "client|getname",
-        summary: "Gives the name of the connection.",
+        summary: "Returns the connection's name.",
         since: "2.6.9",
         ..CLIENT
     },
     Spec {
         name: "client|getredir",
-        summary: "Gives the connection that is told of changed keys: -1, as there is none.",
+        summary: "Returns the ID of the client that receives invalidation messages: always -1.",
         since: "6.0.0",
         ..CLIENT
     },
@@ -129,9 +129,9 @@ const CLIENT_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "client|id",
-        summary: "Gives the number of the connection.",
+        summary: "Returns the connection's ID.",
         since: "5.0.0",
-        difference: "Unique and rising on one node, not over the cluster.",
+        difference: "IDs are unique and increasing within one node, but not across the cluster.",
         ..CLIENT
     },
     Spec {
@@ -139,7 +139,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         summary: "Describes the connection.",
         since: "6.2.0",
-        difference: "Only the fields that have a meaning here.",
+        difference: "Returns only the fields that apply to Flotilla.",
         ..CLIENT
     },
     Spec {
@@ -150,52 +150,54 @@ const CLIENT_COMMANDS: &[Spec] = &[
                  username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES | NO] [MAXAGE seconds]",
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
-        difference: "Of the node that is asked.",
+        difference: "Closes only connections to the same node.",
         ..CLIENT_ADMIN
     },
     Spec {
         name: "client|list",
         arity: -2,
         tips: &["nondeterministic_output"],
-        summary: "Describes the connections of this node.",
+        summary: "Describes this node's client connections.",
         syntax: "[TYPE NORMAL | MASTER | REPLICA | PUBSUB] [ID client-id [client-id ...]]",
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
-        difference: "Only the fields that have a meaning here.",
+        difference: "Returns only the fields that apply to Flotilla.",
         ..CLIENT_ADMIN
     },
     Spec {
         name: "client|no-evict",
         arity: 3,
-        summary: "Asks that the connection be spared when memory is short.",
+        summary: "Exempts the connection from client eviction.",
         syntax: "ON | OFF",
         since: "7.0.0",
-        difference: "Accepted; no connection is closed because others need memory.",
+        difference: "Has no effect: a connection is never closed because other connections need \
+                     memory.",
         ..CLIENT_ADMIN
     },
     Spec {
         name: "client|no-touch",
         arity: 3,
-        summary: "Asks that the connection's commands leave the time of last access alone.",
+        summary: "Stops the connection's commands from updating the access time of keys.",
         syntax: "ON | OFF",
         since: "7.2.0",
-        difference: "Accepted; the client's commands still count for `OBJECT IDLETIME`.",
+        difference: "Has no effect: the client's commands still count as accesses for `OBJECT \
+                     IDLETIME`.",
         ..CLIENT
     },
     Spec {
         name: "client|pause",
         arity: -3,
-        summary: "Has commands, or only writes, wait for some milliseconds.",
+        summary: "Delays all commands, or only writes, for a number of milliseconds.",
         syntax: "timeout [WRITE | ALL]",
         since: "3.0.0",
-        difference: "Those of clients of the node that is asked. `CLIENT UNPAUSE` does not wait, \
-                     and keys expire meanwhile.",
+        difference: "Pauses only clients of the same node. `CLIENT UNPAUSE` is never delayed, and \
+                     keys still expire during the pause.",
         ..CLIENT_ADMIN
     },
     Spec {
         name: "client|reply",
         arity: 3,
-        summary: "Says whether the connection wants replies, or none to the next command.",
+        summary: "Turns replies on or off, or skips the reply to the next command.",
         syntax: "ON | OFF | SKIP",
         since: "3.2.0",
         ..CLIENT
@@ -203,51 +205,51 @@ const CLIENT_COMMANDS: &[Spec] = &[
     Spec {
         name: "client|setinfo",
         arity: 4,
-        summary: "Names the client library and its version.",
+        summary: "Records the name or version of the client library.",
         syntax: "LIB-NAME libname | LIB-VER libver",
         since: "7.2.0",
-        difference: "At most 256 bytes.",
+        difference: "The value is limited to 256 bytes.",
         ..CLIENT
     },
     Spec {
         name: "client|setname",
         arity: 3,
-        summary: "Names the connection.",
+        summary: "Sets the connection's name.",
         syntax: "connection-name",
         since: "2.6.9",
-        difference: "At most 256 bytes.",
+        difference: "The value is limited to 256 bytes.",
         ..CLIENT
     },
     Spec {
         name: "client|tracking",
         arity: -3,
-        summary: "Has the connection told of keys that have changed.",
+        summary: "Turns invalidation messages for client-side caching on or off.",
         syntax: "ON | OFF",
         since: "6.0.0",
-        difference: "ON is refused: a key may be changed by way of any node, and no node hears of \
-                     all changes.",
+        difference: "Client-side caching is not supported, so `ON` returns an error: any node can \
+                     modify a key, and no node sees every modification.",
         ..CLIENT
     },
     Spec {
         name: "client|trackinginfo",
-        summary: "Says whether keys are tracked for the connection: they are not.",
+        summary: "Returns the connection's client-side caching state: always off.",
         since: "6.2.0",
         ..CLIENT
     },
     Spec {
         name: "client|unblock",
         arity: -3,
-        summary: "Ends the waiting of a client that a command such as BLPOP has put to sleep.",
+        summary: "Wakes a client that is waiting in a blocking command such as BLPOP.",
         syntax: "client-id [TIMEOUT | ERROR]",
         since: "5.0.0",
-        difference: "Only clients of the node that is asked.",
+        difference: "Unblocks only clients of the same node.",
         ..CLIENT_ADMIN
     },
     Spec {
         name: "client|unpause",
         summary: "Ends `CLIENT PAUSE`.",
         since: "6.2.0",
-        difference: "On the node that is asked.",
+        difference: "Affects only the connected node.",
         ..CLIENT_ADMIN
     },
 ];

@@ -48,16 +48,16 @@ const SORT: Spec = Spec {
     key_flags: &["RO", "access"],
     other_key_flags: &["OW", "update"],
     acl_categories: &["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
-    summary: "Gives the elements of a list, a set or a sorted set in order, or stores them.",
+    summary: "Sorts the elements of a list, set or sorted set, and returns or stores them.",
     syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
              [ASC | DESC] [ALPHA] [STORE destination]",
     since: "1.0.0",
     group: "generic",
     level: 1,
     complexity: "O(N+M*log(M)) for N elements of which M are given",
-    difference: "Keys that BY and GET name have to be in the shard of the first one. Texts are \
-                 compared by their bytes, whatever the language, and so are elements that weigh \
-                 the same.",
+    difference: "Keys that `BY` and `GET` refer to must be in the same shard as the sorted key. \
+                 Strings are compared byte by byte regardless of locale, and so are elements with \
+                 equal weights.",
     cost: Cost::Values,
     has_long_reply: Some(sort::has_no_destination),
     run: Run::Write(sort::sort),
@@ -80,19 +80,21 @@ const OBJECT: Spec = Spec {
 const OBJECT_COMMANDS: &[Spec] = &[
     Spec {
         name: "object|encoding",
-        summary: "Gives the name of the form in which Redis would keep the value.",
-        difference: "The form that Redis 7.4 gives a new value of these contents.",
+        summary: "Returns the encoding that Redis would use for a key's value.",
+        difference: "Returns the encoding that Redis 7.4 would choose for a new value with the \
+                     same contents.",
         run: Run::Read(object::encoding),
         ..OBJECT
     },
     Spec {
         name: "object|freq",
-        summary: "Gives how often a key is used, on a logarithmic scale.",
+        summary: "Returns a key's access frequency on a logarithmic scale.",
         since: "4.0.0",
-        difference: "Needs no LFU policy. An estimate from one command in 32 at the shard's \
-                     leader, halved every minute; 0 for a key with fewer than about 100 uses. \
-                     Scripts and writes over several shards are not counted. Refused if it goes \
-                     through the log: in a script, or between a connection's writes.",
+        difference: "Works without an LFU policy. The shard's leader estimates the frequency by \
+                     sampling one command in 32, and halves the estimate every minute. A key with \
+                     fewer than about 100 accesses reports 0. Scripts and cross-shard writes are \
+                     not counted. Fails where the command would go through the Raft log: in a \
+                     script, or between a connection's writes.",
         run: Run::Read(object::freq),
         ..OBJECT
     },
@@ -109,17 +111,17 @@ const OBJECT_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "object|idletime",
-        summary: "Gives the seconds since a key was used.",
-        difference: "A lower bound from the shard's leader: a new leader and any script count as a \
-                     use, and so do uses of some other keys. Refused where the command goes \
-                     through the log, as in scripts.",
+        summary: "Returns the number of seconds since a key was last accessed.",
+        difference: "Returns a lower bound from the shard's leader: a leader change, any script, \
+                     and accesses to some other keys all count as an access. Fails where the \
+                     command would go through the Raft log, such as in a script.",
         run: Run::Read(object::idletime),
         ..OBJECT
     },
     Spec {
         name: "object|refcount",
-        summary: "Gives how many keys share the value.",
-        difference: "Always 1.",
+        summary: "Returns the number of references to a key's value.",
+        difference: "Always returns 1.",
         run: Run::Read(object::refcount),
         ..OBJECT
     },
@@ -132,7 +134,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -3,
         flags: &["write", "denyoom"],
         key_flags: &["RO", "access"],
-        summary: "Copies the value of a key to another key, or to another database.",
+        summary: "Copies a key's value to another key, optionally in another database.",
         syntax: "source destination [DB destination-db] [REPLACE]",
         since: "6.2.0",
         complexity: "O(1) for a large collection, O(N) for a string",
@@ -155,26 +157,26 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_flags: &["RO", "access"],
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output"],
-        summary: "Gives the value of a key as bytes that RESTORE takes, also that of Redis.",
+        summary: "Serializes a key's value for RESTORE in Flotilla or Redis.",
         since: "2.6.0",
         level: 1,
         complexity: "O(N) in the size of the value",
-        difference: "The bytes are those that every Redis since 5.0 reads (since 7.4, if fields \
-                     of a hash expire; since 7.0 or 7.2, if a stream has what older ones lack).",
+        difference: "Redis 5.0 and later can restore the output. A hash with expiring fields needs \
+                     Redis 7.4, and a stream that uses newer features needs Redis 7.0 or 7.2.",
         cost: Cost::Values,
         run: Run::Read(dump::dump),
         ..READ_KEY
     },
     Spec {
         name: "exists",
-        summary: "Counts which of the keys exist; one named twice counts twice.",
+        summary: "Counts how many of the keys exist; a key named twice counts twice.",
         since: "1.0.0",
         run: Run::Read(generic::exists),
         ..READ_KEYS
     },
     Spec {
         name: "expire",
-        summary: "Lets a key expire after some seconds.",
+        summary: "Sets a key's time to live in seconds.",
         syntax: "key seconds [NX | XX | GT | LT]",
         since: "1.0.0",
         run: Run::Write(expiry::expire),
@@ -182,7 +184,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "expireat",
-        summary: "Lets a key expire at a Unix time in seconds.",
+        summary: "Sets a key to expire at a Unix time in seconds.",
         syntax: "key unix-seconds [NX | XX | GT | LT]",
         since: "1.2.0",
         run: Run::Write(expiry::expireat),
@@ -190,7 +192,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "expiretime",
-        summary: "Gives the Unix time in seconds at which a key expires.",
+        summary: "Returns the Unix time in seconds at which a key expires.",
         since: "7.0.0",
         run: Run::Read(expiry::expiretime),
         ..READ_EXPIRY
@@ -202,12 +204,12 @@ pub(super) const COMMANDS: &[Spec] = &[
         acl_categories: &["@keyspace", "@read", "@slow", "@dangerous"],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         reach: Reach::EveryShardRead(Combine::Concat),
-        summary: "Lists every key that matches a pattern.",
+        summary: "Lists all keys that match a pattern.",
         syntax: "pattern",
         since: "1.0.0",
         group: "generic",
         complexity: "O(N) in the number of keys",
-        difference: "Each shard is read at a moment of its own.",
+        difference: "Not atomic across shards: each shard is read separately.",
         cost: Cost::Shard,
         run: Run::Read(whole::keys),
         ..NODE
@@ -216,7 +218,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "move",
         arity: 3,
         key_flags: &["RW", "access", "update"],
-        summary: "Moves a key to another database, if that has no such key.",
+        summary: "Moves a key to another database, unless the key already exists there.",
         syntax: "key db",
         since: "1.0.0",
         level: 1,
@@ -227,7 +229,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "object",
         arity: -2,
         acl_categories: &["@slow"],
-        summary: "Asks about the form of a value.",
+        summary: "Inspects a key's encoding and access statistics.",
         syntax: "subcommand [argument ...]",
         since: "2.2.3",
         group: "generic",
@@ -238,14 +240,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "persist",
-        summary: "Removes the expiry of a key.",
+        summary: "Removes a key's time to live, so that the key never expires.",
         since: "2.2.0",
         run: Run::Write(expiry::persist),
         ..WRITE_EXPIRY
     },
     Spec {
         name: "pexpire",
-        summary: "Lets a key expire after some milliseconds.",
+        summary: "Sets a key's time to live in milliseconds.",
         syntax: "key milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
         run: Run::Write(expiry::pexpire),
@@ -253,7 +255,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "pexpireat",
-        summary: "Lets a key expire at a Unix time in milliseconds.",
+        summary: "Sets a key to expire at a Unix time in milliseconds.",
         syntax: "key unix-milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
         run: Run::Write(expiry::pexpireat),
@@ -261,7 +263,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "pexpiretime",
-        summary: "Gives the Unix time in milliseconds at which a key expires.",
+        summary: "Returns the Unix time in milliseconds at which a key expires.",
         since: "7.0.0",
         run: Run::Read(expiry::pexpiretime),
         ..READ_EXPIRY
@@ -269,7 +271,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "pttl",
         tips: &["nondeterministic_output"],
-        summary: "Gives the milliseconds a key has left.",
+        summary: "Returns a key's remaining time to live in milliseconds.",
         since: "2.6.0",
         run: Run::Read(expiry::pttl),
         ..READ_EXPIRY
@@ -281,7 +283,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         reach: Reach::EveryShardRead(Combine::Concat),
         merge: Some(Merge::Choose),
-        summary: "Gives one of all keys, each as likely as any other.",
+        summary: "Returns a key chosen uniformly at random.",
         since: "1.0.0",
         group: "generic",
         level: 1,
@@ -291,7 +293,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "rename",
         key_flags: &["RW", "access", "delete"],
-        summary: "Gives a key another name, whatever that held.",
+        summary: "Renames a key, overwriting any key with the new name.",
         since: "1.0.0",
         cost: Cost::Values,
         has_long_reply: Some(|_| false),
@@ -304,7 +306,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_flags: &["RW", "access", "delete"],
         other_key_flags: &["OW", "insert"],
         acl_categories: &["@keyspace", "@write", "@fast"],
-        summary: "Gives a key another name, if no key has that.",
+        summary: "Renames a key, unless a key with the new name exists.",
         since: "1.0.0",
         cost: Cost::Values,
         has_long_reply: Some(|_| false),
@@ -317,12 +319,12 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["write", "denyoom"],
         key_flags: &["OW", "update"],
         acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
-        summary: "Sets a key to what DUMP has given, also that of Redis 5.0 to 7.4.",
+        summary: "Creates a key from the output of DUMP in Flotilla or Redis 5.0 to 7.4.",
         syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         since: "2.6.0",
         level: 1,
         complexity: "O(N) in the size of the value",
-        difference: "Values of modules are refused. IDLETIME and FREQ are checked and not kept.",
+        difference: "Rejects module values. `IDLETIME` and `FREQ` are validated but ignored.",
         cost: Cost::Payload,
         run: Run::Write(dump::restore),
         ..WRITE_EXPIRY
@@ -334,13 +336,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output", "request_policy:special"],
         reach: Reach::Scan,
-        summary: "Lists the keys page by page; each answer has the cursor of the next page.",
+        summary: "Returns one page of keys and the cursor for the next page.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         since: "2.8.0",
         group: "generic",
         complexity: "O(1) a call, O(N) in the number of keys for all pages",
-        difference: "A cursor is a place among the slots (slot and hash), valid on every node and \
-                     after every failover. COUNT is at most 1,000,000.",
+        difference: "A cursor encodes a hash slot and a key hash, so it stays valid on every node \
+                     and after a failover. `COUNT` is capped at 1,000,000.",
         cost: Cost::Page,
         run: Run::Read(whole::scan),
         ..NODE
@@ -353,7 +355,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         other_key_flags: &[],
         acl_categories: &["@read", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
         reach: Reach::Read,
-        summary: "Gives the elements of a list, a set or a sorted set in order.",
+        summary: "Sorts the elements of a list, set or sorted set, and returns them.",
         syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
                  [ASC | DESC] [ALPHA]",
         since: "7.0.0",
@@ -367,34 +369,34 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["write", "fast"],
         acl_categories: &["@keyspace", "@write", "@fast", "@dangerous"],
         reach: Reach::EveryShardWrite(Combine::AllOk),
-        summary: "Exchanges two databases.",
+        summary: "Exchanges the contents of two databases.",
         syntax: "index1 index2",
         since: "4.0.0",
         group: "generic",
         level: 1,
-        difference: "Each shard does it at a moment of its own.",
+        difference: "Not atomic across shards: each shard swaps the databases separately.",
         run: Run::Write(rename_copy::swapdb),
         ..NODE
     },
     Spec {
         name: "touch",
-        summary: "Counts which of the keys exist.",
+        summary: "Counts how many of the keys exist.",
         since: "3.2.1",
-        difference: "No time of last access is kept, so none is changed.",
+        difference: "Counts as an access, but access times are approximate; see `OBJECT IDLETIME`.",
         run: Run::Read(generic::exists),
         ..READ_KEYS
     },
     Spec {
         name: "ttl",
         tips: &["nondeterministic_output"],
-        summary: "Gives the seconds a key has left.",
+        summary: "Returns a key's remaining time to live in seconds.",
         since: "1.0.0",
         run: Run::Read(expiry::ttl),
         ..READ_EXPIRY
     },
     Spec {
         name: "type",
-        summary: "Gives the kind of a key's value.",
+        summary: "Returns the data type of a key's value.",
         since: "1.0.0",
         run: Run::Read(generic::kind),
         ..READ_KEY
@@ -406,29 +408,30 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "4.0.0",
         group: "generic",
         acl_categories: &["@keyspace", "@write", "@fast"],
-        difference: "The same as DEL.",
+        difference: "Behaves exactly like `DEL`.",
         run: Run::Write(generic::del),
         ..WRITE_MANY
     },
     Spec {
         name: "wait",
         arity: 3,
-        summary: "Says how many replicas have all writes of the connection that were answered.",
+        summary: "Returns how many replicas have all of the connection's acknowledged writes.",
         syntax: "numreplicas timeout",
         since: "3.0.0",
-        difference: "It never waits, since a write is answered once a majority of its shard's \
-                     replicas have it on disk. The answer is how many those are besides one, \
-                     whatever is asked for: 1 of 3 replicas, 2 of 5. The others follow soon.",
+        difference: "Never blocks, because a write is acknowledged only after a majority of the \
+                     shard's replicas have it on disk. Returns the size of that majority minus \
+                     one, whatever number was requested: 1 with 3 replicas, 2 with 5. The \
+                     remaining replicas catch up shortly after.",
         ..WAIT
     },
     Spec {
         name: "waitaof",
         arity: 4,
-        summary: "Says on how many disks all writes of the connection are that were answered.",
+        summary: "Returns how many disks have all of the connection's acknowledged writes.",
         syntax: "numlocal numreplicas timeout",
         since: "7.2.0",
-        difference: "As `WAIT`: one copy counts as the server's own, the others as its replicas'. \
-                     Both are 0 where the node's disk does not keep what it was told to sync.",
+        difference: "Like `WAIT`: one copy counts as local and the others count as replicas. Both \
+                     numbers are 0 if the node's disk does not make synced data durable.",
         ..WAIT
     },
 ];

@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geoadd",
         arity: -5,
-        summary: "Gives members a place, and counts the new ones.",
+        summary: "Sets the coordinates of members and returns the number of new members.",
         syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
         since: "3.2.0",
         complexity: "O(log N) for each member",
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geodist",
         arity: -4,
-        summary: "Gives the distance between two members.",
+        summary: "Returns the distance between two members.",
         syntax: "key member1 member2 [M | KM | FT | MI]",
         since: "3.2.0",
         run: Run::Read(geo::geodist),
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geohash",
         arity: -2,
-        summary: "Gives the geohashes of members.",
+        summary: "Returns the geohashes of members.",
         syntax: "key [member [member ...]]",
         since: "3.2.0",
         complexity: "O(N) in the number of members named",
@@ -61,7 +61,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geopos",
         arity: -2,
-        summary: "Gives longitude and latitude of members.",
+        summary: "Returns the longitude and latitude of members.",
         syntax: "key [member [member ...]]",
         since: "3.2.0",
         complexity: "O(N) in the number of members named",
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "georadius",
         arity: -6,
         further_keys: FurtherKeys::After(6, &["store", "storedist"]),
-        summary: "Gives or stores the members around a place.",
+        summary: "Returns or stores the members within a radius of a point.",
         syntax: "key longitude latitude radius <M | KM | FT | MI> [ASC | DESC] [COUNT count \
                  [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key | STOREDIST key]",
         since: "3.2.0",
@@ -86,7 +86,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "georadius_ro",
         arity: -6,
-        summary: "Gives the members around a place.",
+        summary: "Returns the members within a radius of a point.",
         syntax: "key longitude latitude radius <M | KM | FT | MI> [ASC | DESC] [COUNT count \
                  [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
@@ -99,7 +99,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "georadiusbymember",
         arity: -5,
         further_keys: FurtherKeys::After(5, &["store", "storedist"]),
-        summary: "Gives or stores the members around a member.",
+        summary: "Returns or stores the members within a radius of a member.",
         syntax: "key member radius <M | KM | FT | MI> [ASC | DESC] [COUNT count [ANY]] \
                  [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key | STOREDIST key]",
         since: "3.2.0",
@@ -112,7 +112,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "georadiusbymember_ro",
         arity: -5,
-        summary: "Gives the members around a member.",
+        summary: "Returns the members within a radius of a member.",
         syntax: "key member radius <M | KM | FT | MI> [ASC | DESC] [COUNT count [ANY]] \
                  [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
@@ -124,7 +124,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geosearch",
         arity: -7,
-        summary: "Gives the members in a circle or a rectangle.",
+        summary: "Returns the members in a circle or a rectangle.",
         syntax: "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | \
                  KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT \
                  count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",

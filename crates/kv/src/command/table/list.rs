@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "blmove",
         arity: 6,
-        summary: "Moves an element as `LMOVE`, and waits until there is one.",
+        summary: "Moves an element like `LMOVE`, blocking while the source list is empty.",
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
         since: "6.2.0",
         argument_error: Some(list::blocking::blmove_error),
@@ -90,7 +90,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         last_key: 0,
         key_step: 0,
         further_keys: FurtherKeys::Counted(2),
-        summary: "Removes and gives elements as `LMPOP`, and waits until a list is there.",
+        summary: "Pops elements like `LMPOP`, blocking while all the lists are empty.",
         syntax: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
@@ -102,22 +102,20 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "blpop",
-        summary: "Removes and gives the first element of the first list that is there, and waits \
-                  for one.",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::blpop),
         ..BLOCKING_POP
     },
     Spec {
         name: "brpop",
-        summary: "Removes and gives the last element of the first list that is there, and waits \
-                  for one.",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::brpop),
         ..BLOCKING_POP
     },
     Spec {
         name: "brpoplpush",
         arity: 4,
-        summary: "Moves an element as `RPOPLPUSH`, and waits until there is one.",
+        summary: "Moves an element like `RPOPLPUSH`, blocking while the source list is empty.",
         syntax: "source destination timeout",
         since: "2.2.0",
         argument_error: Some(timeout::last_timeout_error),
@@ -127,7 +125,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lindex",
         arity: 3,
-        summary: "Gives the element at a position.",
+        summary: "Returns the list element at an index.",
         syntax: "key index",
         since: "1.0.0",
         complexity: "O(log N)",
@@ -137,7 +135,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "linsert",
         arity: 5,
-        summary: "Inserts an element before or after another one.",
+        summary: "Inserts an element into a list, before or after a given element.",
         syntax: "key BEFORE|AFTER pivot element",
         since: "2.2.0",
         complexity: "O(N) in the elements before the pivot",
@@ -150,7 +148,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["readonly", "fast"],
         key_flags: &["RO"],
         acl_categories: &["@read", "@list", "@fast"],
-        summary: "Gives the length of a list.",
+        summary: "Returns the length of a list.",
         since: "1.0.0",
         run: Run::Read(list::llen),
         ..READ_LIST
@@ -158,7 +156,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lmove",
         arity: 5,
-        summary: "Moves an element from an end of a list to an end of another one.",
+        summary: "Moves an element from either end of one list to either end of another.",
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT",
         since: "6.2.0",
         run: Run::Write(list::lmove),
@@ -173,7 +171,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_step: 0,
         further_keys: FurtherKeys::Counted(1),
         acl_categories: &["@write", "@list", "@slow"],
-        summary: "Removes and gives elements of the first list that is there.",
+        summary: "Removes and returns elements from the first non-empty list.",
         syntax: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
@@ -184,7 +182,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lpop",
-        summary: "Removes and gives the first elements of a list.",
+        summary: "Removes and returns elements from the head of a list.",
         cost: Cost::Count,
         run: Run::Write(list::lpop),
         ..POP
@@ -192,7 +190,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lpos",
         arity: -3,
-        summary: "Gives the positions of elements that are equal to one.",
+        summary: "Returns the indexes at which a value occurs in a list.",
         syntax: "key element [RANK rank] [COUNT count] [MAXLEN len]",
         since: "6.0.6",
         complexity: "O(N) in the elements compared",
@@ -202,14 +200,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lpush",
-        summary: "Adds elements at the head of a list, one after the other.",
+        summary: "Adds elements to the head of a list, one after the other.",
         since: "1.0.0",
         run: Run::Write(list::lpush),
         ..PUSH
     },
     Spec {
         name: "lpushx",
-        summary: "Adds elements at the head of a list that is there.",
+        summary: "Adds elements to the head of a list, if the list exists.",
         since: "2.2.0",
         run: Run::Write(list::lpushx),
         ..PUSH
@@ -217,7 +215,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lrange",
         arity: 4,
-        summary: "Gives the elements between two positions.",
+        summary: "Returns the list elements between two indexes.",
         syntax: "key start stop",
         since: "1.0.0",
         complexity: "O(log N + M) in the number of elements given",
@@ -230,7 +228,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 4,
         flags: &["write"],
         key_flags: &["RW", "delete"],
-        summary: "Removes elements that are equal to one.",
+        summary: "Removes occurrences of a value from a list.",
         syntax: "key count element",
         since: "1.0.0",
         complexity: "O(N) in the elements compared",
@@ -242,11 +240,12 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "lset",
         arity: 4,
         key_flags: &["RW", "update"],
-        summary: "Replaces the element at a position.",
+        summary: "Replaces the list element at an index.",
         syntax: "key index element",
         since: "1.0.0",
         complexity: "O(log N)",
-        difference: "An index beyond 32 bits is out of range, and not taken modulo 2³².",
+        difference: "An index that needs more than 32 bits is out of range, rather than taken \
+                     modulo 2³².",
         run: Run::Write(list::lset),
         ..GROW_LIST
     },
@@ -255,7 +254,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 4,
         flags: &["write"],
         key_flags: &["RW", "delete"],
-        summary: "Keeps the elements between two positions and removes the others.",
+        summary: "Keeps the list elements between two indexes and removes the rest.",
         syntax: "key start stop",
         since: "1.0.0",
         complexity: "O(N) in the smaller part at either border: what stays, or what goes",
@@ -264,7 +263,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpop",
-        summary: "Removes and gives the last elements of a list.",
+        summary: "Removes and returns elements from the tail of a list.",
         cost: Cost::Count,
         run: Run::Write(list::rpop),
         ..POP
@@ -272,7 +271,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "rpoplpush",
         arity: 3,
-        summary: "Moves the last element of a list to the head of another one.",
+        summary: "Moves the last element of one list to the head of another.",
         syntax: "source destination",
         since: "1.2.0",
         run: Run::Write(list::rpoplpush),
@@ -280,14 +279,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpush",
-        summary: "Adds elements at the tail of a list.",
+        summary: "Adds elements to the tail of a list.",
         since: "1.0.0",
         run: Run::Write(list::rpush),
         ..PUSH
     },
     Spec {
         name: "rpushx",
-        summary: "Adds elements at the tail of a list that is there.",
+        summary: "Adds elements to the tail of a list, if the list exists.",
         since: "2.2.0",
         run: Run::Write(list::rpushx),
         ..PUSH

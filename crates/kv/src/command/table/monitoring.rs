@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "debug",
         arity: -2,
         flags: &["admin", "noscript", "loading", "stale"],
-        summary: "Has a node answer as tests of client libraries want it.",
+        summary: "Produces replies for testing client libraries.",
         syntax: "subcommand [argument ...]",
         since: "1.0.0",
         complexity: "Depends on the subcommand",
@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &[],
         acl_categories: &["@slow"],
-        summary: "Asks for long waits.",
+        summary: "Inspects latency spikes and command latencies.",
         syntax: "subcommand [argument ...]",
         complexity: "Depends on the subcommand",
         tips: &[],
@@ -58,20 +58,21 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: &["readonly", "fast"],
         acl_categories: &["@read", "@fast"],
-        summary: "Draws some ships, and gives the version.",
+        summary: "Draws some ships and prints the version.",
         syntax: "[VERSION version] [ships]",
         since: "5.0.0",
-        difference: "Redis draws other things.",
+        difference: "The picture differs from Redis's.",
         ..ADMIN
     },
     Spec {
         name: "monitor",
         arity: 1,
         flags: &["admin", "noscript", "loading", "stale"],
-        summary: "Has the connection told each command as it is begun.",
+        summary: "Streams each command to this connection as the command starts.",
         since: "1.0.0",
-        difference: "Those of the clients of this node, to the millisecond. At most 4 KiB of an \
-                     argument are shown, and the first 64 KiB of a script's commands, at its end.",
+        difference: "Shows only the commands of this node's clients, with timestamps in whole \
+                     milliseconds. Arguments are truncated to 4 KiB. A script's commands appear \
+                     when the script ends, up to the first 64 KiB.",
         ..ADMIN
     },
     Spec {
@@ -79,7 +80,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &[],
         acl_categories: &["@slow"],
-        summary: "Asks for the commands that took long.",
+        summary: "Inspects the slow log.",
         syntax: "subcommand [argument ...]",
         complexity: "Depends on the subcommand",
         subcommands: SLOW_LOG_COMMANDS,
@@ -91,11 +92,16 @@ const DEBUG: Spec =
     Spec { arity: 3, flags: &["admin", "noscript", "loading", "stale"], since: "1.0.0", ..ADMIN };
 
 const DEBUG_COMMANDS: &[Spec] = &[
-    Spec { name: "debug|error", summary: "Answers with this error.", syntax: "message", ..DEBUG },
+    Spec {
+        name: "debug|error",
+        summary: "Replies with the given error.",
+        syntax: "message",
+        ..DEBUG
+    },
     Spec { name: "debug|help", since: "1.0.0", ..HELP },
     Spec {
         name: "debug|protocol",
-        summary: "Answers with a value of this type.",
+        summary: "Replies with a sample value of the given RESP type.",
         syntax: "STRING | INTEGER | DOUBLE | BIGNUM | NULL | ARRAY | SET | MAP | ATTRIB | PUSH | \
                  VERBATIM | TRUE | FALSE",
         ..DEBUG
@@ -105,13 +111,13 @@ const DEBUG_COMMANDS: &[Spec] = &[
 const LATENCY_COMMANDS: &[Spec] = &[
     Spec {
         name: "latency|doctor",
-        summary: "Says in words what is known of long waits, and where to look further.",
+        summary: "Summarizes the recorded latency spikes and suggests what to check.",
         ..LATENCY
     },
     Spec {
         name: "latency|graph",
         arity: 3,
-        summary: "Draws the long waits of one cause.",
+        summary: "Draws a graph of one event's latency spikes.",
         syntax: "event",
         ..LATENCY
     },
@@ -119,35 +125,36 @@ const LATENCY_COMMANDS: &[Spec] = &[
     Spec {
         name: "latency|histogram",
         arity: -2,
-        summary: "Counts the calls of commands by how long they took: 1 µs, 2 µs, 4 µs and so on.",
+        summary: "Returns latency histograms of commands, with buckets of 1 µs, 2 µs, 4 µs and so \
+                  on.",
         syntax: "[command [command ...]]",
         since: "7.0.0",
         complexity: "O(N) in the number of commands",
-        difference: "A time goes from a command's arrival at this node to its answer, as for \
+        difference: "Latency runs from a command's arrival at this node to its reply, as in \
                      `SLOWLOG GET`.",
         ..LATENCY
     },
     Spec {
         name: "latency|history",
         arity: 3,
-        summary: "Gives the long waits of one cause, the longest of each second.",
+        summary: "Returns one event's latency spikes, the longest for each second.",
         syntax: "event",
-        difference: "The events are `command` and `fast-command`, waits of clients as for `SLOWLOG \
-                     GET`, and `turn`, a turn of the node's loop, during which all its clients \
-                     wait.",
+        difference: "The events `command` and `fast-command` measure client latency, as in \
+                     `SLOWLOG GET`. The event `turn` measures one iteration of the node's event \
+                     loop, during which all of the node's clients wait.",
         ..LATENCY
     },
     Spec {
         name: "latency|latest",
-        summary: "Gives the last long wait of each cause.",
-        difference: "The events are those of `LATENCY HISTORY`.",
+        summary: "Returns the most recent latency spike of each event.",
+        difference: "Reports the same events as `LATENCY HISTORY`.",
         ..LATENCY
     },
     Spec {
         name: "latency|reset",
         arity: -2,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        summary: "Forgets the long waits of all causes, or of these.",
+        summary: "Clears the latency spikes of the given events, or of all events.",
         syntax: "[event [event ...]]",
         ..LATENCY
     },
@@ -158,28 +165,27 @@ const SLOW_LOG_COMMANDS: &[Spec] = &[
         name: "slowlog|get",
         arity: -2,
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
-        summary: "Gives the last commands that took longer than `slowlog-log-slower-than`.",
+        summary: "Returns the latest commands that took longer than `slowlog-log-slower-than`.",
         syntax: "[count]",
         complexity: "O(N) in the number of entries",
-        difference: "Of the clients of this node. A command's time goes from its arrival to its \
-                     answer, since that is what a client waits for: it includes the shards' disks \
-                     and links, and what the node did for others meanwhile. Of commands with the \
-                     same name that arrived together and are answered together, one is logged. A \
-                     transaction is one entry, and commands that wait for keys, such as `BLPOP`, \
-                     are left out.",
+        difference: "Covers only this node's clients. A command's duration runs from its arrival \
+                     to its reply, as the client experiences it, and so includes disk writes, \
+                     replication and the node's work for other clients. If commands with the same \
+                     name arrive together and are answered together, only one is logged. A \
+                     transaction is one entry. Blocking commands such as `BLPOP` are not logged.",
         ..SLOW_LOG
     },
     Spec { name: "slowlog|help", since: "6.2.0", ..HELP },
     Spec {
         name: "slowlog|len",
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        summary: "Counts the entries of the log of slow commands.",
+        summary: "Counts the entries in the slow log.",
         ..SLOW_LOG
     },
     Spec {
         name: "slowlog|reset",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        summary: "Forgets the entries of the log of slow commands.",
+        summary: "Clears the slow log.",
         ..SLOW_LOG
     },
 ];

@@ -2,12 +2,12 @@
 
 use super::{NODE, Spec};
 
-const EVENTS: &str = "`notify-keyspace-events` selects the events of keys for the whole cluster; \
-                      `keymiss` is never sent. While the setting is empty, all events are sent if \
-                      any client subscribes to a channel or pattern that begins with `__key`, or \
-                      to a pattern such as `__*` (not `*`). A user gets events only of keys that \
-                      match its key patterns. The cluster port has the events of the shards that \
-                      its node leads.";
+const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications for the whole \
+    cluster; `keymiss` is never sent. While the setting is empty, all notifications are sent as \
+    soon as any client subscribes to a channel or pattern that begins with `__key`, or to a \
+    pattern such as `__*` (but not `*`). A user receives notifications only for keys that match \
+    the user's ACL key patterns. The cluster port delivers notifications only for the shards that \
+    its node leads.";
 
 const PUBSUB: Spec = Spec {
     flags: &["pubsub", "noscript", "loading", "stale"],
@@ -34,7 +34,7 @@ const STATE: Spec = Spec { arity: -2, flags: &["pubsub", "loading", "stale"], ..
 pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "psubscribe",
-        summary: "Listens to all channels whose names match patterns.",
+        summary: "Subscribes to all channels whose names match the patterns.",
         syntax: "pattern [pattern ...]",
         since: "2.0.0",
         difference: EVENTS,
@@ -42,10 +42,10 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "publish",
-        summary: "Sends a message to all clients that listen to a channel, on all nodes.",
+        summary: "Sends a message to a channel's subscribers on all nodes.",
         syntax: "channel message",
         since: "2.0.0",
-        difference: "Answers with the clients of all nodes, as this node knows them.",
+        difference: "Returns the number of subscribers on all nodes, as far as this node knows.",
         ..PUBLISH
     },
     Spec {
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &[],
         acl_categories: &["@slow"],
-        summary: "Tells which channels are listened to.",
+        summary: "Inspects Pub/Sub channels and subscriptions.",
         since: "2.8.0",
         complexity: "Depends on subcommand.",
         subcommands: STATE_COMMANDS,
@@ -61,30 +61,30 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "punsubscribe",
-        summary: "Listens no more to these patterns, or to none.",
+        summary: "Unsubscribes from the given patterns, or from all patterns.",
         syntax: "[pattern [pattern ...]]",
         since: "2.0.0",
         ..LEAVE
     },
     Spec {
         name: "spublish",
-        summary: "Sends a message to all clients that listen to a shard channel, on all nodes.",
+        summary: "Sends a message to a shard channel's subscribers on all nodes.",
         syntax: "shardchannel message",
         since: "7.0.0",
-        difference: "As PUBLISH: any node takes it.",
+        difference: "Any node accepts the command, as with `PUBLISH`.",
         ..PUBLISH
     },
     Spec {
         name: "ssubscribe",
-        summary: "Listens to shard channels.",
+        summary: "Subscribes to shard channels.",
         syntax: "shardchannel [shardchannel ...]",
         since: "7.0.0",
-        difference: "On any node, for channels of any slot.",
+        difference: "Works on any node, for channels in any hash slot.",
         ..LISTEN
     },
     Spec {
         name: "subscribe",
-        summary: "Listens to channels.",
+        summary: "Subscribes to channels.",
         syntax: "channel [channel ...]",
         since: "2.0.0",
         difference: EVENTS,
@@ -92,14 +92,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "sunsubscribe",
-        summary: "Listens no more to these shard channels, or to none.",
+        summary: "Unsubscribes from the given shard channels, or from all shard channels.",
         syntax: "[shardchannel [shardchannel ...]]",
         since: "7.0.0",
         ..LEAVE
     },
     Spec {
         name: "unsubscribe",
-        summary: "Listens no more to these channels, or to none.",
+        summary: "Unsubscribes from the given channels, or from all channels.",
         syntax: "[channel [channel ...]]",
         since: "2.0.0",
         ..LEAVE
@@ -109,7 +109,7 @@ pub(super) const COMMANDS: &[Spec] = &[
 const STATE_COMMANDS: &[Spec] = &[
     Spec {
         name: "pubsub|channels",
-        summary: "Lists the channels that somebody listens to.",
+        summary: "Lists the channels that have subscribers.",
         syntax: "[pattern]",
         since: "2.8.0",
         ..STATE
@@ -119,34 +119,34 @@ const STATE_COMMANDS: &[Spec] = &[
         arity: 2,
         flags: &["loading", "stale"],
         acl_categories: &["@slow"],
-        summary: "Lists these subcommands.",
+        summary: "Lists the subcommands.",
         since: "6.2.0",
         ..PUBSUB
     },
     Spec {
         name: "pubsub|numpat",
         arity: 2,
-        summary: "Counts the patterns that somebody listens to.",
+        summary: "Counts the patterns that have subscribers.",
         since: "2.8.0",
         ..STATE
     },
     Spec {
         name: "pubsub|numsub",
-        summary: "Counts the clients that listen to channels.",
+        summary: "Counts the subscribers of each given channel.",
         syntax: "[channel [channel ...]]",
         since: "2.8.0",
         ..STATE
     },
     Spec {
         name: "pubsub|shardchannels",
-        summary: "Lists the shard channels that somebody listens to.",
+        summary: "Lists the shard channels that have subscribers.",
         syntax: "[pattern]",
         since: "7.0.0",
         ..STATE
     },
     Spec {
         name: "pubsub|shardnumsub",
-        summary: "Counts the clients that listen to shard channels.",
+        summary: "Counts the subscribers of each given shard channel.",
         syntax: "[shardchannel [shardchannel ...]]",
         since: "7.0.0",
         ..STATE

@@ -6,12 +6,11 @@ use crate::execute::parse_i64;
 use crate::functions;
 
 /// The differences between these scripts and those of Redis.
-const DIFFERENCE: &str = "A script that reaches a limit is undone: 10 billion instructions, 1 \
-                          GiB of Lua's memory, 2 GiB of new data, 64 MiB of messages, or a \
-                          command's own limit. With several shards, `KEYS`, `SCAN`, `DBSIZE`, \
-                          `RANDOMKEY` and flushes see the keys as of the script's start, `SWAPDB` \
-                          is refused, and a script over several shards copies its values, 64 MiB \
-                          at most.";
+const DIFFERENCE: &str = "A script is rolled back if it reaches a limit: 10 billion instructions, \
+    1 GiB of Lua memory, 2 GiB of new data, 64 MiB of published messages, or a command's own \
+    limit. In a cluster with several shards, `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and \
+    `FLUSHALL` see the keyspace as of the script's start, and `SWAPDB` fails. A cross-shard script \
+    copies the values of its keys to one node, up to 64 MiB.";
 
 const EVAL: Spec = Spec {
     arity: -3,
@@ -56,7 +55,7 @@ const FUNCTION_WRITE: Spec = Spec {
     acl_categories: &["@write", "@slow", "@scripting"],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     reach: Reach::Write,
-    difference: "Counts on all nodes once it is acknowledged.",
+    difference: "Takes effect on all nodes as soon as the command is acknowledged.",
     ..FUNCTION
 };
 
@@ -72,41 +71,41 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "eval_ro",
-        summary: "Runs a Lua script that only reads.",
+        summary: "Runs a read-only Lua script.",
         syntax: "script numkeys [key ...] [arg ...]",
-        difference: "As `EVAL`.",
+        difference: "See `EVAL`.",
         ..EVAL_RO
     },
     Spec {
         name: "evalsha",
-        summary: "Runs a Lua script that the node knows, by its SHA-1.",
+        summary: "Runs a cached Lua script, identified by its SHA-1.",
         syntax: "sha1 numkeys [key ...] [arg ...]",
         since: "2.6.0",
-        difference: "As `EVAL`. A node knows the scripts that it was sent since its start, and \
-                     those that SCRIPT LOAD has brought to any node.",
+        difference: "See `EVAL`. A node's script cache holds the scripts sent to that node since \
+                     it started, and the scripts loaded with `SCRIPT LOAD` on any node.",
         ..EVAL
     },
     Spec {
         name: "evalsha_ro",
-        summary: "Runs a Lua script that the node knows and that only reads, by its SHA-1.",
+        summary: "Runs a cached read-only Lua script, identified by its SHA-1.",
         syntax: "sha1 numkeys [key ...] [arg ...]",
-        difference: "As `EVALSHA`.",
+        difference: "See `EVALSHA`.",
         ..EVAL_RO
     },
     Spec {
         name: "fcall",
-        summary: "Runs a function of a library.",
+        summary: "Calls a function from a loaded library.",
         syntax: "function numkeys [key ...] [arg ...]",
         since: "7.0.0",
-        difference: "As `EVAL`. What a library keeps in its variables lasts for one call.",
+        difference: "See `EVAL`. A library's variables do not keep their values between calls.",
         argument_error: Some(wrong_count_of_function),
         ..EVAL
     },
     Spec {
         name: "fcall_ro",
-        summary: "Runs a function of a library that only reads.",
+        summary: "Calls a read-only function from a loaded library.",
         syntax: "function numkeys [key ...] [arg ...]",
-        difference: "As `FCALL`.",
+        difference: "See `FCALL`.",
         argument_error: Some(wrong_count_of_function),
         ..EVAL_RO
     },
@@ -115,7 +114,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &[],
         acl_categories: &["@slow"],
-        summary: "Looks after libraries of functions.",
+        summary: "Manages function libraries.",
         syntax: "subcommand [argument ...]",
         since: "7.0.0",
         complexity: "Depends on the subcommand",
@@ -126,7 +125,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "script",
         arity: -2,
         acl_categories: &["@slow"],
-        summary: "Looks after the scripts that nodes know.",
+        summary: "Manages the script cache.",
         syntax: "subcommand [argument ...]",
         since: "2.6.0",
         complexity: "Depends on the subcommand",
@@ -139,14 +138,14 @@ const FUNCTION_COMMANDS: &[Spec] = &[
     Spec {
         name: "function|delete",
         arity: 3,
-        summary: "Deletes a library with its functions.",
+        summary: "Deletes a library and its functions.",
         syntax: "library-name",
         run: Run::Write(functions::delete),
         ..FUNCTION_WRITE
     },
     Spec {
         name: "function|dump",
-        summary: "Gives all libraries as FUNCTION RESTORE takes them.",
+        summary: "Serializes all libraries for FUNCTION RESTORE.",
         run: Run::Read(functions::dump),
         ..FUNCTION
     },
@@ -170,10 +169,11 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         name: "function|kill",
         flags: &["noscript", "allow_busy"],
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        summary: "Ends the function that runs.",
+        summary: "Stops the running function.",
         reach: Reach::Node,
         complexity: "O(1)",
-        difference: "None runs for long: it answers NOTBUSY.",
+        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
+                     a limit of `EVAL`.",
         ..FUNCTION
     },
     Spec {
@@ -189,7 +189,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         name: "function|load",
         arity: -3,
         flags: &["write", "denyoom", "noscript"],
-        summary: "Loads a library.",
+        summary: "Loads a function library.",
         syntax: "[REPLACE] code",
         run: Run::Write(functions::load),
         ..FUNCTION_WRITE
@@ -198,7 +198,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         name: "function|restore",
         arity: -3,
         flags: &["write", "denyoom", "noscript"],
-        summary: "Loads the libraries that FUNCTION DUMP has given.",
+        summary: "Loads libraries from the output of FUNCTION DUMP.",
         syntax: "payload [FLUSH | APPEND | REPLACE]",
         run: Run::Write(functions::restore),
         ..FUNCTION_WRITE
@@ -208,7 +208,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         flags: &["noscript", "allow_busy"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         summary: "Counts libraries and functions.",
-        difference: "Never names a function that runs: none runs for long.",
+        difference: "Never reports a running function.",
         run: Run::Read(functions::stats),
         ..FUNCTION
     },
@@ -218,7 +218,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
     Spec {
         name: "script|exists",
         arity: -3,
-        summary: "Says which scripts the node knows.",
+        summary: "Checks which of the scripts are in this node's script cache.",
         syntax: "sha1 [sha1 ...]",
         since: "2.6.0",
         complexity: "O(N) in the number of scripts",
@@ -227,7 +227,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
     Spec {
         name: "script|flush",
         arity: -2,
-        summary: "Has all nodes forget all scripts.",
+        summary: "Clears the script cache on all nodes.",
         syntax: "[ASYNC | SYNC]",
         since: "2.6.0",
         complexity: "O(N) in the number of scripts",
@@ -248,19 +248,20 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         name: "script|kill",
         arity: 2,
         flags: &["noscript", "allow_busy"],
-        summary: "Ends the script that runs.",
+        summary: "Stops the running script.",
         since: "2.6.0",
-        difference: "None runs for long: it answers NOTBUSY.",
+        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
+                     a limit of `EVAL`.",
         ..SCRIPT
     },
     Spec {
         name: "script|load",
         arity: 3,
-        summary: "Has all nodes know a script, and gives its SHA-1.",
+        summary: "Caches a script on all nodes and returns its SHA-1.",
         syntax: "script",
         since: "2.6.0",
         complexity: "O(N) in the length of the script",
-        difference: "Above 8 MiB of scripts the oldest are forgotten.",
+        difference: "When the loaded scripts exceed 8 MiB, the oldest are evicted.",
         reach: Reach::Write,
         run: Run::Write(functions::load_script),
         ..SCRIPT

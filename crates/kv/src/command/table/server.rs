@@ -29,7 +29,8 @@ const FLUSH: Spec = Spec {
     since: "1.0.0",
     group: "server",
     complexity: "O(1), the memory is given back in slices afterwards",
-    difference: "Each shard is emptied at a moment of its own. ASYNC and SYNC are the same.",
+    difference: "Not atomic across shards: each shard is flushed separately. `ASYNC` and `SYNC` \
+                 behave the same.",
     run: Run::Write(whole::flushall),
     ..NODE
 };
@@ -64,11 +65,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         acl_categories: &["@keyspace", "@read", "@fast"],
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         reach: Reach::EveryShardRead(Combine::Sum),
-        summary: "Counts the keys.",
+        summary: "Counts the keys in the current database.",
         since: "1.0.0",
         group: "server",
-        difference: "Each shard is read at a moment of its own; on the cluster port it counts the \
-                     keys of the shards that this node leads.",
+        difference: "Not atomic across shards: each shard is counted separately. On the cluster \
+                     port, counts only the keys in the shards that this node leads.",
         run: Run::Read(whole::dbsize),
         ..NODE
     },
@@ -79,7 +80,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &["loading", "stale"],
         acl_categories: &["@slow"],
-        summary: "Asks about the cluster in Flotilla's own words.",
+        summary: "Inspects and manages the Flotilla cluster.",
         syntax: "subcommand [argument ...]",
         group: "server",
         complexity: "Depends on the subcommand",
@@ -93,19 +94,20 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         acl_categories: &["@slow", "@dangerous"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        summary: "Describes the state of this node.",
+        summary: "Returns this node's state and statistics.",
         syntax: "[section [section ...]]",
         since: "1.0.0",
         group: "server",
-        difference: "Only the fields that have a meaning here; the section `raft` is our own. The \
-                     times in `commandstats` are a command's share of the node's turns.",
+        difference: "Returns only the fields that apply to Flotilla, and adds a `raft` section. \
+                     The times in `commandstats` are each command's share of the node's event loop \
+                     time.",
         ..NODE
     },
     Spec {
         name: "memory",
         arity: -2,
         acl_categories: &["@slow"],
-        summary: "Asks about memory.",
+        summary: "Inspects memory usage.",
         syntax: "subcommand [argument ...]",
         since: "4.0.0",
         group: "server",
@@ -118,8 +120,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["loading", "stale", "fast"],
         acl_categories: &["@fast"],
         tips: &["nondeterministic_output"],
-        summary: "Gives the node's Unix time in seconds and microseconds.",
-        difference: "To the millisecond: the last three digits are 0.",
+        summary: "Returns the node's Unix time in seconds and microseconds.",
+        difference: "Has millisecond resolution: the last three digits are always 0.",
         since: "2.6.0",
         group: "server",
         ..NODE
@@ -137,17 +139,17 @@ const COMMAND_COMMANDS: &[Spec] = &[
     Spec {
         name: "command|docs",
         tips: &["nondeterministic_output_order"],
-        summary: "Documents commands, all if none is named.",
+        summary: "Returns the documentation of the given commands, or of all commands.",
         syntax: "[command-name [command-name ...]]",
         since: "7.0.0",
         complexity: "O(N) in the number of commands asked for",
-        difference: "Without the tree of arguments.",
+        difference: "Omits the structured description of arguments.",
         ..COMMAND
     },
     Spec {
         name: "command|getkeys",
         arity: -4,
-        summary: "Gives the keys of a whole command.",
+        summary: "Returns the keys in a command and its arguments.",
         syntax: "command [argument ...]",
         since: "2.8.13",
         complexity: "O(N) in the number of arguments",
@@ -156,7 +158,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
     Spec {
         name: "command|getkeysandflags",
         arity: -4,
-        summary: "Gives the keys of a whole command, and how each is used.",
+        summary: "Returns the keys in a command and its arguments, with their access flags.",
         syntax: "command [argument ...]",
         since: "7.0.0",
         complexity: "O(N) in the number of arguments",
@@ -172,7 +174,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
     Spec {
         name: "command|info",
         tips: &["nondeterministic_output_order"],
-        summary: "Describes commands, all if none is named.",
+        summary: "Describes the given commands, or all commands.",
         syntax: "[command-name [command-name ...]]",
         since: "2.8.13",
         complexity: "O(N) in the number of commands asked for",
@@ -195,11 +197,11 @@ const CONFIG_COMMANDS: &[Spec] = &[
         arity: -3,
         flags: &["admin", "noscript", "loading", "stale"],
         acl_categories: &["@admin", "@slow", "@dangerous"],
-        summary: "Gives the settings whose names match.",
+        summary: "Returns the settings whose names match the patterns.",
         syntax: "parameter [parameter ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
-        difference: "Knows the settings that clients and benchmarks ask for.",
+        difference: "Supports the settings that client libraries and benchmarks ask for.",
         ..CONFIG
     },
     Spec { name: "config|help", summary: "Lists the subcommands.", since: "5.0.0", ..CONFIG },
@@ -207,7 +209,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
         name: "config|resetstat",
         flags: &["admin", "noscript", "loading", "stale"],
         acl_categories: &["@admin", "@slow", "@dangerous"],
-        summary: "Begins to count anew what `INFO` has in `stats`, `commandstats` and the like.",
+        summary: "Resets the counters in `INFO` sections such as `stats` and `commandstats`.",
         since: "2.0.0",
         ..CONFIG
     },
@@ -216,20 +218,21 @@ const CONFIG_COMMANDS: &[Spec] = &[
         arity: -4,
         flags: &["admin", "noscript", "loading", "stale"],
         acl_categories: &["@admin", "@slow", "@dangerous"],
-        summary: "Changes settings until the node is started again.",
+        summary: "Changes settings until the node restarts.",
         syntax: "parameter value [parameter value ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
-        difference: "Changes the node that is asked: `maxmemory`, where 0 is what the process \
-                     began with, `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
-                     `loglevel`, `stream-node-max-entries`, and the settings of the slow log and \
-                     the latency monitor. A script that takes longer than `busy-reply-threshold` \
-                     (`lua-time-limit`) is logged; other clients wait and get no `BUSY`. Below \
-                     5000, that setting also lowers the limit of `EVAL` to 2 million instructions \
-                     per millisecond, but not below 20 million. `requirepass` changes the \
-                     user `default` as `ACL SETUSER` does, and is not told. \
-                     Settings by which only Redis lays out, tidies and dumps memory are kept and \
-                     have no effect. Others can only be set to what they are.",
+        difference: "These settings change on the connected node only: `maxmemory` (0 restores the \
+                     startup value), `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
+                     `loglevel`, `stream-node-max-entries`, and the slow log and latency monitor \
+                     settings. A script that runs longer than `busy-reply-threshold` \
+                     (`lua-time-limit`) is logged; other clients wait instead of getting `BUSY`. A \
+                     threshold below 5000 also lowers the instruction limit of `EVAL` to 2 million \
+                     per millisecond of the threshold, but not below 20 million. `requirepass` \
+                     changes the `default` user like `ACL SETUSER`, and cannot be read back. \
+                     Settings that only tune Redis's memory layout, memory housekeeping and dumps \
+                     are stored but have no effect. Other settings accept only their current \
+                     value.",
         ..CONFIG
     },
 ];
@@ -246,7 +249,7 @@ const MEMORY: Spec = Spec {
 const MEMORY_COMMANDS: &[Spec] = &[
     Spec {
         name: "memory|doctor",
-        summary: "Says in words how much memory there is, and what is wrong with it.",
+        summary: "Summarizes memory usage and reports any problems.",
         ..MEMORY
     },
     Spec {
@@ -262,24 +265,25 @@ const MEMORY_COMMANDS: &[Spec] = &[
     Spec {
         name: "memory|malloc-stats",
         summary: "Describes the allocator's state.",
-        difference: "Says that there are no such figures, as Redis does where it is not built with \
+        difference: "Replies that allocator statistics are unavailable, like a Redis built without \
                      jemalloc.",
         ..MEMORY
     },
     Spec {
         name: "memory|purge",
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        summary: "Gives back memory that is not in use.",
+        summary: "Frees unused memory.",
         complexity: "O(N) in the number of connections",
-        difference: "That of idle clients' buffers. What keys have taken is given back by itself.",
+        difference: "Frees the buffers of idle clients. The memory of deleted keys is freed \
+                     automatically.",
         ..MEMORY
     },
     Spec {
         name: "memory|stats",
-        summary: "Gives numbers about the use of memory.",
+        summary: "Returns memory usage statistics.",
         complexity: "O(N) in the number of connections",
-        difference: "Only the numbers that have a meaning here. `total.allocated` is that of the \
-                     process, and keys are those of this node's replicas.",
+        difference: "Returns only the statistics that apply to Flotilla. `total.allocated` covers \
+                     the whole process, and the key statistics cover this node's replicas.",
         ..MEMORY
     },
     Spec {
@@ -290,7 +294,7 @@ const MEMORY_COMMANDS: &[Spec] = &[
         last_key: 2,
         key_flags: &["RO"],
         acl_categories: &["@read", "@slow"],
-        summary: "Gives the bytes of memory that a key takes on each node that has it.",
+        summary: "Returns the bytes of memory that a key uses on each node that stores it.",
         syntax: "key [SAMPLES count]",
         since: "4.0.0",
         group: "server",
@@ -311,12 +315,12 @@ const UNWATCH: Spec = Spec {
     key_step: 0,
     key_flags: &[],
     reach: Reach::Write,
-    summary: "Ends the watch of a client of a node.",
+    summary: "Ends a watch on behalf of a node's client.",
     syntax: "node incarnation client",
     group: "server",
     level: 1,
     complexity: "O(N) in the number of keys",
-    difference: "Not in Redis. Nodes ask it of shards for `WATCH`.",
+    difference: "Not in Redis. Nodes ask shards to run this command for `WATCH`.",
     run: Run::Write(watch::unwatch),
     ..NODE
 };
@@ -328,7 +332,7 @@ const WATCH: Spec = Spec {
     last_key: -1,
     key_step: 1,
     key_flags: &["RO"],
-    summary: "Watches keys for a client of a node.",
+    summary: "Watches keys on behalf of a node's client.",
     syntax: "node incarnation client key [key ...]",
     run: Run::Write(watch::watch),
     ..UNWATCH
@@ -339,7 +343,7 @@ const TRANSACTION: Spec = Spec {
     arity: 5,
     syntax: "node incarnation number",
     complexity: "O(1)",
-    difference: "Not in Redis. Nodes ask it of shards for transactions.",
+    difference: "Not in Redis. Nodes ask shards to run this command for transactions.",
     run: Run::Write(transaction::done),
     ..UNWATCH
 };
@@ -347,7 +351,7 @@ const TRANSACTION: Spec = Spec {
 const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|attempt",
-        summary: "Begins commands with scripts among them, which are done together or not at all.",
+        summary: "Starts a batch of commands and scripts that takes effect entirely or not at all.",
         syntax: "node incarnation client",
         complexity: "O(N) in the number of keys that the client watches",
         run: Run::Write(transaction::attempt),
@@ -359,15 +363,16 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         flags: &["admin", "noscript", "loading", "stale"],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         group: "server",
-        summary: "Lets nodes leave or stay, or changes a setting, as `flotilla leave`, `stay` and \
-                  `set` do. Only the leader of shard 0 takes it.",
+        summary: "Starts or cancels the removal of nodes, or changes a cluster setting, like \
+                  `flotilla leave`, `stay` and `set`. Only the leader of shard 0 accepts this \
+                  command.",
         complexity: "O(N) in the number of shards",
         difference: "Not in Redis.",
         ..NODE
     },
     Spec {
         name: "flotilla|close",
-        summary: "Forgets that a transaction over several shards is committed.",
+        summary: "Discards the commit record of a cross-shard transaction.",
         run: Run::Write(transaction::close),
         ..TRANSACTION
     },
@@ -379,7 +384,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         last_key: 2,
         key_flags: &["RO", "access"],
         acl_categories: &["@read", "@slow"],
-        summary: "Gives digits that stand for the contents of a key's value.",
+        summary: "Returns a digest of a key's value.",
         group: "server",
         level: 1,
         complexity: "O(N) in the length of the value",
@@ -391,10 +396,11 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|documents",
         arity: -5,
-        summary: "Changes documents that the whole cluster is to know.",
+        summary: "Changes the metadata that all nodes share.",
         syntax: "kind version|* SET name value | DELETE name | CLEAR [...]",
         complexity: "O(N) in the number of documents of that kind",
-        difference: "Not in Redis. Nodes ask it of shard 0 for functions and scripts.",
+        difference: "Not in Redis. Nodes ask shard 0 to run this command for functions and \
+                     scripts.",
         run: Run::Write(documents::change),
         ..TRANSACTION
     },
@@ -404,7 +410,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         summary: "Runs a script or a function.",
         syntax: "W|R sha1 text function numkeys [key ...] [arg ...]",
         complexity: "That of the script",
-        difference: "Not in Redis. Nodes ask it of shards for `EVAL` and `FCALL`.",
+        difference: "Not in Redis. Nodes ask shards to run this command for `EVAL` and `FCALL`.",
         cost: Cost::Script,
         options_level: Some(crate::scripts::level_of_call),
         run: Run::Write(eval),
@@ -413,7 +419,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|finish",
         arity: 6,
-        summary: "Ends what a transaction over several shards holds here.",
+        summary: "Ends a cross-shard transaction on this shard and releases its locks.",
         syntax: "node incarnation number COMMIT|ABORT",
         complexity: "That of the commands it has held",
         ..TRANSACTION
@@ -431,7 +437,8 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|hold",
         arity: 8,
-        summary: "Locks keys for a transaction over several shards, and answers its commands.",
+        summary: "Locks keys for a cross-shard transaction and returns the replies to its \
+                  commands.",
         syntax: "node incarnation number home WAIT|TRY client",
         complexity: "That of the commands it holds keys for",
         ..TRANSACTION
@@ -444,7 +451,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         last_key: 2,
         key_flags: &["RO"],
         acl_categories: &["@read", "@fast"],
-        summary: "Gives the id of the last entry that was added to a stream.",
+        summary: "Returns the ID of the last entry that was added to a stream.",
         syntax: "key",
         group: "server",
         level: 1,
@@ -461,26 +468,25 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         key_step: 1,
         key_flags: &["RO"],
         acl_categories: &["@read", "@slow"],
-        summary: "Gives a number that is another one once any of these keys has changed.",
+        summary: "Returns a number that changes whenever any of the keys changes.",
         syntax: "key [key ...]",
         group: "server",
         level: 1,
         complexity: "O(N) in the number of keys",
-        difference: "Not in Redis. Nodes ask it of shards for reads over several.",
+        difference: "Not in Redis. Nodes ask shards to run this command for cross-shard reads.",
         run: Run::Read(transaction::mark),
         ..READ
     },
     Spec {
         name: "flotilla|resolve",
-        summary: "Says whether a transaction over several shards is committed, and has it aborted \
-                  if not.",
+        summary: "Returns whether a cross-shard transaction has committed, and aborts it if not.",
         run: Run::Write(transaction::resolve),
         ..TRANSACTION
     },
     Spec {
         name: "flotilla|run",
         arity: -6,
-        summary: "Commits a transaction over several shards.",
+        summary: "Commits a cross-shard transaction.",
         syntax: "node incarnation number client [shard ...]",
         complexity: "O(N) in the number of shards",
         run: Run::Write(transaction::run),
@@ -500,7 +506,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "flotilla|untouched",
-        summary: "Ends a watch, and answers null if one of its keys was touched.",
+        summary: "Ends a watch, and returns null if a watched key was modified.",
         run: Run::Write(watch::untouched),
         ..UNWATCH
     },
@@ -511,8 +517,8 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         flags: &["admin", "loading", "stale"],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         group: "server",
-        summary: "Asks for the next feature level, as `flotilla upgrade --finish` does, and says \
-                  what that waits for. To be repeated until the level has risen.",
+        summary: "Requests the next feature level, like `flotilla upgrade --finish`, and reports \
+                  what the upgrade is waiting for. Repeat the command until the level has risen.",
         complexity: "O(N) in the number of nodes",
         difference: "Not in Redis.",
         ..NODE
@@ -534,8 +540,8 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         // A node with a new disk asks this before it knows the cluster's level.
         level: 0,
         reach: Reach::Read,
-        summary: "Says how often the functions and scripts of the cluster were changed.",
-        difference: "Not in Redis. Nodes ask it of shard 0.",
+        summary: "Returns how many times the cluster's functions and scripts have changed.",
+        difference: "Not in Redis. Nodes ask shard 0 to run this command.",
         run: Run::Read(functions::versions),
         ..NODE
     },

@@ -94,7 +94,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["write", "blocking", "movablekeys"],
         acl_categories: &["@write", "@sortedset", "@slow", "@blocking"],
         further_keys: FurtherKeys::Counted(2),
-        summary: "Takes members off as `ZMPOP`, and waits until a sorted set has some.",
+        summary: "Pops members like `ZMPOP`, blocking while all the sorted sets are empty.",
         syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
         since: "7.0.0",
         complexity: "O(M * log N) for M members taken",
@@ -107,26 +107,26 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "bzpopmax",
-        summary: "Takes the highest member off the first sorted set that has one, and waits for \
-                  one.",
+        summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking \
+                  while all are empty.",
         run: Run::Write(blocking::bzpopmax),
         ..BLOCKING_POP
     },
     Spec {
         name: "bzpopmin",
-        summary: "Takes the lowest member off the first sorted set that has one, and waits for \
-                  one.",
+        summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while \
+                  all are empty.",
         run: Run::Write(blocking::bzpopmin),
         ..BLOCKING_POP
     },
     Spec {
         name: "zadd",
         arity: -4,
-        summary: "Gives members a score, and counts the new ones.",
+        summary: "Sets the scores of sorted set members and returns the number of new members.",
         syntax: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
         since: "1.2.0",
         complexity: "O(log N) for each member",
-        difference: "A negative zero becomes 0, in large sets too.",
+        difference: "A score of -0 is stored as 0, even in large sorted sets.",
         run: Run::Write(sorted_set::zadd),
         ..GROW
     },
@@ -141,7 +141,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zcount",
         arity: 4,
-        summary: "Counts the members in a range of scores.",
+        summary: "Counts the members in a score range.",
         syntax: "key min max",
         since: "2.0.0",
         complexity: "O(log N) in the number of members",
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zdiff",
         arity: -3,
-        summary: "Gives the members of the first set that are in no other.",
+        summary: "Returns the members of the first sorted set that are in none of the others.",
         syntax: "numkeys key [key ...] [WITHSCORES]",
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
@@ -163,7 +163,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zdiffstore",
         arity: -4,
-        summary: "Stores the members of the first set that are in no other.",
+        summary: "Stores the members of the first sorted set that are in none of the others.",
         syntax: "destination numkeys key [key ...]",
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
@@ -175,7 +175,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "zincrby",
         arity: 4,
         key_flags: &["RW", "access", "update"],
-        summary: "Adds to the score of a member; no member counts as 0.",
+        summary: "Adds a number to a member's score; a missing member counts as 0.",
         syntax: "key increment member",
         since: "1.2.0",
         complexity: "O(log N) in the number of members",
@@ -185,7 +185,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zinter",
         arity: -3,
-        summary: "Gives the members that are in all sets.",
+        summary: "Returns the intersection of sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
                  MAX>] [WITHSCORES]",
         since: "6.2.0",
@@ -198,7 +198,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zintercard",
         arity: -3,
-        summary: "Counts the members that are in all sets.",
+        summary: "Counts the members in the intersection of sorted sets.",
         syntax: "numkeys key [key ...] [LIMIT limit]",
         since: "7.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
@@ -209,7 +209,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zinterstore",
         arity: -4,
-        summary: "Stores the members that are in all sets.",
+        summary: "Stores the intersection of sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
                  | MIN | MAX>]",
         since: "2.0.0",
@@ -221,7 +221,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zlexcount",
         arity: 4,
-        summary: "Counts the members in a range of members, where all have one score.",
+        summary: "Counts the members in a lexicographic range; all scores must be equal.",
         syntax: "key min max",
         since: "2.8.9",
         complexity: "O(log N) in the number of members",
@@ -231,7 +231,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zmpop",
         arity: -4,
-        summary: "Takes the lowest or highest members off the first sorted set that has some.",
+        summary: "Pops the lowest- or highest-scoring members of the first non-empty sorted set.",
         syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
         since: "7.0.0",
         complexity: "O(M * log N) for M members taken",
@@ -243,7 +243,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zmscore",
         arity: -3,
-        summary: "Gives the scores of members.",
+        summary: "Returns the scores of several members.",
         syntax: "key member [member ...]",
         since: "6.2.0",
         complexity: "O(N) in the number of members named",
@@ -253,7 +253,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zpopmax",
         arity: -2,
-        summary: "Takes the highest members off a sorted set.",
+        summary: "Removes and returns the highest-scoring members of a sorted set.",
         syntax: "key [count]",
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
@@ -265,7 +265,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zpopmin",
         arity: -2,
-        summary: "Takes the lowest members off a sorted set.",
+        summary: "Removes and returns the lowest-scoring members of a sorted set.",
         syntax: "key [count]",
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
@@ -278,7 +278,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "zrandmember",
         arity: -2,
         tips: &["nondeterministic_output"],
-        summary: "Gives random members of a sorted set.",
+        summary: "Returns random members of a sorted set.",
         syntax: "key [count [WITHSCORES]]",
         since: "6.2.0",
         complexity: "O(M * log N) for M members given",
@@ -290,11 +290,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrange",
         arity: -4,
-        summary: "Gives the members in a range of ranks, scores or members.",
+        summary: "Returns the members in a rank, score or lexicographic range.",
         syntax: "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         since: "1.2.0",
         complexity: "O(log N + M) for M members given",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
         cost: Cost::Values,
         run: Run::Read(range::zrange),
@@ -303,11 +303,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrangebylex",
         arity: -4,
-        summary: "Gives the members in a range of members, where all have one score.",
+        summary: "Returns the members in a lexicographic range; all scores must be equal.",
         syntax: "key min max [LIMIT offset count]",
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         cost: Cost::Values,
         run: Run::Read(range::zrangebylex),
         ..READ_RANGE
@@ -315,11 +315,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrangebyscore",
         arity: -4,
-        summary: "Gives the members in a range of scores.",
+        summary: "Returns the members in a score range.",
         syntax: "key min max [WITHSCORES] [LIMIT offset count]",
         since: "1.0.5",
         complexity: "O(log N + M) for M members given",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
         cost: Cost::Values,
         run: Run::Read(range::zrangebyscore),
@@ -328,11 +328,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrangestore",
         arity: -5,
-        summary: "Stores the members in a range of ranks, scores or members.",
+        summary: "Stores the members in a rank, score or lexicographic range.",
         syntax: "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
         since: "6.2.0",
         complexity: "O(log N + M) for M members stored",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         cost: Cost::Values,
         run: Run::Write(range::zrangestore),
         ..STORE_RANGE
@@ -340,7 +340,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrank",
         arity: -3,
-        summary: "Gives the rank of a member, counted from the lowest score.",
+        summary: "Returns the rank of a member, counted from the lowest score.",
         syntax: "key member [WITHSCORE]",
         since: "2.0.0",
         complexity: "O(log N) in the number of members",
@@ -353,7 +353,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -3,
         flags: &["write", "fast"],
         acl_categories: &["@write", "@sortedset", "@fast"],
-        summary: "Removes members, and counts those that were there.",
+        summary: "Removes members from a sorted set and returns the number removed.",
         syntax: "key member [member ...]",
         since: "1.2.0",
         complexity: "O(log N) for each member",
@@ -363,7 +363,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zremrangebylex",
         arity: 4,
-        summary: "Removes the members in a range of members, where all have one score.",
+        summary: "Removes the members in a lexicographic range; all scores must be equal.",
         syntax: "key min max",
         since: "2.8.9",
         complexity: "O(log N + M) for M members removed",
@@ -374,7 +374,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zremrangebyrank",
         arity: 4,
-        summary: "Removes the members in a range of ranks.",
+        summary: "Removes the members in a rank range.",
         syntax: "key start stop",
         since: "2.0.0",
         complexity: "O(log N + M) for M members removed",
@@ -385,7 +385,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zremrangebyscore",
         arity: 4,
-        summary: "Removes the members in a range of scores.",
+        summary: "Removes the members in a score range.",
         syntax: "key min max",
         since: "1.2.0",
         complexity: "O(log N + M) for M members removed",
@@ -396,7 +396,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrevrange",
         arity: -4,
-        summary: "Gives the members in a range of ranks, the highest score first.",
+        summary: "Returns the members in a rank range, highest score first.",
         syntax: "key start stop [WITHSCORES]",
         since: "1.2.0",
         complexity: "O(log N + M) for M members given",
@@ -408,11 +408,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrevrangebylex",
         arity: -4,
-        summary: "Gives the members in a range of members, the last one first.",
+        summary: "Returns the members in a lexicographic range, in descending order.",
         syntax: "key max min [LIMIT offset count]",
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         cost: Cost::Values,
         run: Run::Read(range::zrevrangebylex),
         ..READ_RANGE
@@ -420,11 +420,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrevrangebyscore",
         arity: -4,
-        summary: "Gives the members in a range of scores, the highest first.",
+        summary: "Returns the members in a score range, highest score first.",
         syntax: "key max min [WITHSCORES] [LIMIT offset count]",
         since: "2.2.0",
         complexity: "O(log N + M) for M members given",
-        difference: "With a negative offset `LIMIT` gives nothing, from large sets too.",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
         cost: Cost::Values,
         run: Run::Read(range::zrevrangebyscore),
@@ -433,7 +433,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrevrank",
         arity: -3,
-        summary: "Gives the rank of a member, counted from the highest score.",
+        summary: "Returns the rank of a member, counted from the highest score.",
         syntax: "key member [WITHSCORE]",
         since: "2.0.0",
         complexity: "O(log N) in the number of members",
@@ -445,18 +445,18 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "zscan",
         arity: -3,
         tips: &["nondeterministic_output"],
-        summary: "Gives members and scores page by page.",
+        summary: "Returns one page of a sorted set's members and scores, and the next cursor.",
         syntax: "key cursor [MATCH pattern] [COUNT count]",
         since: "2.8.0",
         complexity: "O(1) a call, O(N) in the number of members for all pages",
-        difference: "Scores are as `ZSCORE` gives them, from large sets too.",
+        difference: "Scores are formatted as by `ZSCORE`, even in large sorted sets.",
         run: Run::Read(sorted_set::zscan),
         ..READ_RANGE
     },
     Spec {
         name: "zscore",
         arity: 3,
-        summary: "Gives the score of a member.",
+        summary: "Returns the score of a member.",
         syntax: "key member",
         since: "1.2.0",
         run: Run::Read(sorted_set::zscore),
@@ -465,7 +465,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zunion",
         arity: -3,
-        summary: "Gives the members of all sets.",
+        summary: "Returns the union of sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
                  MAX>] [WITHSCORES]",
         since: "6.2.0",
@@ -478,7 +478,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zunionstore",
         arity: -4,
-        summary: "Stores the members of all sets.",
+        summary: "Stores the union of sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
                  | MIN | MAX>]",
         since: "2.0.0",

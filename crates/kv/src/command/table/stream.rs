@@ -44,10 +44,10 @@ const READ_MANY: Spec = Spec {
     further_keys: FurtherKeys::Streams(1),
     acl_categories: &["@read", "@stream", "@slow", "@blocking"],
     complexity: "O(log N + M) for each stream with M entries given",
-    difference: "Gives about 32 MiB at once, and then what comes behind the last id with the next \
-                 call. Over several shards, gives about 32 MiB of each stream and fails above 64 \
-                 MiB in all: use `COUNT`. There, a script or a transaction with other keys brings \
-                 the whole streams to one node.",
+    difference: "Returns up to about 32 MiB per call; call again from the last ID for the rest. A \
+                 cross-shard read returns up to about 32 MiB per stream and fails above 64 MiB in \
+                 total, so use `COUNT`. A cross-shard script, or a cross-shard transaction with \
+                 other keys, copies the entire streams to one node.",
     replies_by_protocol: true,
     timeout: Timeout::Block,
     argument_error: Some(reading::argument_error),
@@ -91,7 +91,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         arity: -5,
         flags: &["write", "denyoom"],
         key_flags: &["RW", "insert"],
-        summary: "Creates a group that reads the entries behind an id together.",
+        summary: "Creates a consumer group that reads the entries after an ID.",
         syntax: "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]",
         run: Run::Write(group::create),
         ..GROUP
@@ -100,7 +100,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         name: "xgroup|createconsumer",
         flags: &["write", "denyoom"],
         key_flags: &["RW", "insert"],
-        summary: "Creates a consumer of a group.",
+        summary: "Adds a consumer to a consumer group.",
         syntax: "key group consumer",
         since: "6.2.0",
         run: Run::Write(group::createconsumer),
@@ -109,7 +109,7 @@ const GROUP_COMMANDS: &[Spec] = &[
     Spec {
         name: "xgroup|delconsumer",
         key_flags: &["RW", "delete"],
-        summary: "Removes a consumer of a group with its pending entries, and counts these.",
+        summary: "Removes a consumer and its pending entries, and returns the number of entries.",
         syntax: "key group consumer",
         complexity: "O(N) in the number of its pending entries",
         cost: Cost::Values,
@@ -120,7 +120,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         name: "xgroup|destroy",
         arity: 4,
         key_flags: &["RW", "delete"],
-        summary: "Removes a group.",
+        summary: "Deletes a consumer group.",
         syntax: "key group",
         run: Run::Write(group::destroy),
         ..GROUP
@@ -129,7 +129,7 @@ const GROUP_COMMANDS: &[Spec] = &[
     Spec {
         name: "xgroup|setid",
         arity: -5,
-        summary: "Lets a group go on behind another id.",
+        summary: "Sets the ID after which a consumer group continues reading.",
         syntax: "key group id|$ [ENTRIESREAD entries-read]",
         run: Run::Write(group::setid),
         ..GROUP
@@ -141,7 +141,7 @@ const INFO_COMMANDS: &[Spec] = &[
         name: "xinfo|consumers",
         arity: 4,
         tips: &["nondeterministic_output"],
-        summary: "Tells about the consumers of a group.",
+        summary: "Describes the consumers in a consumer group.",
         syntax: "key group",
         complexity: "O(N) in the number of consumers",
         run: Run::Read(info::consumers),
@@ -150,7 +150,7 @@ const INFO_COMMANDS: &[Spec] = &[
     Spec {
         name: "xinfo|groups",
         arity: 3,
-        summary: "Tells about the groups of a stream.",
+        summary: "Describes the consumer groups of a stream.",
         complexity: "O(N) in the number of groups",
         run: Run::Read(info::groups),
         ..INFO
@@ -159,9 +159,9 @@ const INFO_COMMANDS: &[Spec] = &[
     Spec {
         name: "xinfo|stream",
         arity: -3,
-        summary: "Tells about a stream.",
+        summary: "Describes a stream.",
         syntax: "key [FULL [COUNT count]]",
-        difference: "The numbers about the radix tree are those of a Redis with short entries.",
+        difference: "The radix tree statistics are what Redis would report for short entries.",
         run: Run::Read(info::stream),
         ..INFO
     },
@@ -172,7 +172,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xack",
         arity: -4,
-        summary: "Acknowledges entries that a group has got, and counts those that were pending.",
+        summary: "Acknowledges entries for a consumer group and returns how many were pending.",
         syntax: "key group id [id ...]",
         complexity: "O(log N) for each id",
         run: Run::Write(stream::group::xack),
@@ -183,31 +183,33 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -5,
         flags: &["write", "denyoom", "fast"],
         tips: &["nondeterministic_output"],
-        summary: "Adds an entry to the end of a stream, and gives its id.",
+        summary: "Adds an entry to the end of a stream and returns its ID.",
         syntax: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
                  [field value ...]",
         complexity: "O(log N), and O(N) in the entries that are trimmed",
-        difference: "Ids go by the shard's replicated clock. For `~` see `XTRIM`.",
+        difference: "Generated IDs use the shard's replicated clock. For trimming with `~`, see \
+                     `XTRIM`.",
         run: Run::Write(stream::xadd),
         ..CHANGE
     },
     Spec {
         name: "xautoclaim",
         key_flags: &["RW", "delete"],
-        summary: "Gives a consumer entries that have been pending for long, page by page.",
+        summary: "Transfers idle pending entries to a consumer, one page at a time.",
         syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         since: "6.2.0",
-        difference: "Looks at 100,000 pending entries at once at most, and gives about 32 MiB.",
+        difference: "Examines at most 100,000 pending entries and returns up to about 32 MiB per \
+                     call.",
         has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xautoclaim),
         ..CLAIM
     },
     Spec {
         name: "xclaim",
-        summary: "Gives a consumer pending entries of another one.",
+        summary: "Transfers the given pending entries to another consumer.",
         syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME \
                  unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
-        difference: "Gives about 32 MiB at once, and claims no more.",
+        difference: "Returns up to about 32 MiB per call, and claims only the entries that fit.",
         has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xclaim),
         ..CLAIM
@@ -216,7 +218,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "xdel",
         arity: -3,
         key_flags: &["RW", "delete"],
-        summary: "Removes entries, and counts those that were there.",
+        summary: "Removes entries from a stream and returns the number removed.",
         syntax: "key id [id ...]",
         complexity: "O(log N) for each id",
         run: Run::Write(stream::xdel),
@@ -224,13 +226,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xgroup",
-        summary: "Changes consumer groups.",
+        summary: "Manages consumer groups.",
         subcommands: GROUP_COMMANDS,
         ..CONTAINER
     },
     Spec {
         name: "xinfo",
-        summary: "Tells about a stream, its groups and their consumers.",
+        summary: "Inspects a stream, its consumer groups and their consumers.",
         subcommands: INFO_COMMANDS,
         ..CONTAINER
     },
@@ -247,7 +249,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "xpending",
         arity: -3,
         tips: &["nondeterministic_output"],
-        summary: "Tells which entries a group has got and not acknowledged.",
+        summary: "Reports the entries that a consumer group has received but not acknowledged.",
         syntax: "key group [[IDLE min-idle-time] start end count [consumer]]",
         complexity: "O(log N + M) for M pending entries looked at",
         replies_by_protocol: true,
@@ -256,7 +258,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xrange",
-        summary: "Gives the entries between two ids.",
+        summary: "Returns the stream entries between two IDs.",
         syntax: "key start end [COUNT count]",
         cost: Cost::Values,
         run: Run::Read(reading::xrange),
@@ -264,7 +266,8 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xread",
-        summary: "Gives the entries of some streams behind an id of each, and may wait for one.",
+        summary: "Returns each stream's entries after a given ID, optionally blocking for new \
+                  ones.",
         syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
         run: Run::Read(reading::xread),
         ..READ_MANY
@@ -276,20 +279,21 @@ pub(super) const COMMANDS: &[Spec] = &[
         further_keys: FurtherKeys::Streams(4),
         acl_categories: &["@write", "@stream", "@slow", "@blocking"],
         reach: Reach::Write,
-        summary: "Gives a consumer entries that its group has not got, and may wait for one; or \
-                  those that it has not acknowledged.",
+        summary: "Returns a consumer group's undelivered entries to a consumer, optionally \
+                  blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
                  [key ...] id [id ...]",
-        difference: "Gives 62,500 entries of a stream at once at most, and about 32 MiB. Over \
-                     several shards, gives about 32 MiB of each stream. There, a script or a \
-                     transaction with other keys brings the whole streams to one node.",
+        difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
+                     cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
+                     or a cross-shard transaction with other keys, copies the entire streams to \
+                     one node.",
         has_long_reply: Some(|_| true),
         run: Run::Write(reading::xreadgroup),
         ..READ_MANY
     },
     Spec {
         name: "xrevrange",
-        summary: "Gives the entries between two ids, the last one first.",
+        summary: "Returns the stream entries between two IDs, newest first.",
         syntax: "key end start [COUNT count]",
         cost: Cost::Values,
         run: Run::Read(reading::xrevrange),
@@ -299,7 +303,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "xsetid",
         arity: -3,
         flags: &["write", "denyoom", "fast"],
-        summary: "Sets the id that the next entry has to be behind.",
+        summary: "Sets a stream's last ID; new entries must have a greater ID.",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         run: Run::Write(stream::xsetid),
         ..CHANGE
@@ -311,11 +315,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         key_flags: &["RW", "delete"],
         acl_categories: &["@write", "@stream", "@slow"],
         tips: &["nondeterministic_output"],
-        summary: "Removes the first entries of a stream, and counts them.",
+        summary: "Removes the oldest entries from a stream and returns the number removed.",
         syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
-        difference: "With `~`, blocks of `stream-node-max-entries` entries are trimmed, however \
-                     long these are; in scripts, blocks of 100.",
+        difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries`, \
+                     whatever their size in bytes. In scripts, a block is 100 entries.",
         cost: Cost::Values,
         run: Run::Write(stream::xtrim),
         ..CHANGE

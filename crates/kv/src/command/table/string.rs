@@ -24,7 +24,7 @@ const GROW_SLOWLY: Spec = Spec {
 const COUNTER: Spec = Spec { key_flags: &["RW", "access", "update"], ..GROW_STRING };
 
 /// The limit for a string that grows in place.
-const VALUE_LIMIT: &str = "A result above 16 MiB is refused (Redis: 512 MiB).";
+const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).";
 
 /// The group, by name.
 pub(super) const COMMANDS: &[Spec] = &[
@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "append",
         arity: 3,
         key_flags: &["RW", "insert"],
-        summary: "Adds bytes at the end of a string, which it creates if there is none.",
+        summary: "Adds bytes to the end of a string, creating the key if needed.",
         syntax: "key value",
         since: "2.0.0",
         complexity: "O(N) in the length of the result",
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "decr",
-        summary: "Lowers the integer in a key by one; no key counts as 0.",
+        summary: "Subtracts 1 from a key's integer value; a missing key counts as 0.",
         since: "1.0.0",
         run: Run::Write(counter::decr),
         ..COUNTER
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "decrby",
         arity: 3,
-        summary: "Lowers the integer in a key by a number; no key counts as 0.",
+        summary: "Subtracts an integer from a key's value; a missing key counts as 0.",
         syntax: "key decrement",
         since: "1.0.0",
         run: Run::Write(counter::decrby),
@@ -61,7 +61,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &["write", "fast"],
         key_flags: &["RW", "delete", "variable_flags"],
-        summary: "Deletes a key, if the string in it is as expected.",
+        summary: "Deletes a key if its string value meets a condition.",
         syntax: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         since: "8.4.0",
         level: 1,
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "digest",
-        summary: "Gives a digest of the string in a key, in hexadecimal digits.",
+        summary: "Returns a hexadecimal digest of a key's string value.",
         since: "8.4.0",
         level: 1,
         complexity: "O(N) in the length of the string",
@@ -80,7 +80,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "get",
-        summary: "Gives the string in a key.",
+        summary: "Returns the string stored at a key.",
         since: "1.0.0",
         run: Run::Read(string::get),
         ..READ_STRING
@@ -89,7 +89,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "getdel",
         flags: &["write", "fast"],
         key_flags: &["RW", "access", "delete"],
-        summary: "Gives the string in a key and deletes the key.",
+        summary: "Returns the string stored at a key and deletes the key.",
         since: "6.2.0",
         run: Run::Write(string::getdel),
         ..GROW_STRING
@@ -99,7 +99,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         flags: &["write", "fast"],
         key_flags: &["RW", "access", "update"],
-        summary: "Gives the string in a key and sets or removes its expiry.",
+        summary: "Returns the string stored at a key and sets or removes its time to live.",
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | \
                  PXAT unix-milliseconds | PERSIST]",
         since: "6.2.0",
@@ -112,7 +112,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 4,
         flags: &["readonly"],
         acl_categories: &["@read", "@string", "@slow"],
-        summary: "Gives a part of a string; negative positions count from the end.",
+        summary: "Returns a substring; negative offsets count from the end.",
         syntax: "key start end",
         since: "2.4.0",
         complexity: "O(N) in the length of the part",
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "getset",
         arity: 3,
         key_flags: &["RW", "access", "update"],
-        summary: "Sets a key and gives the string it had.",
+        summary: "Sets a key and returns the string that it held before.",
         syntax: "key value",
         since: "1.0.0",
         has_long_reply: Some(|_| true),
@@ -132,7 +132,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "incr",
-        summary: "Raises the integer in a key by one; no key counts as 0.",
+        summary: "Adds 1 to a key's integer value; a missing key counts as 0.",
         since: "1.0.0",
         run: Run::Write(counter::incr),
         ..COUNTER
@@ -140,7 +140,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "incrby",
         arity: 3,
-        summary: "Raises the integer in a key by a number; no key counts as 0.",
+        summary: "Adds an integer to a key's value; a missing key counts as 0.",
         syntax: "key increment",
         since: "1.0.0",
         run: Run::Write(counter::incrby),
@@ -149,7 +149,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "incrbyfloat",
         arity: 3,
-        summary: "Raises the number in a key by one that may have a fraction; no key counts as 0.",
+        summary: "Adds a floating-point number to a key's value; a missing key counts as 0.",
         syntax: "key increment",
         since: "2.6.0",
         level: 1,
@@ -162,7 +162,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: &["readonly"],
         last_key: 2,
         acl_categories: &["@read", "@string", "@slow"],
-        summary: "Gives the longest common subsequence of two strings.",
+        summary: "Returns the longest common subsequence of two strings.",
         syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
         since: "7.0.0",
         level: 1,
@@ -174,7 +174,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "mget",
         tips: &["request_policy:multi_shard"],
         combine: Some(Combine::Interleave),
-        summary: "Gives the strings of several keys.",
+        summary: "Returns the strings stored at several keys.",
         since: "1.0.0",
         group: "string",
         acl_categories: &["@read", "@string", "@fast"],
@@ -207,7 +207,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         further_keys: FurtherKeys::CountedPairs(1),
         key_flags: &["OW", "update"],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        summary: "Sets several keys that expire together: all of them or none.",
+        summary: "Atomically sets several keys with the same time to live.",
         syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                  EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]",
         since: "8.4.0",
@@ -235,7 +235,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "psetex",
         arity: 4,
         key_flags: &["OW", "update"],
-        summary: "Sets a key that expires after some milliseconds.",
+        summary: "Sets a key with a time to live in milliseconds.",
         syntax: "key milliseconds value",
         since: "2.6.0",
         run: Run::Write(string::psetex),
@@ -245,7 +245,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "set",
         arity: -3,
         key_flags: &["RW", "access", "update", "variable_flags"],
-        summary: "Sets a key, whatever it held; with conditions and an expiry if asked.",
+        summary: "Stores a string at a key, replacing any value; takes an optional condition and \
+                  time to live.",
         syntax: "key value \
                  [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] \
                  [EX seconds | PX milliseconds | \
@@ -260,7 +261,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "setex",
         arity: 4,
         key_flags: &["OW", "update"],
-        summary: "Sets a key that expires after some seconds.",
+        summary: "Sets a key with a time to live in seconds.",
         syntax: "key seconds value",
         since: "2.0.0",
         run: Run::Write(string::setex),
@@ -270,7 +271,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "setnx",
         arity: 3,
         key_flags: &["OW", "insert"],
-        summary: "Sets a key that does not exist.",
+        summary: "Sets a key, unless the key already exists.",
         syntax: "key value",
         since: "1.0.0",
         run: Run::Write(string::setnx),
@@ -279,7 +280,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "setrange",
         arity: 4,
-        summary: "Overwrites a part of a string, padding with zero bytes up to it.",
+        summary: "Overwrites a string from an offset, padding with zero bytes if needed.",
         syntax: "key offset value",
         since: "2.2.0",
         complexity: "O(N) in the length of the result",
@@ -290,7 +291,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "strlen",
         key_flags: &["RO"],
-        summary: "Gives the length of a string in bytes.",
+        summary: "Returns the length of a string in bytes.",
         since: "2.2.0",
         run: Run::Read(range::strlen),
         ..READ_STRING
@@ -300,7 +301,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 4,
         flags: &["readonly"],
         acl_categories: &["@read", "@string", "@slow"],
-        summary: "Gives a part of a string: the old name of GETRANGE.",
+        summary: "Returns a substring; the old name of GETRANGE.",
         syntax: "key start end",
         since: "1.0.0",
         level: 1,

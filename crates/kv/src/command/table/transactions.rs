@@ -13,7 +13,7 @@ const TRANSACTION: Spec = Spec {
 pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "discard",
-        summary: "Forgets what was sent since MULTI.",
+        summary: "Cancels the transaction and drops the commands queued since MULTI.",
         since: "2.0.0",
         complexity: "O(1)",
         ..TRANSACTION
@@ -22,20 +22,20 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "exec",
         flags: &["noscript", "loading", "stale", "skip_slowlog"],
         acl_categories: &["@slow", "@transaction"],
-        summary: "Does all that was sent since MULTI at one moment.",
+        summary: "Atomically runs the commands queued since MULTI.",
         since: "1.2.0",
         ..TRANSACTION
     },
     Spec {
         name: "multi",
-        summary: "Begins a transaction.",
+        summary: "Begins a transaction: later commands are queued until EXEC.",
         since: "1.2.0",
-        difference: "What follows may have as many bytes as one request, 64 MiB.",
+        difference: "The queued commands may total at most 64 MiB, the size limit of one request.",
         ..TRANSACTION
     },
     Spec {
         name: "unwatch",
-        summary: "Forgets the keys that are watched.",
+        summary: "Stops watching all keys.",
         since: "2.2.0",
         complexity: "O(1)",
         level: 1,
@@ -48,11 +48,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         last_key: -1,
         key_step: 1,
         key_flags: &["RO"],
-        summary: "Has the next transaction done only if these keys are not touched before.",
+        summary: "Makes the next EXEC fail if any of the keys is modified first.",
         syntax: "key [key ...]",
         since: "2.2.0",
         complexity: "O(N) in the number of keys",
-        difference: "Is written to the log, and lasts for an hour.",
+        difference: "Writes to the Raft log. `EXEC` fails as if a key had been modified once the \
+                     watch is more than 50 minutes old. A shard watches at most 100,000 keys; \
+                     beyond that, the oldest watch fails in the same way.",
         level: 1,
         ..TRANSACTION
     },
