@@ -65,7 +65,7 @@ pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_kv::command::by_full_name;
+    use flotilla_kv::command::{by_full_name, compat_markdown};
 
     use super::*;
 
@@ -74,5 +74,15 @@ mod tests {
         for name in MISSING {
             assert!(by_full_name(name.as_bytes()).is_none(), "{name}");
         }
+    }
+
+    #[test]
+    fn the_compatibility_page_lists_exactly_these() {
+        let page = compat_markdown();
+        let list = page.lines().find_map(|line| line.strip_prefix("Not implemented: "));
+        let quoted = list.expect("the page lists the missing commands").split('`');
+        let names: Vec<String> =
+            quoted.skip(1).step_by(2).map(|it| it.to_ascii_lowercase().replace(' ', "|")).collect();
+        assert_eq!(names, MISSING);
     }
 }

@@ -7,66 +7,67 @@ use std::fmt::Write;
 const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Version",
-        "`DELEX`, `DIGEST`, `MSETEX` and the conditions of `SET` such as `IFEQ` are those of Redis \
-         8.4.",
+        "`DELEX`, `DIGEST`, `MSETEX` and `SET` conditions such as `IFEQ` follow Redis 8.4.",
     ),
     (
         "Guarantees",
-        "Every write is synced by a majority before the reply, and every read is linearizable, \
-         also after `READONLY`. There is nothing to configure. \
-         [Guarantees](guarantees.md) has the rules, and error replies that Redis doesn't know.",
+        "A majority of replicas syncs every write to disk before the reply. Every read is \
+         linearizable, even after `READONLY`. Neither needs configuration. \
+         [Guarantees](guarantees.md) describes the rules and the error replies that Redis doesn't \
+         have.",
     ),
     (
-        "Order",
-        "Commands of one connection take effect in the order sent, per shard. Commands for \
+        "Ordering",
+        "A connection's commands for the same shard take effect in the order sent. Commands for \
          different shards run concurrently.",
     ),
     (
-        "Several keys",
-        "The keys of a command may lie in several shards, and it takes effect at one moment all \
-         the same. Commands such as `SINTERSTORE` then bring the values to one node, at most 64 \
-         MiB. `SORT` with `BY` or `GET` needs all keys in one shard. Keys with the same `{tag}` \
-         are in one shard, which is quickest.",
+        "Multi-key commands",
+        "A command is atomic even if its keys are in different shards. In that case, commands such \
+         as `SINTERSTORE` copy the values to one node, up to 64 MiB. `SORT` with `BY` or `GET` \
+         needs all keys in one shard. Keys with the same hash tag (`{tag}`) are in the same shard, \
+         which is fastest.",
     ),
     (
-        "Whole keyspace",
-        "`KEYS`, `SCAN`, `DBSIZE`, `FLUSHALL`, `FLUSHDB` and `SWAPDB` reach each shard at a moment \
-         of its own. Between `MULTI` and `EXEC` they take effect at one moment. Over several \
-         shards, a transaction can have one of these: listing or counting keys; `FLUSHALL`, \
-         `FLUSHDB` and `SWAPDB`; a command such as `RENAME` or `SINTERSTORE` with keys in two \
-         shards.",
+        "Whole-keyspace commands",
+        "`KEYS`, `SCAN`, `DBSIZE`, `FLUSHALL`, `FLUSHDB` and `SWAPDB` run on each shard \
+         separately, so they are atomic across shards only inside `MULTI`/`EXEC`. A cross-shard \
+         transaction may contain only one of these three kinds of command: commands that list or \
+         count keys; `FLUSHALL`, `FLUSHDB` and `SWAPDB`; commands such as `RENAME` or \
+         `SINTERSTORE` with keys in different shards.",
     ),
     (
         "Transactions",
-        "If shards can't be reached, or other clients use the keys for too long, `EXEC` answers \
-         `CLUSTERDOWN`, and nothing was applied.",
+        "If a shard is unreachable, or other clients hold the keys for too long, `EXEC` returns \
+         `CLUSTERDOWN` and applies nothing.",
     ),
     (
-        "Blocking",
-        "Clients are woken in the order in which they blocked, one per element, and then each \
-         takes its element with a command of its own. If a client's keys are in one shard, that \
-         command comes before all commands sent after the reply to the push, unless the client's \
-         node is silent for 100 ms. A command sent earlier, such as an `LPOP` pipelined behind \
-         the `RPUSH`, may take the element; the woken client then keeps its place. Clients of \
-         different nodes that find more than 32 elements may get them in another order. A null \
-         reply after a timeout needs the shards' leaders; without them the reply is \
-         `CLUSTERDOWN`.",
+        "Blocking commands",
+        "Blocked clients are woken in the order in which they blocked, one client per element. \
+         Each woken client then pops its element in a separate step. If the client's keys are in \
+         one shard, that pop runs before any command sent after the reply to the push, unless the \
+         client's node is unresponsive for 100 ms. A command sent earlier, such as an `LPOP` \
+         pipelined after the `RPUSH`, may take the element; the woken client then keeps its \
+         position in the queue. When more than 32 elements are available, clients of different \
+         nodes may receive them in a different order. A timeout returns null only if the shards' \
+         leaders are reachable, and `CLUSTERDOWN` otherwise.",
     ),
     (
         "SCAN",
-        "A cursor is valid on every node and after every failover. A key that exists during the \
-         whole scan is listed at least once; on the cluster port only if no leader changes \
-         meanwhile.",
+        "A cursor stays valid on every node and after a failover. A key that exists throughout the \
+         scan is returned at least once. On the cluster port, this guarantee holds only if no \
+         leader changes during the scan.",
     ),
     (
-        "Expiry",
-        "Keys expire by a replicated clock, which follows the median of the nodes' wall clocks. An \
-         expired key is never read or listed again, and `DBSIZE` may count it for a moment.",
+        "Expiration",
+        "Keys expire according to a replicated clock, which follows the median of the nodes' wall \
+         clocks. An expired key is never read or listed again, but `DBSIZE` may briefly count it.",
     ),
     (
-        "Doubles",
-        "Scores and other doubles have the fewest digits that read back as the same number. Redis \
-         writes one of 500 in other digits, which read back alike.",
+        "Floating-point numbers",
+        "Scores and other doubles are printed with the fewest digits that parse back to the same \
+         number. For about one number in 500, Redis prints different digits that parse to the same \
+         value.",
     ),
 ];
 
@@ -74,24 +75,44 @@ const DIFFERENCES: &[(&str, &str)] = &[
 const PORTS: &str = "\
 | | plain port | cluster port |
 |---|---|---|
-| clients | all | those that follow `MOVED`, such as `RedisCluster` |
-| keys | all | those of shards that the node leads, and after `READONLY` of its replicas; others \
-answer `MOVED` |
+| clients | any | cluster clients that follow `MOVED`, such as `RedisCluster` |
+| keys | all | keys in shards that the node leads or, after `READONLY`, replicates; other keys \
+return `MOVED` |
 | `KEYS`, `SCAN`, `DBSIZE` | the whole keyspace | the shards that the node leads |
 | databases | 16 | 1 |
 ";
 
 /// The limits; exceeding one is an error.
 const LIMITS: &str = "\
-| limit | |
+| limit | maximum |
 |---|---|
-| value; request; reply of `MGET`, `KEYS` or `SCAN` | 16 MiB; 64 MiB; 64 MiB |
-| arguments of a command; length of a pattern | 1,000,000; 1 KiB |
-| elements that a command goes through | 100,000,000 |
-| keys of a shard for `KEYS` in a script, or in a transaction that writes | 1,000,000 |
-| old values that writes such as `GETDEL` return, not yet taken by a node from a shard | 64 MiB |
-| replies that a client has not read; then it is closed | 256 MiB |
+| size of a value | 16 MiB |
+| size of a request | 64 MiB |
+| size of a reply to `MGET`, `KEYS` or `SCAN` | 64 MiB |
+| arguments per command | 1,048,576 |
+| length of a pattern | 1 KiB |
+| elements that one command processes | 100,000,000 |
+| keys per shard for `KEYS` in a script, or in a transaction that writes | 1,000,000 |
+| old values from writes such as `GETDEL` that a node has yet to fetch from a shard | 64 MiB |
+| unread replies per client, beyond which the connection is closed | 256 MiB |
 ";
+
+/// The Redis commands that Flotilla lacks. A test in `flotilla-access` compares the names with the
+/// ones that ACL rules accept.
+const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `BGSAVE`, `CLUSTER ADDSLOTS`, \
+    `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER COUNT-FAILURE-REPORTS`, \
+    `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, \
+    `CLUSTER FORGET`, `CLUSTER GETKEYSINSLOT`, `CLUSTER MEET`, `CLUSTER REPLICATE`, \
+    `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, \
+    `CLUSTER SLAVES`, `CONFIG REWRITE`, `FAILOVER`, `LASTSAVE`, `MIGRATE`, `MODULE`, \
+    `MODULE HELP`, `MODULE LIST`, `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD`, `PFDEBUG`, \
+    `PFSELFTEST`, `PSYNC`, `REPLCONF`, `REPLICAOF`, `RESTORE-ASKING`, `ROLE`, `SAVE`, \
+    `SCRIPT DEBUG`, `SHUTDOWN`, `SLAVEOF`, `SYNC`.";
+
+/// The text after the list of missing commands.
+const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \
+    `DEBUG` has only the subcommands listed under [Server](#server). Modules, client-side caching \
+    and key eviction are not supported.";
 
 /// The headings of the groups.
 const GROUPS: &[(&str, &str)] = &[
@@ -102,10 +123,10 @@ const GROUPS: &[(&str, &str)] = &[
     ("list", "Lists"),
     ("set", "Sets"),
     ("sorted-set", "Sorted sets"),
-    ("geo", "Geographic indexes"),
+    ("geo", "Geospatial indexes"),
     ("stream", "Streams"),
     ("generic", "Keys"),
-    ("pubsub", "Channels"),
+    ("pubsub", "Pub/Sub"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),
     ("connection", "Connections"),
@@ -120,17 +141,18 @@ const OWN: &str = "flotilla|";
 pub fn compat_markdown() -> String {
     let mut page = String::from(
         "# Redis commands\n\n\
-         Flotilla speaks RESP2 and RESP3 and answers as Redis 7.4 does, unless this page says \
-         otherwise. Commands\nthat are not listed are unknown. `help COMMAND` in `flotilla shell` \
-         shows the arguments.\n\n\
+         Flotilla speaks RESP2 and RESP3 and behaves like Redis 7.4, except as described on this \
+         page. Some\nRedis commands are [missing](#missing-commands). To see a command's \
+         arguments, type `help COMMAND` in\n`flotilla shell`.\n\n\
          This page is generated from the command table by `UPDATE_COMPAT=1 cargo test -p \
          flotilla-kv`.\n\n\
-         ## What differs everywhere\n\n",
+         ## General differences\n\n",
     );
     for (topic, text) in DIFFERENCES {
         line(&mut page, format_args!("- **{topic}.** {text}"));
     }
     line(&mut page, format_args!("\n{PORTS}\n{LIMITS}"));
+    line(&mut page, format_args!("## Missing commands\n\n{MISSING}\n\n{MISSING_NOTES}\n"));
     for (group, heading) in GROUPS {
         let listed = all().filter(|spec| spec.group == *group).flat_map(listed);
         let (own, listed): (Vec<&Spec>, Vec<&Spec>) =
@@ -155,7 +177,7 @@ fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
         specs.iter().partition(|spec| spec.difference.is_empty());
     line(page, format_args!("## {heading}\n"));
     if !same.is_empty() {
-        line(page, format_args!("As in Redis: {}.\n", names(&same)));
+        line(page, format_args!("Same as in Redis: {}.\n", names(&same)));
     }
     if others.is_empty() {
         return;
@@ -177,11 +199,11 @@ fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
 fn section_of_own(page: &mut String, specs: &[&Spec]) {
     let (for_people, for_nodes): (Vec<&Spec>, Vec<&Spec>) =
         specs.iter().partition(|spec| !spec.difference.contains("Nodes ask"));
-    line(page, format_args!("| not in Redis | |\n|---|---|"));
+    line(page, format_args!("| Flotilla command | purpose |\n|---|---|"));
     for spec in for_people {
         line(page, format_args!("| {} | {} |", names(&[spec]), spec.summary));
     }
-    line(page, format_args!("| {} | Used by nodes among themselves. |\n", names(&for_nodes)));
+    line(page, format_args!("| {} | Internal: used between nodes. |\n", names(&for_nodes)));
 }
 
 fn names(specs: &[&Spec]) -> String {
