@@ -139,6 +139,8 @@ pub struct Log {
     last_kept: u64,
     /// Whether the last frame is empty and attests all earlier frames.
     last_is_empty: bool,
+    /// The sequence of the last frame with content since the recovery.
+    last_filled: u64,
     durable_through: u64,
     attested_through: u64,
     in_flight: VecDeque<InFlight>,
@@ -192,6 +194,7 @@ impl Log {
             sequence: parts.sequence,
             last_kept: parts.last_kept,
             last_is_empty: true,
+            last_filled: 0,
             durable_through: parts.last_kept,
             attested_through: parts.last_kept,
             in_flight: VecDeque::new(),
@@ -260,9 +263,9 @@ impl Log {
     fn can_free_segments(&self) -> bool {
         let waits = self.floors.attested < self.floors.proven;
         let holds = self.segments.chain[0].number < self.floors.proven;
-        // If a checkpoint leaves room for one frame only, empty frames would begin segments for ever.
+        // If empty frames alone have filled a segment, they would fill every further one too.
         let is_futile =
-            self.last_is_empty && self.segments.active().first_sequence + 1 >= self.sequence;
+            self.last_filled < self.segments.active().first_sequence && !self.wants_segment;
         let may_begin = self.segments.may_begin_another() && !is_futile;
         waits && holds && (self.fits_empty_frame() || may_begin)
     }

@@ -108,6 +108,9 @@ impl Log {
         // A frame that is built while others are in flight attests none of them.
         let is_empty = measure.body == 0 && measure.table == 0;
         self.last_is_empty = is_empty && self.in_flight.is_empty();
+        if !is_empty {
+            self.last_filled = self.sequence;
+        }
         self.account(&mut out);
         out
     }

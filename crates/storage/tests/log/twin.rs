@@ -3,7 +3,7 @@
 
 use super::world::{Seen, run};
 
-/// In this run a segment holds only its checkpoint and one frame.
+/// In this run a segment holds little more than its checkpoint.
 #[test]
 fn a_log_with_long_checkpoints_stops_writing_empty_frames() {
     run(20_908_109_808_713);
