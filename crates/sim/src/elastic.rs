@@ -64,7 +64,7 @@ pub enum Play {
 }
 
 impl Play {
-    const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::LateAssignment,
         Self::LateRemoval,
         Self::UnknownMember,

@@ -23,7 +23,7 @@ pub(crate) const FAMILY: &str = "groups";
 /// The name of the family whose groups all begin with logs that are hurt.
 pub(crate) const HURT: &str = "hurt groups";
 /// A seed stands for so many groups, which take about as long as a run of whole nodes.
-const GROUPS: u64 = 8;
+const GROUPS: u64 = 12;
 /// Of so many runs of whole nodes one has a group beside it, which takes a tenth of its time.
 const BESIDE: u64 = 2;
 

@@ -862,9 +862,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_few_consecutive_seeds_have_every_play() {
+        let plays: Vec<_> = (1_000..1_115).filter_map(|seed| scenario(seed).play).collect();
+        assert!(elastic::Play::ALL.iter().all(|play| plays.contains(play)), "{plays:?}");
+    }
+
+    #[test]
     fn every_turn_gives_each_family_its_seeds() {
-        let drawn: Vec<&str> = (TURN..2 * TURN).map(|seed| scenario(seed).family).collect();
+        // Four turns, and one play behind every four of their seeds.
+        let seeds = TURN..(1 + PLAY_EVERY) * TURN;
+        let drawn: Vec<&str> = seeds.map(|seed| scenario(seed).family).collect();
         for (name, seeds) in FAMILIES {
+            let seeds = if name == elastic::PLANNING { TURN } else { (PLAY_EVERY - 1) * seeds };
             assert_eq!(drawn.iter().filter(|it| **it == name).count() as u64, seeds, "{name}");
         }
     }

@@ -20,7 +20,7 @@ use world::World;
 /// The name of the family.
 pub(crate) const FAMILY: &str = "packets";
 /// A seed stands for so many small worlds, which take about as long as a run of whole machines.
-const WORLDS: u64 = 8;
+const WORLDS: u64 = 16;
 /// Clients of each node.
 const CLIENTS: usize = 2;
 
