@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use flotilla_resp::Value;
 use flotilla_server::{PasswordHash, TlsClient};
@@ -274,7 +275,7 @@ impl Login {
     /// The HTTP `Authorization` header line; empty if there are no credentials.
     pub fn header(&self) -> String {
         self.words().map_or_else(String::new, |(user, password)| {
-            let both = base64(format!("{user}:{password}").as_bytes());
+            let both = BASE64_STANDARD.encode(format!("{user}:{password}"));
             format!("Authorization: Basic {both}\r\n")
         })
     }
@@ -301,21 +302,6 @@ fn of_environment(variable: &str) -> Option<Password> {
     std::env::var(variable).ok().filter(|text| !text.is_empty()).map(Password)
 }
 
-/// [RFC 4648 §4]
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for three in bytes.chunks(3) {
-        let all = three.iter().fold(0_u32, |all, byte| all << 8 | u32::from(*byte));
-        let all = all << (8 * (3 - three.len()));
-        for place in 0..4 {
-            let digit = DIGITS[(all >> (18 - 6 * place) & 63) as usize];
-            text.push(if place > three.len() { '=' } else { char::from(digit) });
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -340,10 +326,6 @@ mod tests {
 
     #[test]
     fn http_gets_name_and_password() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
-            assert_eq!(base64(bytes.as_bytes()), text);
-        }
-        assert_eq!(base64(b"foobar\xff\xfe"), "Zm9vYmFy//4=");
         let password = Some(Password("pw".to_owned()));
         let login = Login { password, ..Login::default() };
         assert_eq!(login.header(), "Authorization: Basic ZGVmYXVsdDpwdw==\r\n");

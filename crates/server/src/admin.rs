@@ -11,6 +11,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flotilla_node::{Freshness, Wanted, Withheld};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
@@ -301,31 +302,11 @@ async fn authorize(
 /// Parses the name and password of a header `Authorization: Basic …` [RFC 7617].
 fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) = header.split_at_checked(6)?;
-    let both = scheme.eq_ignore_ascii_case(b"basic ").then(|| from_base64(text.trim_ascii()))??;
+    let both = scheme
+        .eq_ignore_ascii_case(b"basic ")
+        .then(|| BASE64_STANDARD.decode(text.trim_ascii()).ok())??;
     let colon = both.iter().position(|byte| *byte == b':')?;
     Some((both[..colon].to_vec(), both[colon + 1..].to_vec()))
-}
-
-/// Decodes Base64 [RFC 4648 §4].
-fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let digits = text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(text);
-    let (mut bits, mut known, mut bytes) = (0_u32, 0, Vec::new());
-    for digit in digits {
-        let value = match digit {
-            b'A'..=b'Z' => digit - b'A',
-            b'a'..=b'z' => digit - b'a' + 26,
-            b'0'..=b'9' => digit - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        (bits, known) = (bits << 6 | u32::from(value), known + 6);
-        if known >= 8 {
-            known -= 8;
-            bytes.push((bits >> known) as u8);
-        }
-    }
-    text.len().is_multiple_of(4).then_some(bytes)
 }
 
 fn refused(refusal: &Refusal) -> (StatusCode, String) {

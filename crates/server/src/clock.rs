@@ -38,7 +38,7 @@ impl Clock {
 }
 
 /// Milliseconds since 1970; 0 if the wall clock is before that.
-pub(crate) fn wall_ms() -> u64 {
+pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -11,6 +11,7 @@ use flotilla_shard::NodeId;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::clock::wall_ms;
+use crate::timestamp::utc;
 
 /// The least interval between "waiting for" lines.
 const WAITING_REPEAT: Duration = Duration::from_secs(2);
@@ -68,7 +69,7 @@ pub(crate) fn log_line(level: Level, text: impl fmt::Display) {
         Level::Error => "error",
     };
     let node = NODE.get().map_or_else(String::new, |node| format!(" node={node}"));
-    let line = format!("{} {level}{node} {text}\n", Timestamp(wall_ms()));
+    let line = format!("{} {level}{node} {text}\n", utc(wall_ms()));
     let mut console = std::io::stderr().lock();
     if !is_writable(&console) {
         DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
@@ -160,47 +161,5 @@ impl Console {
         }
         self.waiting = Some((addresses.to_vec(), now));
         log_line(Level::Info, format_args!("waiting for {}", addresses.join(", ")));
-    }
-}
-
-/// Milliseconds since 1970, shown as in RFC 3339.
-struct Timestamp(u64);
-
-impl fmt::Display for Timestamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0 / 1000;
-        let (year, month, day) = civil_date(seconds / 86_400);
-        let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-        let millis = self.0 % 1000;
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
-    }
-}
-
-/// Returns the Gregorian date of a day counted from 1970-01-01. Years begin in March, so that the
-/// leap day is a year's last, and form eras of 400 years, which all have 146,097 days.
-fn civil_date(days_since_1970: u64) -> (u64, u64, u64) {
-    let days = days_since_1970 + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    (year, month, day)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn timestamps_are_those_of_the_calendar() {
-        assert_eq!(Timestamp(0).to_string(), "1970-01-01T00:00:00.000Z");
-        assert_eq!(Timestamp(951_782_399_999).to_string(), "2000-02-28T23:59:59.999Z");
-        assert_eq!(Timestamp(951_782_400_000).to_string(), "2000-02-29T00:00:00.000Z");
-        assert_eq!(Timestamp(1_735_689_599_001).to_string(), "2024-12-31T23:59:59.001Z");
-        assert_eq!(Timestamp(4_107_542_400_000).to_string(), "2100-03-01T00:00:00.000Z");
     }
 }

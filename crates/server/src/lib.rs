@@ -53,6 +53,7 @@ mod recovering;
 mod space;
 mod start;
 mod sync;
+mod timestamp;
 mod tls;
 mod usage;
 mod watch;
@@ -63,6 +64,7 @@ mod tests;
 #[cfg(all(test, feature = "threads"))]
 mod threads;
 
+pub use clock::wall_ms;
 pub use config::{Config, PortSetting, ServerError};
 pub use console::warn;
 pub use disk::create_durably;
@@ -75,4 +77,5 @@ pub use memory::resident_memory;
 pub use own_address::{is_local, resolve};
 pub use ports::{CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, connect, listen};
 pub use process::run;
+pub use timestamp::utc;
 pub use tls::{Authority, TlsClient, TlsConfig, TlsStream};

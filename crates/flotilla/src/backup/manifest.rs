@@ -7,10 +7,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use flotilla_kv::{Audited, KeySums};
+use flotilla_server::utc;
 use flotilla_storage::SnapshotFile;
 use serde::{Deserialize, Serialize};
-
-use super::instant::utc;
 
 /// The manifest's file name.
 pub(crate) const FILE: &str = "manifest.json";

@@ -11,7 +11,6 @@ mod check;
 mod consistent;
 mod fetch;
 mod folder;
-mod instant;
 mod manifest;
 
 use std::io::Write as _;
@@ -23,6 +22,7 @@ use anyhow::{Context as _, anyhow, bail};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_resp::Value;
+use flotilla_server::{utc, wall_ms};
 use flotilla_shard::{Slot, slot_of};
 
 use self::consistent::{Cut, Indexes};
@@ -34,7 +34,6 @@ use crate::status::{look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
-pub(crate) use self::instant::{now_ms, utc};
 pub(crate) use self::manifest::{Manifest, ShardCopy};
 
 /// The backup fails if no replica of a shard supplies a snapshot within this time.
@@ -141,7 +140,7 @@ impl Task<'_> {
         cut: &Cut,
         progress: &mut Progress,
     ) -> anyhow::Result<Option<Manifest>> {
-        let began_ms = now_ms();
+        let began_ms = wall_ms();
         let mut manifest = Manifest::new(&view.cluster, &random_id()?, 0, began_ms);
         let mut seeds = Vec::new();
         let Slot(marked) = slot_of(RESTORE_MARK);
@@ -180,7 +179,7 @@ impl Task<'_> {
         manifest.shards.sort_by_key(|copy| copy.shard);
         check::check_slots(&manifest.shards)?;
         manifest.hash_seed = manifest::hex(seed);
-        manifest.ended = utc(now_ms());
+        manifest.ended = utc(wall_ms());
         Ok(Some(manifest))
     }
 

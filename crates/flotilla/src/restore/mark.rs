@@ -7,9 +7,10 @@
 use anyhow::bail;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::Value;
+use flotilla_server::{utc, wall_ms};
 
 use super::pipe::Pipe;
-use crate::backup::{Manifest, RESTORE_MARK, now_ms, utc};
+use crate::backup::{Manifest, RESTORE_MARK};
 
 /// This process's marker key and value.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ impl Mark {
     pub(crate) fn set(pipe: &mut Pipe, manifest: &Manifest, again: bool) -> anyhow::Result<Self> {
         let key = [RESTORE_MARK, manifest.id.as_bytes()].concat();
         let process = std::process::id();
-        let value = format!("begun {} by process {process}", utc(now_ms())).into_bytes();
+        let value = format!("begun {} by process {process}", utc(wall_ms())).into_bytes();
         let mark = Self { key, value };
         let keys = key_count(pipe)?;
         match mark.found(pipe)? {

@@ -3,10 +3,10 @@
 use anyhow::{Context as _, bail};
 use flotilla_kv::KeySums;
 use flotilla_resp::Value;
+use flotilla_server::wall_ms;
 
 use super::batch::{Batch, Item, Wanted};
 use super::pipe::{Pipe, Requests};
-use crate::backup::now_ms;
 
 /// The allowed clock skew between the cluster and this machine, in milliseconds. A key that expires
 /// within this margin of now is written but may be missing: the cluster's clock decides.
@@ -57,7 +57,7 @@ pub(super) fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce
 /// Writes the unexpired keys. Repeating the write is harmless.
 pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
-    let certain_ms = now_ms().saturating_sub(CLOCK_SKEW_MS);
+    let certain_ms = wall_ms().saturating_sub(CLOCK_SKEW_MS);
     let (expired, wanted): (Vec<&Item>, Vec<&Item>) =
         batch.items.iter().partition(|item| item.has_expired(certain_ms));
     for item in expired {
@@ -145,7 +145,7 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
 fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let (value, expiry) = (&replies[0], &replies[1]);
     if let Wanted::Collection { changes_at_ms: Some(at), .. } = wanted.value
-        && at <= now_ms() + CLOCK_SKEW_MS
+        && at <= wall_ms() + CLOCK_SKEW_MS
         && value.as_error().is_none()
     {
         // Fields may have expired since the backup, so accept whatever remains of the hash.
@@ -154,13 +154,13 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let Value::Integer(expiry) = expiry else { bail!("its expiry is {}", text(expiry)) };
     let value = match value {
         Value::Bulk(value) => value,
-        Value::Null if wanted.has_expired(now_ms() + CLOCK_SKEW_MS) => return Ok(false),
+        Value::Null if wanted.has_expired(wall_ms() + CLOCK_SKEW_MS) => return Ok(false),
         Value::Null => bail!("the key is missing"),
         other => bail!("its value is {}", text(other)),
     };
     let expires_at_ms = match *expiry {
         -1 => None,
-        -2 if wanted.has_expired(now_ms() + CLOCK_SKEW_MS) => return Ok(false),
+        -2 if wanted.has_expired(wall_ms() + CLOCK_SKEW_MS) => return Ok(false),
         at => Some(u64::try_from(at).context("the key vanished during verification")?),
     };
     match &wanted.value {
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn only_what_the_backup_has_counts_as_restored() {
-        let later = now_ms() + 1_000_000;
+        let later = wall_ms() + 1_000_000;
         let (bulk, there) =
             (|text: &str| Value::Bulk(text.as_bytes().to_vec()), Value::Integer(-1));
         let plain = item("x", None);
@@ -230,7 +230,7 @@ mod tests {
             assert!(is_there(wanted, &replies).is_err(), "{replies:?}");
         }
         for replies in [[Value::Null, Value::Integer(-2)], [bulk("x"), Value::Integer(-2)]] {
-            assert!(!is_there(&item("x", Some(now_ms())), &replies).expect("it has expired"));
+            assert!(!is_there(&item("x", Some(wall_ms())), &replies).expect("it has expired"));
         }
     }
 }
