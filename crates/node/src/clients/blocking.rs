@@ -350,6 +350,8 @@ impl Clients {
         let Some(blocked_client) = blocked_client else { return };
         blocked_client.probes -= 1;
         if reply == awaited_type(blocked_client.spec) {
+            // The other probes no longer count, also if the attempt must wait for the lease.
+            blocked_client.probes = 0;
             self.begin_attempt(cx, number);
         } else if reply.starts_with(b"-") {
             self.finish_blocking(cx, shards, number, reply);

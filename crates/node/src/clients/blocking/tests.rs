@@ -34,6 +34,20 @@ fn who_began_to_wait_first_is_served_first() {
 }
 
 #[test]
+fn a_client_gets_no_null_while_its_last_attempt_waits_for_the_lease() {
+    let mut host = host(1);
+    host.ask("BLPOP full empty 0");
+    let crate::Node { cx, shards, clients, .. } = &mut host.node;
+    let (&number, blocked) = clients.blocked.all.iter_mut().next().expect("the client is blocked");
+    (blocked.end, blocked.probes) = (Some(b"*-1\r\n".to_vec()), 2);
+    clients.documents.set_freshness(crate::Freshness::CatchingUp);
+    for reply in [b"+list\r\n", b"+none\r\n"] {
+        clients.on_probe_reply(cx, shards, number, reply);
+    }
+    assert!(clients.blocked.all.contains_key(&number));
+}
+
+#[test]
 fn a_client_that_is_gone_takes_nothing() {
     let mut host = host(1);
     for (conn, gone) in [(OTHERS[0], true), (OTHERS[1], false)] {

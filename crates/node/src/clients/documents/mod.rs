@@ -115,6 +115,12 @@ impl DocumentState {
         holds
     }
 
+    /// Sets the freshness until the next pass.
+    #[cfg(test)]
+    pub(crate) fn set_freshness(&mut self, freshness: Freshness) {
+        self.freshness = freshness;
+    }
+
     /// The freshness at the start of this pass.
     #[inline]
     pub(crate) fn freshness(&self) -> Freshness {
