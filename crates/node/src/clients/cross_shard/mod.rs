@@ -425,7 +425,8 @@ impl Clients {
         if reply.starts_with(b"-UNCERTAIN ") {
             return self.abort_on_timeout(cx, number, shard);
         }
-        if is_refusal(reply) {
+        // The shards of a computation hold locks since they lent their values.
+        if is_refusal(reply) && attempt.computed.is_none() {
             attempt.refused.push(shard);
         }
         self.end_attempt(cx, number, Some(false), &[reply.to_vec()]);

@@ -161,7 +161,32 @@ impl Clients {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use super::super::CONTROL_PART;
     use super::*;
+    use crate::event::Event;
+    use crate::single_node::{CLIENT, Host};
+
+    #[test]
+    fn a_shard_that_refuses_to_commit_borrowed_values_is_told_to_unlock() {
+        let mut host = Host::with_shards(3, None, BTreeMap::new());
+        let store = Event::Received { conn: CLIENT, bytes: b"SUNIONSTORE a b c d\n" };
+        host.node.handle(host.now, store);
+        let mut turns = 0..100;
+        while host.node.clients.transactions.open.is_empty() {
+            turns.next().expect("the values arrive");
+            let mut outputs = Vec::new();
+            let write = host.node.end_turn(host.now, &mut outputs);
+            host.carry_out_all(outputs, write);
+        }
+        let crate::Node { cx, shards, clients, .. } = &mut host.node;
+        let (&number, attempt) = clients.transactions.open.first_key_value().expect("not empty");
+        let primary = attempt.primary();
+        let refusal = b"-CLUSTERDOWN no leader\r\n";
+        clients.on_transaction_reply(cx, shards, (number, primary, CONTROL_PART), refusal);
+        assert!(clients.transactions.second_phase[&number].shards.contains(&primary));
+    }
 
     /// If the primary dropped the commit record after the first of two shards had asked, the second
     /// shard would abort its part.
