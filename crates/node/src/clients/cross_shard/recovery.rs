@@ -22,8 +22,6 @@ use crate::transport::peers::Peer;
 
 /// The interval between checks, microseconds.
 const CHECK_MICROS: u64 = 100_000;
-/// A transaction this old is ended regardless of its coordinator, milliseconds.
-const AGE_MS_MAX: u64 = 10_000;
 
 impl Clients {
     /// Resolves orphaned transactions in the shards led here.
@@ -32,6 +30,8 @@ impl Clients {
             return;
         }
         self.transactions.check_at = now.time + CHECK_MICROS;
+        // By then the coordinator has given up, but a deaf one can't find the leader to tell.
+        let age_ms_max = cx.options.request_timeout_ms + cx.options.election_timeout_ms;
         let mut orphans: Vec<(ShardId, OpenTransaction, bool)> = Vec::new();
         for shard in shards.replicas.shards_of(|it| it.has_transactions) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
@@ -43,7 +43,7 @@ impl Clients {
                 let is_silent =
                     age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
                 let is_stuck = is_full && matches!(open.role, TransactionRole::Prepared(_));
-                age_ms >= AGE_MS_MAX || is_silent || is_stuck || self.is_gone(cx, open.id)
+                age_ms >= age_ms_max || is_silent || is_stuck || self.is_gone(cx, open.id)
             };
             orphans.extend(
                 machine.open_transactions().filter(is_orphaned).map(|it| (shard, it, is_full)),
