@@ -231,6 +231,9 @@ impl Keyspace {
         let mut undo = self.observers.as_mut().and_then(|it| it.undo.take()).unwrap_or_default();
         undo.swaps.push((one, other));
         undo.watches.get_or_insert_with(|| self.watches().cloned().unwrap_or_default());
+        // The attempt's earlier changes are about the keys that watches have before they move.
+        let observers = self.observers.get_or_insert_default();
+        undo.touched.drain(..).for_each(|key| observers.touch(key));
         self.swap_databases(one, other);
         self.observers.get_or_insert_default().undo = Some(undo);
     }

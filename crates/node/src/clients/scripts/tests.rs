@@ -120,6 +120,17 @@ fn an_undone_swap_breaks_no_watch() {
 }
 
 #[test]
+fn a_write_before_a_swap_breaks_a_watch() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    for command in ["SET k 1", "WATCH k", "MULTI", "GET k"] {
+        host.ask_as(OTHER, command);
+    }
+    eval(&mut host, "redis.call('DEL', 'k') redis.call('SWAPDB', 0, 1)", &[]);
+    host.ask_as(OTHER, "EXEC");
+    assert!(host.take_answer_of(OTHER).ends_with("*-1\r\n"));
+}
+
+#[test]
 fn full_memory_stops_a_script_at_its_first_growing_command() {
     for mut host in hosts() {
         host.may_warn = true;
