@@ -192,9 +192,12 @@ fn with_shortest_digits(reply: &Value) -> Value {
 
 fn is_same_time(reply: &Value, expected: &Value, unit_ms: u64) -> bool {
     let (times, expected) = (leaves(reply), leaves(expected));
+    // Wall clocks that are a year ahead make a time later by that year at most, but each new leader
+    // may take the year from a time to live again (P9). So the window is half a year early.
+    let lead = (LONG_LIFE_MS / 8 / unit_ms) as i64;
     let is_same = |pair: (&&Value, &&Value)| match pair {
         (Value::Integer(time @ 0..), Value::Integer(other @ 0..)) => {
-            time.abs_diff(*other) < LONG_LIFE_MS / 2 / unit_ms
+            time.saturating_add(lead).abs_diff(*other) < LONG_LIFE_MS / 2 / unit_ms
         }
         (time, other) => time == other,
     };
