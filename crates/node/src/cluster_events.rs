@@ -39,13 +39,34 @@ impl Node {
             }
             for output in outputs {
                 match output {
-                    FoundingOutput::Log(state) => self.cx.log_writes.log_state(state.encode()),
+                    FoundingOutput::Log(state) => {
+                        self.cx.log_writes.log_state(state.encode());
+                        self.refuse_former_disks();
+                    }
                     FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
                     FoundingOutput::Founded(record) => self.join(record, now),
                     FoundingOutput::Fatal(text) => self.cx.notice(Notice::Fatal(text)),
                     FoundingOutput::Renewed(reason) => self.cx.notice(Notice::Restart(reason)),
                     FoundingOutput::Warning(text) => self.cx.notice(Notice::Warning(text)),
                 }
+            }
+        }
+    }
+
+    /// Closes the links to machines whose disks a newer one has replaced since they connected.
+    fn refuse_former_disks(&mut self) {
+        for conn in self.cx.peers.map.values().filter_map(|peer| peer.link) {
+            let Some(hello) = self.cx.links.get(conn).and_then(|it| it.hello.as_ref()) else {
+                continue;
+            };
+            if self
+                .cluster
+                .founding
+                .disk_of(hello.from)
+                .is_some_and(|(number, _)| number > hello.disk)
+            {
+                let reason = "another data directory has replaced the peer's";
+                self.cx.notifications.refused_links.push((conn, reason));
             }
         }
     }

@@ -61,10 +61,12 @@ pub enum Play {
     DeposedAssigner,
     /// A node replays a long log of jobs.
     LongReplay,
+    /// A node returns and connects just before the blank machine that has taken its place.
+    ReplacedReturnsFirst,
 }
 
 impl Play {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::LateAssignment,
         Self::LateRemoval,
         Self::UnknownMember,
@@ -88,6 +90,7 @@ impl Play {
         Self::LeftSeed,
         Self::DeposedAssigner,
         Self::LongReplay,
+        Self::ReplacedReturnsFirst,
     ];
 
     /// The first seed of the family `planning` that tells this story.

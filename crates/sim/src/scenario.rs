@@ -863,7 +863,7 @@ mod tests {
 
     #[test]
     fn a_few_consecutive_seeds_have_every_play() {
-        let plays: Vec<_> = (1_000..1_115).filter_map(|seed| scenario(seed).play).collect();
+        let plays: Vec<_> = (1_000..1_120).filter_map(|seed| scenario(seed).play).collect();
         assert!(elastic::Play::ALL.iter().all(|play| plays.contains(play)), "{plays:?}");
     }
 

@@ -21,6 +21,11 @@ fn a_machine_whose_place_was_taken_joins_as_a_new_node() {
 }
 
 #[test]
+fn a_replaced_disk_loses_the_links_that_it_got_meanwhile() {
+    plays(Play::ReplacedReturnsFirst);
+}
+
+#[test]
 fn a_node_stays_if_it_returns_while_another_has_its_address() {
     plays(Play::DisplacedReturns);
 }

@@ -53,6 +53,18 @@ impl World {
         self.await_balance()
     }
 
+    /// The same, but the node's own machine connects before any other node has met the new disk.
+    pub(super) fn return_before_the_replacement_connects(&mut self) -> Result<(), String> {
+        let down = self.grow_by_one()?;
+        let blank = self.start_spare_in_place_of(down);
+        self.poll(10 * SECOND, |it| it.machines[blank].process.is_none().then_some(()))?;
+        self.set_cut(self.all_but(blank).into_iter().flat_map(|at| [(at, blank), (blank, at)]));
+        self.switch_on(down);
+        self.run_until(self.now + LONG_PAUSE)?;
+        self.set_cut([]);
+        self.await_balance()
+    }
+
     /// The same at an IP address, where the blank machine joins as a new node. The node that was
     /// down returns while its replicas are being replaced, and stays.
     pub(super) fn return_while_displaced(&mut self) -> Result<(), String> {

@@ -42,6 +42,7 @@ impl World {
             Play::BlankSeed => self.balanced()?.move_after_the_seed_left(true),
             Play::LeftSeed => self.balanced()?.move_after_the_seed_left(false),
             Play::DeposedAssigner => self.balanced()?.assign_an_id_when_deposed(),
+            Play::ReplacedReturnsFirst => self.return_before_the_replacement_connects(),
             Play::LongReplay => self.replay_a_log_of_jobs(),
         }?;
         self.set_cut([]);
@@ -305,7 +306,7 @@ impl World {
     }
 
     /// Lets time pass in small steps until something is found, for `span` at most.
-    fn poll<T>(
+    pub(super) fn poll<T>(
         &mut self,
         span: Micros,
         find: impl Fn(&Self) -> Option<T>,
