@@ -481,7 +481,7 @@ fn fails_transaction(reply: &[u8]) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::event::Event;
+    use crate::event::{ConnId, Event};
     use crate::single_node::{CLIENT, Host};
 
     /// Sends these lines as one pipeline and returns the replies.
@@ -589,6 +589,19 @@ mod tests {
             assert!(answers(&mut host, stored).ends_with("+QUEUED *-1 "));
             let read = "WATCH a\nSUNIONSTORE e a b c d\nMULTI\nINCR n\nEXEC";
             assert!(answers(&mut host, read).ends_with("+QUEUED *1 :1 "));
+        }
+    }
+
+    #[test]
+    fn a_key_that_a_transaction_creates_and_deletes_breaks_a_watch() {
+        for mut host in hosts() {
+            host.ask_as(ConnId(2), "WATCH b");
+            answers(&mut host, "SET a 1\nMULTI\nRENAME a b\nRENAME b c\nEXEC");
+            for command in ["MULTI", "EXEC"] {
+                host.ask_as(ConnId(2), command);
+            }
+            assert!(host.take_answer_of(ConnId(2)).ends_with("*-1\r\n"));
+            assert_eq!(answers(&mut host, "EXISTS a b\nGET c"), ":0 $1 1 ");
         }
     }
 

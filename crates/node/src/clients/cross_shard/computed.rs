@@ -180,6 +180,19 @@ impl BorrowedKey {
         (slot_of(&self.key).0, args)
     }
 
+    /// Builds a write that breaks the watches of an absent key, if writing the key back may not:
+    /// by this `PEXPIRETIME` reply the key was deleted again, or may expire before it arrives.
+    fn touch(&self, expires_at: &[u8], level: u8) -> Option<(ShardId, u16, ArgsBuf)> {
+        if self.expires_at.as_deref() != Some(b":-2\r\n") || expires_at == b":-1\r\n" {
+            return None;
+        }
+        let (slot, mut args) = self.command(&[b"SET", &self.key, b""]);
+        if level >= LEVEL_2 {
+            args.set_quiet();
+        }
+        Some((self.shard, slot, args))
+    }
+
     /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply. A quiet
     /// command has no keyspace events.
     fn write(&self, value: &[u8], expires_at: &[u8], is_quiet: bool) -> (u16, ArgsBuf) {
@@ -669,6 +682,7 @@ impl Computation {
                 || Some(value) != borrowed.value.as_ref()
                 || Some(expires_at) != borrowed.expires_at.as_ref()
             {
+                writes.extend(borrowed.touch(expires_at, level));
                 let (slot, args) = borrowed.write(value, expires_at, has_events);
                 writes.push((borrowed.shard, slot, args));
             }
