@@ -162,7 +162,11 @@ impl Composer {
         if self.uses(Feature::Transactions, if is_watching { 45 } else { 12 }) {
             let most = if foci.has(Focus::Watches) { 2 } else { 4 };
             let count = self.random().between(u64::from(!is_watching), most);
-            let items = (0..count).map(|_| self.item(role, theme, true)).collect();
+            let mut items: Vec<Item> = (0..count).map(|_| self.item(role, theme, true)).collect();
+            // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
+            if theme.level < LEVEL_2 && items.iter().any(|it| matches!(it, Item::Script(_))) {
+                items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
+            }
             let closing = if self.random().chance(foci.percent(Focus::Failures, 5)) {
                 *self.random().pick(&[Closing::Discard, Closing::Spoiled])
             } else {
