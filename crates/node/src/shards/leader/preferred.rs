@@ -165,7 +165,9 @@ impl Shards {
                 continue;
             };
             let peer = node.and_then(|node| cx.peers.map.get(&node));
-            if peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit) {
+            // Another leader would keep no log for a replica that this one is copying to (P24).
+            let is_copying = self.catch_up.keeps_log_of(shard);
+            if !is_copying && peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit) {
                 let id = lead.next_id();
                 self.handbacks.note_attempt(shard, now.time);
                 cx.notice(Notice::TransfersToPreferred { shard });

@@ -108,6 +108,11 @@ impl CatchUp {
         self.stalled.iter().filter(|(_, until)| **until > now).map(|(node, _)| *node).collect()
     }
 
+    /// Whether the leader of a shard keeps its log for a copy.
+    pub(crate) fn keeps_log_of(&self, shard: ShardId) -> bool {
+        self.of(shard).any(|copy| !copy.is_given_up)
+    }
+
     /// The copies of a shard.
     fn of(&self, shard: ShardId) -> impl Iterator<Item = &Copy> {
         self.copies.iter().filter(move |(key, _)| key.0 == shard).map(|(_, copy)| copy)
