@@ -25,7 +25,7 @@ pub const FAMILIES: [(&str, u64); 47] = [
     ("founding", 1),
     ("leaders crash", 1),
     ("power loss", 2),
-    ("partitions", 1),
+    ("partitions", 3),
     ("snapshots", 3),
     ("segments", 2),
     ("one node", 1),
@@ -34,10 +34,10 @@ pub const FAMILIES: [(&str, u64); 47] = [
     ("votes", 1),
     ("figure 8", 2),
     ("failing disks", 2),
-    ("damage", 9),
+    ("damage", 11),
     ("wires", 1),
     ("everything", 1),
-    ("streams", 2),
+    ("streams", 4),
     ("catching up", 1),
     ("expiring parts", 1),
     ("full disks", 1),
@@ -66,7 +66,7 @@ pub const FAMILIES: [(&str, u64); 47] = [
     (CALM, 12),
     (ORDERLY, 2),
     (RESTARTS, 6),
-    ("swarm", 22),
+    ("swarm", 28),
     ("speed", 0),
     ("sectors", 0),
 ];
@@ -84,7 +84,7 @@ const KEYS: usize = 3;
 const LIVES_MAX_MS: u64 = 1_500;
 
 /// The families take turns with this period: a prime, so that a family's seeds have all remainders.
-const TURN: u64 = 127;
+const TURN: u64 = 139;
 /// Every seed that this number divides is a play of the family `planning`. Plays are quick, and
 /// each is the only test of some rule.
 const PLAY_EVERY: u64 = 5;
@@ -331,7 +331,7 @@ fn workload(random: &mut Random) -> Workload {
         read_percent: *random.pick(&[20, 40, 70]),
         filler: *random.pick(&[0, 0, 400]),
         ballast: 0,
-        impatient_permille: *random.pick(&[0, 10, 30]),
+        impatient_permille: *random.pick(&[0, 25, 60]),
         eager_percent: *random.pick(&[0, 0, 20]),
         has_workers: false,
     }
