@@ -631,7 +631,7 @@ fn damage(config: &mut Config, mix: &mut Mix, random: &mut Random) {
         (Fault::WipedDisk, 3),
         (Fault::Unmounted, 3),
         (Fault::OlderDisk, 8),
-        (Fault::LyingSync, 5),
+        (Fault::LyingSync, 12),
         (Fault::Crash, 2),
         (Fault::CrashLeader, 2),
     ]);
