@@ -36,19 +36,21 @@ mod split;
 mod stream_reads;
 mod table;
 
+pub use crate::parse::until_nul;
 pub use access::{ChannelUse, KeyUse};
 pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_args_replaced};
 pub use combine::{Combine, Merge, PartReply};
 pub use compat::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
 pub use keys::KeysError;
-pub use resolve::{Rejected, resolve, until_nul};
+pub use resolve::{Rejected, resolve};
 pub use split::{Part, split};
 pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 
 use flotilla_shard::FEATURE_LEVEL;
 
 use crate::args::Args;
+use crate::commands::packs::PACKS;
 use crate::execute::{ReadFn, WriteFn};
 
 /// The latest command table version that this binary knows. Every log entry names its version, so
@@ -315,7 +317,7 @@ pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
 fn subcommand_of(container: &Spec, args: Args<'_>) -> Option<&'static Spec> {
     let verb = args.get(1)?;
     let is_named = |pack: &&Spec| container.name == "flotilla" && pack.verb().as_bytes() == verb;
-    container.subcommand(verb).or_else(|| table::packs::PACKS.iter().find(is_named))
+    container.subcommand(verb).or_else(|| PACKS.iter().find(is_named))
 }
 
 /// The entry of a command by its name in any case, without allocating.

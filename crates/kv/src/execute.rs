@@ -11,52 +11,21 @@
 //! Functions read values through the methods of `Lookup`, one per value type, and change
 //! collections through `WriteCall::edit`. Both answer `WRONGTYPE` if the key holds another type.
 
-#![expect(
-    clippy::unnecessary_wraps,
-    reason = "the functions of the table share one type, whether or not they can fail"
-)]
-
-pub(crate) mod bitmap;
-pub(crate) mod counter;
-pub(crate) mod dump;
-mod events;
-pub(crate) mod expiry;
-pub(crate) mod generic;
-pub(crate) mod geo;
-pub(crate) mod hash;
-pub(crate) mod hyperloglog;
-pub(crate) mod lcs;
-pub(crate) mod list;
-pub(crate) mod object;
+pub(crate) mod number;
+pub(crate) mod options;
 pub mod pack;
-pub(crate) mod range;
-pub(crate) mod rename_copy;
-pub(crate) mod set;
-pub(crate) mod sort;
-pub(crate) mod sorted_set;
-pub(crate) mod stream;
-pub(crate) mod string;
+pub(crate) mod pages;
+pub(crate) mod random;
 pub(crate) mod timeout;
-pub(crate) mod transaction;
-pub(crate) mod watch;
-pub(crate) mod whole;
 
-mod double;
+mod events;
 mod failure;
-mod float;
-mod glob;
-mod long_double;
-mod number;
-mod options;
-mod pages;
-mod random;
 mod work;
 
-pub use glob::Glob;
-pub(crate) use number::parse_i64;
-pub use range::padding;
-pub use stream::with_trimming_block;
-pub use whole::cursor;
+pub use crate::commands::generic::whole::cursor;
+pub use crate::commands::stream::with_trimming_block;
+pub use crate::commands::string::range::padding;
+pub use crate::parse::Glob;
 
 use crate::args::Args;
 use crate::command::{Rejected, Run, Spec, entry_of, find};
@@ -70,10 +39,9 @@ pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 use random::Random;
-pub(crate) use work::take_work;
-use work::{
+pub(crate) use work::{
     BYTES_PER_ELEMENT, SMALL_WORK_MAX, check_lowered_limit, check_work, has_large_limit,
-    record_work, reply_max, work_max,
+    record_work, reply_max, take_work, work_max,
 };
 
 /// The longest string that a command may build up in place, in bytes (P15).
@@ -308,20 +276,20 @@ fn fail(failure: Failure, start: usize, out: &mut Vec<u8>) {
 
 /// The context of a read command.
 pub(crate) struct ReadCall<'a> {
-    keyspace: &'a Keyspace,
-    scope: &'a Scope<'a>,
-    args: Args<'a>,
-    spec: &'static Spec,
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) scope: &'a Scope<'a>,
+    pub(crate) args: Args<'a>,
+    pub(crate) spec: &'static Spec,
     /// The seed of random choices: equal on all replicas for a read in the log.
     seed: u64,
     /// Whether the read is in the log, so that every replica executes the read.
-    is_logged: bool,
-    has_several_slots: bool,
+    pub(crate) is_logged: bool,
+    pub(crate) has_several_slots: bool,
 }
 
 impl<'a> ReadCall<'a> {
     /// The argument at `index`, which the arity check guarantees.
-    fn arg(&self, index: usize) -> &'a [u8] {
+    pub(crate) fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
     }
 }
@@ -340,7 +308,7 @@ impl<'a> ReadCall<'a> {
 
 impl ReadCall<'_> {
     /// A source of random choices.
-    fn random(&self) -> Random {
+    pub(crate) fn random(&self) -> Random {
         Random::new(self.seed)
     }
 }
@@ -448,16 +416,16 @@ impl Lookup for WriteCall<'_> {
 
 /// The context of a write command.
 pub(crate) struct WriteCall<'a> {
-    keyspace: &'a mut Keyspace,
-    scope: &'a Scope<'a>,
-    args: Args<'a>,
-    spec: &'static Spec,
-    has_several_slots: bool,
+    pub(crate) keyspace: &'a mut Keyspace,
+    pub(crate) scope: &'a Scope<'a>,
+    pub(crate) args: Args<'a>,
+    pub(crate) spec: &'static Spec,
+    pub(crate) has_several_slots: bool,
 }
 
 impl<'a> WriteCall<'a> {
     /// The argument at `index`, which the arity check guarantees.
-    fn arg(&self, index: usize) -> &'a [u8] {
+    pub(crate) fn arg(&self, index: usize) -> &'a [u8] {
         argument(self.args, index)
     }
 
@@ -477,7 +445,7 @@ impl<'a> WriteCall<'a> {
     }
 
     /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
-    fn edit<T: Collection, R>(
+    pub(crate) fn edit<T: Collection, R>(
         &mut self,
         key: &[u8],
         edit: impl FnOnce(&mut T) -> R,
@@ -487,7 +455,7 @@ impl<'a> WriteCall<'a> {
     }
 
     /// Edits a hash, after purging its expired fields.
-    fn edit_hash<R>(
+    pub(crate) fn edit_hash<R>(
         &mut self,
         key: &[u8],
         edit: impl FnOnce(&mut HashEdit) -> R,
@@ -500,7 +468,7 @@ impl<'a> WriteCall<'a> {
     }
 
     /// Stores a collection at a key, replacing any value. An empty collection only removes the key.
-    fn store<T: Collection>(&mut self, key: &[u8], made: T) {
+    pub(crate) fn store<T: Collection>(&mut self, key: &[u8], made: T) {
         self.remove(key);
         if made.is_empty() {
             return;
@@ -513,7 +481,7 @@ impl<'a> WriteCall<'a> {
     }
 
     /// Sets a string, or removes the key if the expiry has already passed.
-    fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
+    pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
         } else {
@@ -522,17 +490,17 @@ impl<'a> WriteCall<'a> {
     }
 
     /// A source of random choices that are the same on all replicas.
-    fn random(&mut self) -> Random {
+    pub(crate) fn random(&mut self) -> Random {
         Random::new(self.keyspace.next_seed())
     }
 
     /// Removes a key; returns whether it existed.
-    fn remove(&mut self, key: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         self.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
     }
 
     /// Sets or clears the expiry of a key; an expiry in the past removes the key.
-    fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
         } else {
@@ -542,7 +510,7 @@ impl<'a> WriteCall<'a> {
 }
 
 /// Writes elements, if they fit into a reply.
-fn write_all<'a>(
+pub(crate) fn write_all<'a>(
     mut elements: impl Iterator<Item = Element<'a>>,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
@@ -554,7 +522,7 @@ fn write_all<'a>(
 }
 
 /// Appends a null array, which RESP2 encodes differently from a null.
-fn null_array(args: Args<'_>, out: &mut Vec<u8>) {
+pub(crate) fn null_array(args: Args<'_>, out: &mut Vec<u8>) {
     if args.is_resp2() {
         out.extend_from_slice(b"*-1\r\n");
     } else {
@@ -562,13 +530,13 @@ fn null_array(args: Args<'_>, out: &mut Vec<u8>) {
     }
 }
 
-fn argument(args: Args<'_>, index: usize) -> &[u8] {
+pub(crate) fn argument(args: Args<'_>, index: usize) -> &[u8] {
     args.get(index).expect(ARITY_CHECKED)
 }
 
-const ARITY_CHECKED: &str = "the arity was checked before the function was called";
+pub(crate) const ARITY_CHECKED: &str = "the arity was checked before the function was called";
 
-fn keyed_slot(scope: &Scope<'_>) -> Slot {
+pub(crate) fn keyed_slot(scope: &Scope<'_>) -> Slot {
     scope.slot.expect("a command with keys was admitted with its slot")
 }
 

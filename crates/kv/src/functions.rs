@@ -30,9 +30,11 @@ use flotilla_lua::{Flags, Function, Library, sha1};
 use flotilla_resp::encode;
 
 use crate::args::{Args, Malformed, Reader};
+use crate::commands::generic::dump;
 use crate::documents::{DocumentChange, DocumentKind, Documents};
-use crate::execute::{self, Failure, Glob, ReadCall, WriteCall, dump};
+use crate::execute::{self, Failure, ReadCall, WriteCall};
 use crate::keyspace::Keyspace;
+use crate::parse::Glob;
 use crate::scope::{Scope, SlotSet};
 use crate::scripts::with_engine;
 

@@ -31,7 +31,7 @@
 //! # The parts
 //! - [`args`]: one encoding of a command for the wire, the log and apply.
 //! - [`mod@entry`]: the payload of a Raft entry, batches of commands for one shard.
-//! - [`command`], [`execute`]: the command table and the commands' implementations.
+//! - [`command`], [`execute`]: the command table, and the execution of a command.
 //! - [`keyspace`]: the per-slot hash tables, with expiry, SCAN and copy on write for snapshots.
 //! - [`session`]: exactly-once execution (P7).
 //! - [`snapshot`]: serializing and restoring a machine (P11).
@@ -65,8 +65,10 @@ pub mod scripts;
 pub mod session;
 pub mod snapshot;
 
+mod commands;
 mod expiring;
 mod hashing;
+mod parse;
 mod readiness;
 mod transactions;
 mod values;

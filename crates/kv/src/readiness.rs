@@ -4,7 +4,7 @@ use flotilla_shard::slot_of;
 
 use crate::args::Args;
 use crate::command::{Spec, entry_of};
-use crate::execute::stream::reading;
+use crate::commands::stream::reading;
 use crate::keyspace::{AwaitedChanges, AwaitedKey, KeyEvent};
 use crate::machine::Machine;
 use crate::values::{Rows, SortedSet, list};

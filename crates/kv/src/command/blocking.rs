@@ -5,7 +5,7 @@
 
 use super::{Spec, Timeout, entry_of};
 use crate::args::{Args, ArgsBuf};
-use crate::execute::stream::reading::XreadArgs;
+use crate::commands::stream::reading::XreadArgs;
 use crate::execute::{Failure, timeout};
 
 /// The timeout of a request in milliseconds, where 0 means forever; `None` if the request never

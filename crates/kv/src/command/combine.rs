@@ -217,7 +217,7 @@ fn parse_header(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
     let line_bytes = reply.iter().position(|&byte| byte == b'\r')?;
     let (line, rest) = reply.split_at(line_bytes);
     let rest = rest.strip_prefix(b"\r\n")?;
-    let number = crate::execute::parse_i64(line.strip_prefix(&[kind])?)?;
+    let number = crate::parse::parse_i64(line.strip_prefix(&[kind])?)?;
     Some((number, rest))
 }
 

@@ -4,7 +4,8 @@
 
 use super::{FurtherKeys, Rejected, Spec, all, entry_of, find, resolve};
 use crate::args::{Args, ArgsBuf};
-use crate::execute::{Glob, MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use crate::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use crate::parse::Glob;
 use flotilla_resp::encode;
 
 /// Appends the reply of `COMMAND` or one of its subcommands. Any other request gets its error from

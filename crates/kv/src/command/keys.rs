@@ -2,8 +2,8 @@
 
 use super::{FurtherKeys, Spec};
 use crate::args::Args;
-use crate::execute::parse_i64;
-use crate::execute::stream::reading::XreadArgs;
+use crate::commands::stream::reading::XreadArgs;
+use crate::parse::parse_i64;
 use flotilla_shard::{Slot, slot_of};
 use thiserror::Error;
 

@@ -5,6 +5,7 @@
 use super::table::SET;
 use super::{Spec, find};
 use crate::args::Args;
+use crate::parse::until_nul;
 use flotilla_resp::encode;
 
 /// Maximum bytes that an error echoes of a command's name, and of all its arguments together.
@@ -115,9 +116,4 @@ fn unknown_command(args: Args<'_>, text: &mut Vec<u8>) {
 fn clipped(word: &[u8], bytes_max: usize) -> &[u8] {
     let word = until_nul(word);
     &word[..word.len().min(bytes_max)]
-}
-
-/// The part of a client's argument that an error echoes: up to the first zero byte, as in Redis.
-pub fn until_nul(word: &[u8]) -> &[u8] {
-    word.split(|&byte| byte == 0).next().unwrap_or_default()
 }

@@ -4,7 +4,7 @@
 
 use super::entry_of;
 use crate::args::{Args, ArgsBuf};
-use crate::execute::stream::reading::XreadArgs;
+use crate::commands::stream::reading::XreadArgs;
 
 /// The most bytes of options that the parts of one command may repeat in total.
 const REPEATED_BYTES_MAX: usize = 16 << 20;

@@ -1,49 +1,8 @@
-//! The table itself: every command of every group, and the index that finds one by name.
+//! The table of all families' commands, and the index that finds a command by name.
 
-mod acl;
-mod bitmap;
-mod cluster;
-mod connection;
-mod generic;
-mod geo;
-mod hash;
-mod hyperloglog;
-mod list;
-mod monitoring;
-pub(super) mod packs;
-mod pubsub;
-mod scripting;
-mod server;
-mod set;
-mod sorted_set;
-mod stream;
-mod string;
-mod transactions;
-
-use super::{Combine, Cost, FurtherKeys, Merge, Reach, Run, Spec, Timeout};
+use super::Spec;
+use crate::commands::{GROUPS, NODE};
 use crate::hashing::{MIX_CONSTANTS, ends};
-
-/// The groups, in the order of the documentation.
-static GROUPS: [&[Spec]; 18] = [
-    string::COMMANDS,
-    bitmap::COMMANDS,
-    hyperloglog::COMMANDS,
-    hash::COMMANDS,
-    list::COMMANDS,
-    set::COMMANDS,
-    sorted_set::COMMANDS,
-    geo::COMMANDS,
-    stream::COMMANDS,
-    generic::COMMANDS,
-    transactions::COMMANDS,
-    pubsub::COMMANDS,
-    scripting::COMMANDS,
-    connection::COMMANDS,
-    acl::COMMANDS,
-    server::COMMANDS,
-    monitoring::COMMANDS,
-    cluster::COMMANDS,
-];
 
 /// The number of commands, and of subcommands; subcommands are numbered after all commands.
 const COUNTS: (usize, usize) = {
@@ -185,74 +144,3 @@ const fn folded_ends(name: &[u8]) -> (u64, u64) {
     let (first, last) = ends(name);
     (first | LOWER, last | LOWER)
 }
-
-/// The template for a node-local command, and the base of all other templates.
-const NODE: Spec = Spec {
-    number: 0,
-    name: "",
-    arity: 1,
-    flags: &[],
-    first_key: 0,
-    last_key: 0,
-    key_step: 0,
-    further_keys: FurtherKeys::None,
-    key_flags: &[],
-    other_key_flags: &[],
-    acl_categories: &[],
-    tips: &[],
-    reach: Reach::Node,
-    combine: None,
-    merge: None,
-    summary: "",
-    syntax: "",
-    since: "",
-    group: "",
-    level: 0,
-    options_level: None,
-    complexity: "O(1)",
-    cost: Cost::Arguments,
-    has_long_reply: None,
-    difference: "",
-    replies_by_protocol: false,
-    timeout: Timeout::None,
-    subcommands: &[],
-    argument_error: None,
-    run: Run::Node,
-};
-
-/// A read of the key that is the first argument.
-const READ: Spec = Spec {
-    arity: 2,
-    flags: &["readonly", "fast"],
-    first_key: 1,
-    last_key: 1,
-    key_step: 1,
-    key_flags: &["RO", "access"],
-    reach: Reach::Read,
-    syntax: "key",
-    ..NODE
-};
-
-/// A write of the key that is the first argument.
-const WRITE: Spec = Spec {
-    arity: 2,
-    flags: &["write", "fast"],
-    key_flags: &["RW", "update"],
-    reach: Reach::Write,
-    ..READ
-};
-
-/// A read of the keys in all arguments, split by slot.
-const READ_MANY: Spec = Spec {
-    arity: -2,
-    last_key: -1,
-    combine: Some(Combine::Sum),
-    syntax: "key [key ...]",
-    complexity: "O(N) in the number of keys",
-    tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-    ..READ
-};
-
-/// A write of the keys in all arguments, split by slot.
-const WRITE_MANY: Spec =
-    Spec { flags: &["write"], key_flags: &["RM", "delete"], reach: Reach::Write, ..READ_MANY };

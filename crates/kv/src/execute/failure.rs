@@ -57,7 +57,7 @@ pub(crate) enum Failure {
     ReplyTooLong,
     /// The command would process more than [`super::work_max`] elements.
     TooMuchWork,
-    /// KEYS: the shard has more than [`super::whole::KEYS_MAX`] keys.
+    /// KEYS: the shard has more than [`crate::commands::generic::whole::KEYS_MAX`] keys.
     TooManyKeys,
     /// KEYS, SCAN: the pattern is longer than 1 KiB.
     PatternTooLong,
@@ -78,13 +78,13 @@ impl Failure {
     }
 
     /// The error for a negative number where 0 or more is required.
-    pub(super) const NOT_POSITIVE: &'static [u8] = b"ERR value is out of range, must be positive";
+    pub(crate) const NOT_POSITIVE: &'static [u8] = b"ERR value is out of range, must be positive";
 
     /// The error for an invalid number of keys.
-    pub(super) const NO_KEYS: &'static [u8] = b"ERR numkeys should be greater than 0";
+    pub(crate) const NO_KEYS: &'static [u8] = b"ERR numkeys should be greater than 0";
 
     /// Appends the error reply.
-    pub(super) fn write_to(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         let text: &[u8] = match self {
             Self::ReplyTooLong => return out.extend_from_slice(super::REPLY_TOO_LONG),
             Self::Rejected(text) => text,

@@ -1,45 +1,22 @@
-//! Integers as Redis reads them: the shortest decimal form and nothing else.
+//! Numeric arguments, with the errors for the client.
 
-use super::failure::Failure;
-
-/// Parses the shortest decimal form of a signed 64-bit integer.
-///
-/// No sign but a leading `-`, no leading zero, no space, no `-0`: so a counter's text and its
-/// number map one to one.
-pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
-    };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [] | [b'0', ..] => return None,
-        _ => {}
-    }
-    digits.iter().try_fold(0_i64, |number, byte| {
-        let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
-        let tens = number.checked_mul(10)?;
-        if negative {
-            tens.checked_sub(i64::from(digit))
-        } else {
-            tens.checked_add(i64::from(digit))
-        }
-    })
-}
+use super::Failure;
+use crate::parse::double::parse_double;
+use crate::parse::parse_i64;
 
 /// Parses an integer argument, with the error for the client.
-pub(super) fn integer(text: &[u8]) -> Result<i64, Failure> {
+pub(crate) fn integer(text: &[u8]) -> Result<i64, Failure> {
     parse_i64(text).ok_or(Failure::NotInteger)
 }
 
 /// Parses an integer argument, and rejects `i64::MIN`.
-pub(super) fn not_lowest(text: &[u8]) -> Result<i64, Failure> {
+pub(crate) fn not_lowest(text: &[u8]) -> Result<i64, Failure> {
     integer(text)
         .and_then(|number| if number > i64::MIN { Ok(number) } else { Err(Failure::Lowest) })
 }
 
 /// Parses a count of at least `least`, or fails with the text `failure`.
-pub(super) fn at_least(
+pub(crate) fn at_least(
     least: usize,
     text: &[u8],
     failure: &'static [u8],
@@ -48,20 +25,7 @@ pub(super) fn at_least(
     number.filter(|&number| number >= least).ok_or(Failure::Text(failure))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shortest_forms_are_read_and_others_are_not() {
-        for number in [0, 1, -1, 10, i64::MAX, i64::MIN] {
-            assert_eq!(parse_i64(number.to_string().as_bytes()), Some(number));
-        }
-        let refused = ["", "-", "+1", "01", "-0", "-01", " 1", "1 ", "1.0", "0x1", "1e3", "٣"];
-        for text in refused {
-            assert_eq!(parse_i64(text.as_bytes()), None, "{text:?}");
-        }
-        assert_eq!(parse_i64(b"9223372036854775808"), None);
-        assert_eq!(parse_i64(b"-9223372036854775809"), None);
-    }
+/// Parses a score or another floating-point argument.
+pub(crate) fn double(text: &[u8]) -> Result<f64, Failure> {
+    parse_double(text).ok_or(Failure::Text(b"ERR value is not a valid float"))
 }

@@ -1,14 +1,13 @@
 //! Command options: keywords, the options of SET and GETEX, and the conversion of expiries to the
 //! shard's clock.
 
-use super::WriteCall;
-use super::failure::Failure;
 use super::number::integer;
+use super::{Failure, WriteCall};
 use crate::args::ArgsIter;
 
 /// The unit of an expiry argument, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(crate) enum Unit {
     /// `EX`: seconds from now.
     Seconds,
     /// `PX`: milliseconds from now.
@@ -21,19 +20,19 @@ pub(super) enum Unit {
 
 impl Unit {
     /// Whether the number is milliseconds already.
-    pub(super) fn is_milliseconds(self) -> bool {
+    pub(crate) fn is_milliseconds(self) -> bool {
         matches!(self, Self::Milliseconds | Self::MillisecondsAt)
     }
 
     /// Whether the number counts from now.
-    pub(super) fn is_relative(self) -> bool {
+    pub(crate) fn is_relative(self) -> bool {
         matches!(self, Self::Seconds | Self::Milliseconds)
     }
 }
 
 /// The condition under which SET writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Condition<'a> {
+pub(crate) enum Condition<'a> {
     /// Always.
     #[default]
     None,
@@ -47,7 +46,7 @@ pub(super) enum Condition<'a> {
 
 /// A comparison of a key's string with an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(crate) enum Comparison {
     /// `IFEQ`: the string is equal.
     Equal,
     /// `IFNE`: the string differs, or the key is absent.
@@ -60,7 +59,7 @@ pub(super) enum Comparison {
 
 impl Comparison {
     /// Parses a comparison keyword.
-    pub(super) fn of(word: &[u8]) -> Option<Self> {
+    pub(crate) fn of(word: &[u8]) -> Option<Self> {
         match Keyword::of(word).as_slice() {
             b"ifeq" => Some(Self::Equal),
             b"ifne" => Some(Self::Unequal),
@@ -71,7 +70,7 @@ impl Comparison {
     }
 
     /// Whether the comparison of `value` with the argument `other` holds.
-    pub(super) fn holds(self, value: Option<&[u8]>, other: &[u8]) -> Result<bool, Failure> {
+    pub(crate) fn holds(self, value: Option<&[u8]>, other: &[u8]) -> Result<bool, Failure> {
         let is_equal = match self {
             Self::Equal | Self::Unequal => value == Some(other),
             Self::DigestEqual | Self::DigestUnequal if other.len() != DIGEST_DIGITS => {
@@ -89,13 +88,13 @@ impl Comparison {
 const DIGEST_DIGITS: usize = 16;
 
 /// The digest of a string: XXH3 with 64 bits, in hexadecimal digits.
-pub(super) fn digest(value: &[u8]) -> String {
+pub(crate) fn digest(value: &[u8]) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
 }
 
 /// The command's change to the key's expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Expiry<'a> {
+pub(crate) enum Expiry<'a> {
     /// No expiry option was given.
     #[default]
     Unspecified,
@@ -108,7 +107,7 @@ pub(super) enum Expiry<'a> {
 }
 
 /// A possible keyword, converted to lower case without allocating.
-pub(super) struct Keyword {
+pub(crate) struct Keyword {
     bytes: [u8; Self::BYTES_MAX],
     length: usize,
 }
@@ -118,7 +117,7 @@ impl Keyword {
     const BYTES_MAX: usize = 8;
 
     /// Lowercases `word`; a word that is too long becomes empty.
-    pub(super) fn of(word: &[u8]) -> Self {
+    pub(crate) fn of(word: &[u8]) -> Self {
         let word = if word.len() <= Self::BYTES_MAX { word } else { &[] };
         let mut bytes = [0; Self::BYTES_MAX];
         bytes[..word.len()].copy_from_slice(word);
@@ -127,23 +126,23 @@ impl Keyword {
     }
 
     /// Returns the keyword's bytes.
-    pub(super) fn as_slice(&self) -> &[u8] {
+    pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 }
 
 /// The options of a SET or GETEX.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Options<'a> {
-    pub(super) condition: Condition<'a>,
+pub(crate) struct Options<'a> {
+    pub(crate) condition: Condition<'a>,
     /// `GET`: the reply is the key's old string.
-    pub(super) get: bool,
-    pub(super) expiry: Expiry<'a>,
+    pub(crate) get: bool,
+    pub(crate) expiry: Expiry<'a>,
 }
 
 /// The command that the options belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OptionsOf {
+pub(crate) enum OptionsOf {
     /// `SET`: everything but PERSIST.
     Set,
     /// `GETEX`: only the expiry options, without KEEPTTL.
@@ -154,7 +153,7 @@ pub(super) enum OptionsOf {
 
 impl<'a> Options<'a> {
     /// Parses all remaining arguments. As in Redis, an option may be repeated but not contradicted.
-    pub(super) fn parse(mut words: ArgsIter<'a>, of: OptionsOf) -> Result<Self, Failure> {
+    pub(crate) fn parse(mut words: ArgsIter<'a>, of: OptionsOf) -> Result<Self, Failure> {
         let mut options = Self::default();
         while let Some(word) = words.next() {
             let fits = match Keyword::of(word).as_slice() {
@@ -216,7 +215,7 @@ impl<'a> Options<'a> {
 impl WriteCall<'_> {
     /// Converts a new expiry to milliseconds on the shard's clock. The expiry must be after 1970
     /// and, if it is relative, after now.
-    pub(super) fn expires_at_ms(&self, unit: Unit, number: &[u8]) -> Result<u64, Failure> {
+    pub(crate) fn expires_at_ms(&self, unit: Unit, number: &[u8]) -> Result<u64, Failure> {
         let invalid = Failure::InvalidExpire(self.spec.name);
         let number = integer(number)?;
         if number <= 0 {
@@ -229,7 +228,7 @@ impl WriteCall<'_> {
     ///
     /// Relative times count on the shard's clock. Unix times refer to the wall clock, and the
     /// shard's clock may be ahead of that (P9).
-    pub(super) fn shard_ms(&self, unit: Unit, number: i64) -> Option<i64> {
+    pub(crate) fn shard_ms(&self, unit: Unit, number: i64) -> Option<i64> {
         let ms = if unit.is_milliseconds() { number } else { number.checked_mul(1000)? };
         let from_ms = if unit.is_relative() { self.scope.now_ms } else { self.keyspace.ahead_ms };
         ms.checked_add(i64::try_from(from_ms).ok()?)

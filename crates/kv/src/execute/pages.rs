@@ -7,14 +7,13 @@
 //! From feature level 2 on a cursor has 31 bits, since some clients keep only a signed 32-bit
 //! integer. Earlier cursors have 53 bits, and stay valid.
 
-use super::failure::Failure;
-use super::number::{integer, parse_i64};
+use super::number::integer;
 use super::options::Keyword;
-use super::whole::cursor;
-use super::{Glob, MAX_REPLY_BYTES, check_lowered_limit, reply_max};
+use super::{Failure, MAX_REPLY_BYTES, check_lowered_limit, reply_max};
 use crate::args::ArgsIter;
-use crate::command::until_nul;
+use crate::commands::generic::whole::cursor;
 use crate::keyspace::COUNT_MAX;
+use crate::parse::{Glob, parse_i64, until_nul};
 use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
 
@@ -30,16 +29,16 @@ const LARGE_COUNT_MAX: usize = 1_000_000;
 
 /// The limits of a page of keys or members.
 #[derive(Clone, Copy)]
-pub(super) struct PageSize {
+pub(crate) struct PageSize {
     /// The number of entries to examine.
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// The length of the reply at which the page ends early.
     bytes: usize,
 }
 
 impl PageSize {
     /// The limits for a `COUNT` at a feature level.
-    pub(super) fn of(count: usize, level: u8) -> Self {
+    pub(crate) fn of(count: usize, level: u8) -> Self {
         if level >= LEVEL_2 {
             Self { count: count.min(LARGE_COUNT_MAX), bytes: MAX_REPLY_BYTES / 4 }
         } else {
@@ -48,31 +47,31 @@ impl PageSize {
     }
 
     /// Fails if a page of `len` entries in all is too much for a lowered limit.
-    pub(super) fn check(self, len: usize) -> Result<(), Failure> {
+    pub(crate) fn check(self, len: usize) -> Result<(), Failure> {
         if self.count > COUNT_MAX { check_lowered_limit(self.count.min(len)) } else { Ok(()) }
     }
 
     /// Whether a reply of this length may grow further.
-    pub(super) fn has_room(self, bytes: usize) -> bool {
+    pub(crate) fn has_room(self, bytes: usize) -> bool {
         bytes < self.bytes
     }
 }
 
 /// The parsed request for a page of a collection.
-pub(super) struct MemberPage {
+pub(crate) struct MemberPage {
     cursor: u64,
     pattern: Option<Glob>,
     size: PageSize,
     level: u8,
     /// Whether the reply includes the fields' values; `NOVALUES` turns this off.
-    pub(super) has_values: bool,
+    pub(crate) has_values: bool,
     /// An error in the options; reported only if the key exists.
     option_error: Option<Failure>,
 }
 
 impl MemberPage {
     /// Parses the cursor and the options after it. Only `HSCAN` accepts `NOVALUES`.
-    pub(super) fn parse(
+    pub(crate) fn parse(
         mut words: ArgsIter<'_>,
         may_omit_values: bool,
         level: u8,
@@ -114,7 +113,7 @@ impl MemberPage {
     }
 
     /// The hash of the first entry of the page.
-    pub(super) fn first_hash(&self) -> u64 {
+    pub(crate) fn first_hash(&self) -> u64 {
         let bits = if self.cursor < 1 << SHORT_BITS { self.cursor_bits() } else { LONG_BITS };
         self.cursor << (64 - bits)
     }
@@ -127,7 +126,7 @@ impl MemberPage {
     /// Appends the reply. `hashed` yields a tree's entries with their hashes, from
     /// [`MemberPage::first_hash`] on; `all` yields the entries of a packed string. `write` appends
     /// an entry whose key has matched, and returns the number of elements written.
-    pub(super) fn reply<E: Copy>(
+    pub(crate) fn reply<E: Copy>(
         &self,
         hashed: Option<impl Iterator<Item = (u64, E)>>,
         all: impl Iterator<Item = E>,

@@ -3,24 +3,23 @@
 
 use std::collections::BTreeSet;
 
-use super::failure::Failure;
-use super::work_max;
+use super::{Failure, work_max};
 use crate::hashing::hash_words;
 
 /// A deterministic generator of random numbers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Random {
+pub(crate) struct Random {
     seed: u64,
     drawn: u64,
 }
 
 impl Random {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self { seed, drawn: 0 }
     }
 
     /// A uniformly distributed number below `end`, which must not be 0.
-    pub(super) fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         let end = end as u64;
         // Reject draws above the last multiple of `end`, to avoid modulo bias.
         let last = u64::MAX - u64::MAX % end;
@@ -35,7 +34,7 @@ impl Random {
 
     /// Random positions below `len`: distinct ones for a positive count, and exactly `-count`
     /// positions, with repetition, for a negative count.
-    pub(super) fn positions(&mut self, len: usize, count: i64) -> Result<Vec<usize>, Failure> {
+    pub(crate) fn positions(&mut self, len: usize, count: i64) -> Result<Vec<usize>, Failure> {
         if len == 0 || count == 0 {
             return Ok(Vec::new());
         }
@@ -52,7 +51,7 @@ impl Random {
     }
 
     /// `count` distinct numbers below `end`, ascending; all of them if there are fewer [Floyd].
-    pub(super) fn distinct_below(&mut self, end: usize, count: usize) -> Vec<usize> {
+    pub(crate) fn distinct_below(&mut self, end: usize, count: usize) -> Vec<usize> {
         if count >= end {
             return (0..end).collect();
         }

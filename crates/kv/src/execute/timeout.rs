@@ -1,9 +1,9 @@
 //! The timeouts of blocking commands.
 
-use super::failure::Failure;
-use super::long_double::{Infinite, LongDouble};
-use super::number::parse_i64;
+use super::Failure;
 use crate::args::Args;
+use crate::parse::long_double::{Infinite, LongDouble};
+use crate::parse::parse_i64;
 
 /// The maximum timeout in milliseconds. Redis adds a timeout to the Unix time, which has 41 bits.
 const LONGEST_MS: i64 = i64::MAX - (1 << 41);
@@ -34,12 +34,12 @@ fn in_range(ms: i64) -> Result<u64, Failure> {
 }
 
 /// Checks the first argument after the name, a number of seconds.
-pub(super) fn check_first(args: Args<'_>) -> Result<(), Failure> {
+pub(crate) fn check_first(args: Args<'_>) -> Result<(), Failure> {
     seconds(args.get(1).unwrap_or_default()).map(|_| ())
 }
 
 /// Checks the last argument, a number of seconds.
-pub(super) fn check_last(args: Args<'_>) -> Result<(), Failure> {
+pub(crate) fn check_last(args: Args<'_>) -> Result<(), Failure> {
     seconds(args.iter().last().unwrap_or_default()).map(|_| ())
 }
 

@@ -9,8 +9,7 @@ use std::cell::Cell;
 
 use flotilla_shard::LEVEL_2;
 
-use super::MAX_REPLY_BYTES;
-use super::failure::Failure;
+use super::{Failure, MAX_REPLY_BYTES};
 
 /// The maximum number of elements that one command may process. A host runs such a command off its
 /// event loop; the limit only keeps a single command from stopping a shard for minutes.
@@ -35,18 +34,18 @@ thread_local! {
 
 /// Selects the limits and the way to count work for the next command.
 #[inline]
-pub(super) fn set_level(level: u8) {
+pub(crate) fn set_level(level: u8) {
     FULL_LIMIT.set(if level >= LEVEL_2 { WORK_MAX } else { SMALL_WORK_MAX });
 }
 
 /// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.
-pub(super) fn has_large_limit() -> bool {
+pub(crate) fn has_large_limit() -> bool {
     FULL_LIMIT.get() == WORK_MAX
 }
 
 /// Runs a read with its work limited to `elements`. Returns `None` if the read exceeds that limit.
 #[inline]
-pub(super) fn try_within(
+pub(crate) fn try_within(
     elements: usize,
     read: impl FnOnce() -> Result<(), Failure>,
 ) -> Option<Result<(), Failure>> {
@@ -57,13 +56,13 @@ pub(super) fn try_within(
 }
 
 /// The number of elements that the running command may process.
-pub(super) fn work_max() -> usize {
+pub(crate) fn work_max() -> usize {
     FULL_LIMIT.get().min(LOWERED_LIMIT.get())
 }
 
 /// The length in bytes that the reply of the running command may have.
 #[inline]
-pub(super) fn reply_max() -> usize {
+pub(crate) fn reply_max() -> usize {
     LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT).min(MAX_REPLY_BYTES)
 }
 
@@ -78,13 +77,13 @@ pub(crate) fn take_work() -> u64 {
 }
 
 /// Counts the work, and fails if `elements` exceeds [`work_max`].
-pub(super) fn check_work(elements: usize) -> Result<(), Failure> {
+pub(crate) fn check_work(elements: usize) -> Result<(), Failure> {
     record_work(elements);
     if elements > work_max() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
 /// Fails if a lowered limit is below `elements`. For reads that have a full limit of their own.
-pub(super) fn check_lowered_limit(elements: usize) -> Result<(), Failure> {
+pub(crate) fn check_lowered_limit(elements: usize) -> Result<(), Failure> {
     if elements > LOWERED_LIMIT.get() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 

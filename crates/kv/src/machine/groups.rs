@@ -12,9 +12,9 @@ use super::scripts::has_scripts;
 use super::{Answer, Answers, Execution, LOOKED_AT, Machine, Outcome, PREFETCH_MIN, scope_of};
 use crate::args::Args;
 use crate::command::{Spec, entry_of};
+use crate::commands::transactions::two_phase::{self, Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
 use crate::execute;
-use crate::execute::transaction::{Finish, Hold};
 use crate::keyspace::{Keyspace, Watcher};
 use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
@@ -96,7 +96,7 @@ impl Execution<'_> {
                 .lock_queue()
                 .is_some_and(|lock_queue| lock_queue.has_lock_conflict(&locks, u64::MAX))
         };
-        let id = execute::transaction::begun_by(group[0].args);
+        let id = two_phase::begun_by(group[0].args);
         if let Some(place) = id.and_then(|id| self.keyspace.lock_queue()?.place_of(id)) {
             // The transaction already holds its locks here and sends more commands for these keys.
             let held = self.keyspace.lock_queue_mut().remove(place);
@@ -129,7 +129,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         if has_scripts(group) {
-            if execute::transaction::begun_by(group[0].args).is_some() {
+            if two_phase::begun_by(group[0].args).is_some() {
                 return self.refuse(group, |out| encode::error(out, NO_SCRIPTS), sink);
             }
             self.try_scripts(group, (place, locks), sender, sink);
@@ -425,7 +425,7 @@ fn locks_of(
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.name.starts_with("flotilla|") {
             whole = true;
-        } else if let Some(watcher) = execute::transaction::watcher_in(*args) {
+        } else if let Some(watcher) = two_phase::watcher_in(*args) {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }

@@ -1,7 +1,8 @@
 //! The reasons for which a request is denied, in Redis's words.
 
 use crate::args::Args;
-use crate::command::{Spec, until_nul};
+use crate::command::Spec;
+use crate::parse::until_nul;
 
 /// The part of a request that is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::command::KeyUse;
-use crate::execute::Glob;
+use crate::parse::Glob;
 
 /// The longest pattern of a rule, bytes. A longer one would take long to match.
 pub const PATTERN_BYTES_MAX: usize = 1 << 10;

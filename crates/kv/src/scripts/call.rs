@@ -14,7 +14,7 @@ use flotilla_lua::sha1;
 use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
 use crate::command::find;
-use crate::execute::parse_i64;
+use crate::parse::parse_i64;
 
 /// Index of the argument `how`.
 pub(super) const HOW_AT: usize = 2;

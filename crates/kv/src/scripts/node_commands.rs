@@ -10,8 +10,8 @@ use super::Message;
 use super::run::Runner;
 use crate::args::ArgsBuf;
 use crate::command::Spec;
-use crate::execute::parse_i64;
 use crate::keyspace::DATABASES;
+use crate::parse::parse_i64;
 
 const NOT_POSSIBLE: &str =
     "ERR This command is not possible in a script: it is about a node or a connection";

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, PartReply, Rejected, Spec, find, resolve, split};
+use crate::commands::generic::sort;
 use crate::execute::{self, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::permissions::Permissions;
@@ -395,7 +396,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.access.admits(self.context.keyspace, database, key);
         }
         if spec.reads_pattern_keys(args) {
-            for key in execute::sort::named_keys(self.context.keyspace, args, self.context.now_ms) {
+            for key in sort::named_keys(self.context.keyspace, args, self.context.now_ms) {
                 self.access.admits(self.context.keyspace, database, &key);
             }
         }

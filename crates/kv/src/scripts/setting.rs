@@ -26,7 +26,7 @@ use flotilla_shard::LEVEL_2;
 use super::CallReport;
 use super::call::HOW_AT;
 use crate::args::{Args, ArgsBuf};
-use crate::execute::Glob;
+use crate::parse::Glob;
 
 const IS_LONG: u8 = 1;
 const MAY_ASK: u8 = 2;

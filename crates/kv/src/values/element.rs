@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use flotilla_resp::encode;
 
-use crate::execute::parse_i64;
 use crate::hashing::{chain, hash_words};
+use crate::parse::parse_i64;
 
 /// The code of a text with a separate allocation; the codes of integers follow.
 pub(crate) const LONG: u8 = 240;

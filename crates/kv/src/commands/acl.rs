@@ -1,0 +1,128 @@
+//! The commands of users and their permissions.
+
+use super::NODE;
+use crate::command::Spec;
+
+/// An `ACL` subcommand that reports on the client itself or on commands.
+const ACL: Spec = Spec {
+    arity: 2,
+    flags: &["noscript", "loading", "stale"],
+    acl_categories: &["@slow"],
+    since: "6.0.0",
+    group: "server",
+    ..NODE
+};
+
+const ACL_ADMIN: Spec = Spec {
+    flags: &["admin", "noscript", "loading", "stale"],
+    acl_categories: &["@admin", "@slow", "@dangerous"],
+    complexity: "O(N) in the number of users",
+    ..ACL
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[Spec {
+    name: "acl",
+    arity: -2,
+    flags: &[],
+    summary: "Manages ACL users and their permissions.",
+    syntax: "subcommand [argument ...]",
+    complexity: "Depends on the subcommand",
+    subcommands: ACL_COMMANDS,
+    ..ACL
+}];
+
+const ACL_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "acl|cat",
+        arity: -2,
+        summary: "Lists the ACL categories, or the commands in one category.",
+        syntax: "[category]",
+        complexity: "O(N) in the number of commands",
+        ..ACL
+    },
+    Spec {
+        name: "acl|deluser",
+        arity: -3,
+        summary: "Deletes users and closes their connections.",
+        syntax: "username [username ...]",
+        difference: "Not allowed inside `MULTI`.",
+        level: 1,
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|dryrun",
+        arity: -4,
+        summary: "Checks whether a user may run a command, without running it.",
+        syntax: "username command [argument ...]",
+        since: "7.0.0",
+        complexity: "O(1)",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|genpass",
+        arity: -2,
+        summary: "Generates a secure random password in hexadecimal.",
+        syntax: "[bits]",
+        ..ACL
+    },
+    Spec {
+        name: "acl|getuser",
+        arity: 3,
+        summary: "Returns a user's ACL rules.",
+        syntax: "username",
+        complexity: "O(N) in the number of its rules",
+        difference: "Command rules are listed as given and in their original order, as in Redis \
+                     7.2.",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|help",
+        flags: &["loading", "stale"],
+        summary: "Lists the subcommands.",
+        ..ACL
+    },
+    Spec {
+        name: "acl|list",
+        summary: "Lists all users with their ACL rules, one per line.",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|load",
+        summary: "Loads users from an ACL file.",
+        difference: "Always returns an error, because Flotilla has no ACL file.",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|log",
+        arity: -2,
+        summary: "Lists recent ACL denials, or clears the ACL log.",
+        syntax: "[count | RESET]",
+        complexity: "O(N) in the number of entries",
+        difference: "Covers only the connected node. The log keeps the last 128 entries and \
+                     truncates keys to 1 KiB.",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|save",
+        summary: "Saves users to an ACL file.",
+        difference: "Always returns an error, because Flotilla has no ACL file.",
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|setuser",
+        arity: -3,
+        summary: "Creates a user or changes the user's ACL rules.",
+        syntax: "username [rule [rule ...]]",
+        complexity: "O(N) in the number of rules",
+        difference: "Takes effect on all nodes, including for connected clients; setting a user to \
+                     `off` closes the user's connections. Not allowed inside `MULTI`. A user's \
+                     rules are limited to 64 KiB, and each pattern to 1 KiB. Error replies never \
+                     include passwords. A rule for a command that only Redis has, such as \
+                     `-shutdown`, is stored but has no effect.",
+        level: 1,
+        ..ACL_ADMIN
+    },
+    Spec { name: "acl|users", summary: "Lists the names of all users.", ..ACL_ADMIN },
+    Spec { name: "acl|whoami", summary: "Returns the name of the connection's user.", ..ACL },
+];

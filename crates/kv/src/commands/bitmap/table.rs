@@ -1,0 +1,106 @@
+//! The bitmap commands, which treat strings as arrays of bits.
+
+use crate::command::{Run, Spec};
+use crate::commands::{READ, WRITE, bitmap};
+
+const READ_BITS: Spec = Spec {
+    arity: -2,
+    flags: &["readonly"],
+    group: "bitmap",
+    level: 1,
+    acl_categories: &["@read", "@bitmap", "@slow"],
+    complexity: "O(N) in the length of the part",
+    ..READ
+};
+
+const WRITE_BITS: Spec = Spec {
+    flags: &["write", "denyoom"],
+    key_flags: &["RW", "access", "update"],
+    group: "bitmap",
+    level: 1,
+    acl_categories: &["@write", "@bitmap", "@slow"],
+    difference: "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).",
+    ..WRITE
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "bitcount",
+        summary: "Counts the 1 bits in a string or in a range of it.",
+        syntax: "key [start end [BYTE | BIT]]",
+        since: "2.6.0",
+        run: Run::Read(bitmap::bitcount),
+        ..READ_BITS
+    },
+    Spec {
+        name: "bitfield",
+        arity: -2,
+        key_flags: &["RW", "access", "update", "variable_flags"],
+        summary: "Reads and modifies integers of any bit width inside a string.",
+        syntax: "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] \
+                 SET encoding offset value | INCRBY encoding offset increment ...]",
+        since: "3.2.0",
+        complexity: "O(1) for each number",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(bitmap::bitfield),
+        ..WRITE_BITS
+    },
+    Spec {
+        name: "bitfield_ro",
+        flags: &["readonly", "fast"],
+        acl_categories: &["@read", "@bitmap", "@fast"],
+        summary: "Reads integers of any bit width inside a string.",
+        syntax: "key [GET encoding offset [GET encoding offset ...]]",
+        since: "6.0.0",
+        complexity: "O(1) for each number",
+        run: Run::Read(bitmap::bitfield_ro),
+        ..READ_BITS
+    },
+    Spec {
+        name: "bitop",
+        arity: -4,
+        first_key: 2,
+        last_key: -1,
+        key_flags: &["OW", "update"],
+        other_key_flags: &["RO", "access"],
+        summary: "Combines strings with a bitwise operation and stores the result.",
+        syntax: "AND | OR | XOR | NOT destkey key [key ...]",
+        since: "2.6.0",
+        complexity: "O(N) in the length of all sources",
+        difference: "Fails if the source strings total more than 256 MiB.",
+        run: Run::Write(bitmap::bitop),
+        ..WRITE_BITS
+    },
+    Spec {
+        name: "bitpos",
+        arity: -3,
+        summary: "Returns the position of the first 1 or 0 bit in a string or in a range of it.",
+        syntax: "key bit [start [end [BYTE | BIT]]]",
+        since: "2.8.7",
+        run: Run::Read(bitmap::bitpos),
+        ..READ_BITS
+    },
+    Spec {
+        name: "getbit",
+        arity: 3,
+        flags: &["readonly", "fast"],
+        acl_categories: &["@read", "@bitmap", "@fast"],
+        summary: "Returns the bit at an offset in a string.",
+        syntax: "key offset",
+        since: "2.2.0",
+        complexity: "O(1)",
+        run: Run::Read(bitmap::getbit),
+        ..READ_BITS
+    },
+    Spec {
+        name: "setbit",
+        arity: 4,
+        summary: "Sets a bit, padding the string with zero bytes if needed, and returns the old \
+                  bit.",
+        syntax: "key offset value",
+        since: "2.2.0",
+        run: Run::Write(bitmap::setbit),
+        ..WRITE_BITS
+    },
+];

@@ -1,0 +1,146 @@
+//! The commands of Redis Cluster, answered by the node from its copy of the slot map.
+
+use super::NODE;
+use crate::command::Spec;
+
+const CLUSTER: Spec =
+    Spec { arity: 2, flags: &["stale"], acl_categories: &["@slow"], group: "cluster", ..NODE };
+
+/// A command that sets a connection's mode.
+const MODE: Spec = Spec {
+    flags: &["loading", "stale", "fast"],
+    acl_categories: &["@fast", "@connection"],
+    since: "3.0.0",
+    group: "cluster",
+    ..NODE
+};
+
+const PER_NODE: &str = "O(N) in the number of nodes";
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "asking",
+        flags: &["fast"],
+        summary: "Marks the next command as following an ASK redirection.",
+        difference: "Has no effect: hash slots never move between shards, so Flotilla never \
+                     replies with `ASK`.",
+        ..MODE
+    },
+    Spec {
+        name: "cluster",
+        arity: -2,
+        flags: &[],
+        summary: "Reports nodes and hash slots in the format of Redis Cluster.",
+        syntax: "subcommand [argument ...]",
+        since: "3.0.0",
+        complexity: "Depends on the subcommand",
+        difference: "Only the read-only subcommands exist. Use the `flotilla` command line to add \
+                     or remove nodes.",
+        subcommands: CLUSTER_COMMANDS,
+        ..CLUSTER
+    },
+    Spec {
+        name: "readonly",
+        summary: "Allows the connection to read from replicas.",
+        difference: "Reads stay linearizable, because the replica checks with the leader first.",
+        ..MODE
+    },
+    Spec { name: "readwrite", summary: "Cancels READONLY.", ..MODE },
+];
+
+const CLUSTER_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "cluster|countkeysinslot",
+        arity: 3,
+        summary: "Counts the keys in a hash slot.",
+        syntax: "slot",
+        since: "3.0.0",
+        difference: "Counts the keys in this node's replica, which may lag. Returns 0 if the node \
+                     has no replica of the slot's shard.",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|help",
+        flags: &["loading", "stale"],
+        summary: "Lists the subcommands.",
+        since: "5.0.0",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|info",
+        difference: "On the plain port, go-redis and RESP3 clients without a library name get the \
+                     error that a standalone Redis returns.",
+        tips: &["nondeterministic_output"],
+        summary: "Describes the state of the cluster.",
+        since: "3.0.0",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|keyslot",
+        arity: 3,
+        summary: "Returns the hash slot of a key.",
+        syntax: "key",
+        since: "3.0.0",
+        complexity: "O(N) in the length of the key",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|links",
+        tips: &["nondeterministic_output"],
+        summary: "Describes the links to the other nodes.",
+        since: "7.0.0",
+        complexity: PER_NODE,
+        ..CLUSTER
+    },
+    Spec { name: "cluster|myid", summary: "Returns this node's ID.", since: "3.0.0", ..CLUSTER },
+    Spec {
+        name: "cluster|myshardid",
+        tips: &["nondeterministic_output"],
+        summary: "Returns the ID of this node's shard.",
+        since: "7.2.0",
+        difference: "A node may hold replicas of several shards; the reply identifies the first \
+                     shard that the node leads.",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|nodes",
+        tips: &["nondeterministic_output"],
+        summary: "Describes the nodes, one per line.",
+        since: "3.0.0",
+        complexity: PER_NODE,
+        difference: "Every node that leads a shard is listed as a master. On the plain port, the \
+                     reply is the same as from a standalone Redis.",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|replicas",
+        arity: 3,
+        flags: &["admin", "stale"],
+        acl_categories: &["@admin", "@slow", "@dangerous"],
+        tips: &["nondeterministic_output"],
+        summary: "Describes the replicas of a master.",
+        syntax: "node-id",
+        since: "5.0.0",
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|shards",
+        tips: &["nondeterministic_output"],
+        summary: "Describes the shards with their hash slots and nodes.",
+        since: "7.0.0",
+        complexity: PER_NODE,
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|slots",
+        tips: &["nondeterministic_output"],
+        summary: "Lists hash slot ranges with the nodes that serve them.",
+        since: "3.0.0",
+        complexity: PER_NODE,
+        difference: "Lists each node's cluster port, or its plain port if the node has no cluster \
+                     port. On the plain port, rueidis gets the error that a standalone Redis \
+                     returns.",
+        ..CLUSTER
+    },
+];

@@ -1,0 +1,256 @@
+//! The commands of a client's connection, answered by the node.
+
+use super::NODE;
+use crate::command::Spec;
+
+/// A command that may run while data is loading, and in any connection state.
+const ALWAYS: Spec = Spec {
+    flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"],
+    acl_categories: &["@fast", "@connection"],
+    group: "connection",
+    ..NODE
+};
+
+const CLIENT: Spec = Spec {
+    arity: 2,
+    flags: &["noscript", "loading", "stale"],
+    acl_categories: &["@slow", "@connection"],
+    group: "connection",
+    ..NODE
+};
+
+const CLIENT_ADMIN: Spec = Spec {
+    flags: &["admin", "noscript", "loading", "stale"],
+    acl_categories: &["@admin", "@slow", "@dangerous", "@connection"],
+    ..CLIENT
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "auth",
+        arity: -2,
+        summary: "Authenticates the connection.",
+        syntax: "[username] password",
+        since: "1.0.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "client",
+        arity: -2,
+        acl_categories: &["@slow"],
+        summary: "Inspects and configures client connections.",
+        syntax: "subcommand [argument ...]",
+        since: "2.4.0",
+        group: "connection",
+        complexity: "Depends on the subcommand",
+        subcommands: CLIENT_COMMANDS,
+        ..NODE
+    },
+    Spec {
+        name: "echo",
+        arity: 2,
+        flags: &["loading", "stale", "fast"],
+        summary: "Returns its argument.",
+        syntax: "message",
+        since: "1.0.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "hello",
+        arity: -1,
+        summary: "Selects the protocol version and returns server information.",
+        syntax: "[protover [AUTH username password] [SETNAME clientname]]",
+        since: "6.0.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "ping",
+        arity: -1,
+        flags: &["fast"],
+        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        summary: "Returns PONG, or the argument if there is one.",
+        syntax: "[message]",
+        since: "1.0.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "quit",
+        arity: -1,
+        summary: "Closes the connection after sending all pending replies.",
+        since: "1.0.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "reset",
+        summary: "Restores the connection's initial state.",
+        since: "6.2.0",
+        ..ALWAYS
+    },
+    Spec {
+        name: "select",
+        arity: 2,
+        flags: &["loading", "stale", "fast"],
+        summary: "Switches the connection to another database.",
+        syntax: "index",
+        since: "1.0.0",
+        difference: "The cluster port has only database 0.",
+        ..ALWAYS
+    },
+];
+
+const CLIENT_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "client|caching",
+        arity: 3,
+        summary: "Turns client-side caching on or off for the keys of the next command.",
+        syntax: "YES | NO",
+        since: "6.0.0",
+        difference: "Client-side caching is not supported; see `CLIENT TRACKING`.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|getname",
+        summary: "Returns the connection's name.",
+        since: "2.6.9",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|getredir",
+        summary: "Returns the ID of the client that receives invalidation messages: always -1.",
+        since: "6.0.0",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|help",
+        flags: &["loading", "stale"],
+        summary: "Lists the subcommands.",
+        since: "5.0.0",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|id",
+        summary: "Returns the connection's ID.",
+        since: "5.0.0",
+        difference: "IDs are unique and increasing within one node, but not across the cluster.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|info",
+        tips: &["nondeterministic_output"],
+        summary: "Describes the connection.",
+        since: "6.2.0",
+        difference: "Returns only the fields that apply to Flotilla.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|kill",
+        arity: -3,
+        summary: "Closes connections.",
+        syntax: "ip:port | [ID client-id] [TYPE NORMAL | MASTER | REPLICA | PUBSUB] [USER \
+                 username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES | NO] [MAXAGE seconds]",
+        since: "2.4.0",
+        complexity: "O(N) in the number of connections",
+        difference: "Closes only connections to the same node.",
+        ..CLIENT_ADMIN
+    },
+    Spec {
+        name: "client|list",
+        arity: -2,
+        tips: &["nondeterministic_output"],
+        summary: "Describes this node's client connections.",
+        syntax: "[TYPE NORMAL | MASTER | REPLICA | PUBSUB] [ID client-id [client-id ...]]",
+        since: "2.4.0",
+        complexity: "O(N) in the number of connections",
+        difference: "Returns only the fields that apply to Flotilla.",
+        ..CLIENT_ADMIN
+    },
+    Spec {
+        name: "client|no-evict",
+        arity: 3,
+        summary: "Exempts the connection from client eviction.",
+        syntax: "ON | OFF",
+        since: "7.0.0",
+        difference: "Has no effect: a connection is never closed because other connections need \
+                     memory.",
+        ..CLIENT_ADMIN
+    },
+    Spec {
+        name: "client|no-touch",
+        arity: 3,
+        summary: "Stops the connection's commands from updating the access time of keys.",
+        syntax: "ON | OFF",
+        since: "7.2.0",
+        difference: "Has no effect: the client's commands still count as accesses for `OBJECT \
+                     IDLETIME`.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|pause",
+        arity: -3,
+        summary: "Delays all commands, or only writes, for a number of milliseconds.",
+        syntax: "timeout [WRITE | ALL]",
+        since: "3.0.0",
+        difference: "Pauses only clients of the same node. `CLIENT UNPAUSE` is never delayed, and \
+                     keys still expire during the pause.",
+        ..CLIENT_ADMIN
+    },
+    Spec {
+        name: "client|reply",
+        arity: 3,
+        summary: "Turns replies on or off, or skips the reply to the next command.",
+        syntax: "ON | OFF | SKIP",
+        since: "3.2.0",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|setinfo",
+        arity: 4,
+        summary: "Records the name or version of the client library.",
+        syntax: "LIB-NAME libname | LIB-VER libver",
+        since: "7.2.0",
+        difference: "The value is limited to 256 bytes.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|setname",
+        arity: 3,
+        summary: "Sets the connection's name.",
+        syntax: "connection-name",
+        since: "2.6.9",
+        difference: "The value is limited to 256 bytes.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|tracking",
+        arity: -3,
+        summary: "Turns invalidation messages for client-side caching on or off.",
+        syntax: "ON | OFF",
+        since: "6.0.0",
+        difference: "Client-side caching is not supported, so `ON` returns an error: any node can \
+                     modify a key, and no node sees every modification.",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|trackinginfo",
+        summary: "Returns the connection's client-side caching state: always off.",
+        since: "6.2.0",
+        ..CLIENT
+    },
+    Spec {
+        name: "client|unblock",
+        arity: -3,
+        summary: "Wakes a client that is waiting in a blocking command such as BLPOP.",
+        syntax: "client-id [TIMEOUT | ERROR]",
+        since: "5.0.0",
+        difference: "Unblocks only clients of the same node.",
+        ..CLIENT_ADMIN
+    },
+    Spec {
+        name: "client|unpause",
+        summary: "Ends `CLIENT PAUSE`.",
+        since: "6.2.0",
+        difference: "Affects only the connected node.",
+        ..CLIENT_ADMIN
+    },
+];

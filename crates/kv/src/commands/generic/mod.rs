@@ -1,0 +1,60 @@
+//! Commands for keys of any type: existence, type, memory usage and deletion.
+
+pub(crate) mod dump;
+pub(crate) mod expiry;
+pub(crate) mod object;
+pub(crate) mod rename_copy;
+pub(crate) mod sort;
+pub(super) mod table;
+pub(crate) mod whole;
+
+use crate::execute::number::integer;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use flotilla_resp::encode;
+
+/// `EXISTS key [key ...]`, and `TOUCH`, which counts the same.
+pub(crate) fn exists(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let count = call.args.iter().skip(1).filter(|key| call.entry(key).is_some()).count();
+    encode::integer(out, count as i64);
+    Ok(())
+}
+
+/// `DEL key [key ...]`, and `UNLINK`, which does the same.
+pub(crate) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let count = call.args.iter().skip(1).filter(|key| call.remove(key)).count();
+    encode::integer(out, count as i64);
+    Ok(())
+}
+
+/// `TYPE key`
+pub(crate) fn kind(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let kind = call.entry(call.arg(1)).map_or("none", |entry| entry.value.type_name());
+    encode::simple(out, kind);
+    Ok(())
+}
+
+/// `MEMORY USAGE key [SAMPLES count]`: the size of a collection is known without sampling.
+pub(crate) fn memory_usage(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut words = call.args.iter().skip(3);
+    while let Some(word) = words.next() {
+        let count = words.next().filter(|_| word.eq_ignore_ascii_case(b"samples"));
+        if integer(count.ok_or(Failure::Syntax)?)? < 0 {
+            return Err(Failure::Syntax);
+        }
+    }
+    match call.entry(call.arg(2)) {
+        Some(found) => encode::integer(out, found.memory_bytes(call.arg(2)) as i64),
+        None => encode::null(out),
+    }
+    Ok(())
+}
+
+/// `FLOTILLA DIGEST key`: a 16-digit hash of a value's type and contents, equal in all clusters.
+/// `flotilla restore` uses it to compare values.
+pub(crate) fn digest(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    match call.entry(call.arg(2)) {
+        Some(entry) => encode::bulk(out, format!("{:016x}", entry.value.contents_digest())),
+        None => encode::null(out),
+    }
+    Ok(())
+}

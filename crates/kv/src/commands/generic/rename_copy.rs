@@ -1,0 +1,135 @@
+//! Renaming and copying keys, and moving them between databases.
+//!
+//! A large collection is not copied: both keys share its tree, copy on write.
+
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work};
+use crate::keyspace::{DATABASES, Entry, TableId};
+use crate::values::{Owned, Value};
+use flotilla_resp::encode;
+use flotilla_shard::slot_of;
+
+const NO_SUCH_KEY: Failure = Failure::Text(b"ERR no such key");
+const SAME_OBJECT: Failure = Failure::Text(b"ERR source and destination objects are the same");
+pub(super) const NO_DATABASE: Failure = Failure::Text(b"ERR DB index is out of range");
+const NO_INT: Failure =
+    Failure::Text(b"ERR value is out of range, value must between -2147483648 and 2147483647");
+
+/// `RENAME key newkey`
+pub(crate) fn rename(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, new_key) = (call.arg(1), call.arg(2));
+    let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
+    if key != new_key {
+        call.remove(key);
+        call.set_value(new_key, call.args.database(), &value, expires_at_ms);
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `RENAMENX key newkey`
+pub(crate) fn renamenx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, new_key) = (call.arg(1), call.arg(2));
+    let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
+    let is_free = call.entry(new_key).is_none();
+    if is_free {
+        call.remove(key);
+        call.set_value(new_key, call.args.database(), &value, expires_at_ms);
+    }
+    encode::integer(out, i64::from(is_free));
+    Ok(())
+}
+
+/// `COPY source destination [DB destination-db] [REPLACE]`
+pub(crate) fn copy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, new_key) = (call.arg(1), call.arg(2));
+    let (mut target, mut may_replace) = (call.args.database(), false);
+    let mut words = call.args.iter().skip(3);
+    while let Some(word) = words.next() {
+        match Keyword::of(word).as_slice() {
+            b"replace" => may_replace = true,
+            b"db" => target = database(words.next().ok_or(Failure::Syntax)?)?,
+            _ => return Err(Failure::Syntax),
+        }
+    }
+    if target == call.args.database() && key == new_key {
+        return Err(SAME_OBJECT);
+    }
+    let found = call.entry(key).map(owned);
+    let is_free = may_replace || call.entry_of(new_key, target).is_none();
+    if let Some((value, expires_at_ms)) = found.as_ref().filter(|_| is_free) {
+        call.set_value(new_key, target, value, *expires_at_ms);
+    }
+    encode::integer(out, i64::from(found.is_some() && is_free));
+    Ok(())
+}
+
+/// `MOVE key db`
+pub(crate) fn move_key(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, target) = (call.arg(1), database(call.arg(2))?);
+    if target == call.args.database() {
+        return Err(SAME_OBJECT);
+    }
+    let is_free = call.entry_of(key, target).is_none();
+    let found = call.entry(key).map(owned).filter(|_| is_free);
+    if let Some((value, expires_at_ms)) = &found {
+        call.remove(key);
+        call.set_value(key, target, value, *expires_at_ms);
+    }
+    encode::integer(out, i64::from(found.is_some()));
+    Ok(())
+}
+
+/// `SWAPDB index1 index2`
+pub(crate) fn swapdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const FIRST: Failure = Failure::Text(b"ERR invalid first DB index");
+    const SECOND: Failure = Failure::Text(b"ERR invalid second DB index");
+    let number =
+        |at, wrong| integer(call.arg(at)).ok().and_then(|it| i32::try_from(it).ok()).ok_or(wrong);
+    let (one, other) = (number(1, FIRST)?, number(2, SECOND)?);
+    let known = |number: i32| u8::try_from(number).ok().filter(|&it| it < DATABASES);
+    let (one, other) = known(one).zip(known(other)).ok_or(NO_DATABASE)?;
+    call.keyspace.swap_databases(one, other);
+    encode::ok(out);
+    Ok(())
+}
+
+/// The database that an argument names.
+fn database(text: &[u8]) -> Result<u8, Failure> {
+    let number = i32::try_from(integer(text)?).map_err(|_| NO_INT)?;
+    u8::try_from(number).ok().filter(|&it| it < DATABASES).ok_or(NO_DATABASE)
+}
+
+/// An owned copy of a value and its expiry.
+fn owned(entry: Entry<'_>) -> (Owned, Option<u64>) {
+    if let Value::String(value) = entry.value {
+        record_work(value.len() / BYTES_PER_ELEMENT);
+    }
+    (Owned::of(entry.value), entry.expires_at_ms)
+}
+
+impl WriteCall<'_> {
+    /// The table that a key is in, in any database.
+    fn table_in(&self, key: &[u8], database: u8) -> TableId {
+        let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
+        self.keyspace.table(slot, database)
+    }
+
+    /// The value of a key of any database.
+    fn entry_of(&self, key: &[u8], database: u8) -> Option<Entry<'_>> {
+        self.keyspace.find(self.table_in(key, database), key, self.scope.now_ms)
+    }
+
+    /// Sets a key of any database to a value of any type.
+    pub(super) fn set_value(
+        &mut self,
+        key: &[u8],
+        database: u8,
+        value: &Owned,
+        expires_at_ms: Option<u64>,
+    ) {
+        let at = self.table_in(key, database);
+        self.keyspace.set_value(at, key, value.as_value(), expires_at_ms);
+    }
+}

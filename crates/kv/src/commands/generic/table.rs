@@ -1,0 +1,445 @@
+//! The commands for keys of any type.
+
+use super::{dump, expiry, object, rename_copy, sort, whole};
+use crate::command::{Combine, Cost, FurtherKeys, Merge, Reach, Run, Spec};
+use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
+
+const READ_KEY: Spec = Spec {
+    group: "generic",
+    key_flags: &["RO"],
+    acl_categories: &["@keyspace", "@read", "@fast"],
+    ..READ
+};
+
+const READ_EXPIRY: Spec = Spec { key_flags: &["RO", "access"], ..READ_KEY };
+
+const READ_KEYS: Spec = Spec {
+    group: "generic",
+    key_flags: &["RO"],
+    acl_categories: &["@keyspace", "@read", "@fast"],
+    ..READ_MANY
+};
+
+const WRITE_EXPIRY: Spec =
+    Spec { group: "generic", acl_categories: &["@keyspace", "@write", "@fast"], ..WRITE };
+
+/// A write of an expiry with the conditions of Redis 7.
+const SET_EXPIRY: Spec =
+    Spec { arity: -3, argument_error: Some(expiry::argument_error), ..WRITE_EXPIRY };
+
+/// A write of two keys, the second of which may be overwritten.
+const WRITE_PAIR: Spec = Spec {
+    arity: 3,
+    flags: &["write"],
+    last_key: 2,
+    other_key_flags: &["OW", "update"],
+    acl_categories: &["@keyspace", "@write", "@slow"],
+    syntax: "key newkey",
+    level: 1,
+    ..WRITE_EXPIRY
+};
+
+const SORT: Spec = Spec {
+    name: "sort",
+    arity: -2,
+    flags: &["write", "denyoom", "movablekeys"],
+    further_keys: FurtherKeys::After(2, &["store"]),
+    key_flags: &["RO", "access"],
+    other_key_flags: &["OW", "update"],
+    acl_categories: &["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
+    summary: "Sorts the elements of a list, set or sorted set, and returns or stores them.",
+    syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
+             [ASC | DESC] [ALPHA] [STORE destination]",
+    since: "1.0.0",
+    group: "generic",
+    level: 1,
+    complexity: "O(N+M*log(M)) for N elements of which M are given",
+    difference: "Keys that `BY` and `GET` refer to must be in the same shard as the sorted key. \
+                 Strings are compared byte by byte regardless of locale, and so are elements with \
+                 equal weights.",
+    cost: Cost::Values,
+    has_long_reply: Some(sort::has_no_destination),
+    run: Run::Write(sort::sort),
+    ..WRITE
+};
+
+/// An `OBJECT` subcommand that inspects a key.
+const OBJECT: Spec = Spec {
+    arity: 3,
+    flags: &["readonly"],
+    first_key: 2,
+    last_key: 2,
+    acl_categories: &["@keyspace", "@read", "@slow"],
+    tips: &["nondeterministic_output"],
+    since: "2.2.3",
+    level: 1,
+    ..READ_KEY
+};
+
+const OBJECT_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "object|encoding",
+        summary: "Returns the encoding that Redis would use for a key's value.",
+        difference: "Returns the encoding that Redis 7.4 would choose for a new value with the \
+                     same contents.",
+        run: Run::Read(object::encoding),
+        ..OBJECT
+    },
+    Spec {
+        name: "object|freq",
+        summary: "Returns a key's access frequency on a logarithmic scale.",
+        since: "4.0.0",
+        difference: "Works without an LFU policy. The shard's leader estimates the frequency by \
+                     sampling one command in 32, and halves the estimate every minute. A key with \
+                     fewer than about 100 accesses reports 0. Scripts and cross-shard writes are \
+                     not counted. Fails where the command would go through the Raft log: in a \
+                     script, or between a connection's writes.",
+        run: Run::Read(object::freq),
+        ..OBJECT
+    },
+    Spec {
+        name: "object|help",
+        arity: 2,
+        flags: &["loading", "stale"],
+        acl_categories: &["@keyspace", "@slow"],
+        summary: "Lists the subcommands.",
+        since: "6.2.0",
+        group: "generic",
+        level: 1,
+        ..NODE
+    },
+    Spec {
+        name: "object|idletime",
+        summary: "Returns the number of seconds since a key was last accessed.",
+        difference: "Returns a lower bound from the shard's leader: a leader change, any script, \
+                     and accesses to some other keys all count as an access. Fails where the \
+                     command would go through the Raft log, such as in a script.",
+        run: Run::Read(object::idletime),
+        ..OBJECT
+    },
+    Spec {
+        name: "object|refcount",
+        summary: "Returns the number of references to a key's value.",
+        difference: "Always returns 1.",
+        run: Run::Read(object::refcount),
+        ..OBJECT
+    },
+];
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "copy",
+        arity: -3,
+        flags: &["write", "denyoom"],
+        key_flags: &["RO", "access"],
+        summary: "Copies a key's value to another key, optionally in another database.",
+        syntax: "source destination [DB destination-db] [REPLACE]",
+        since: "6.2.0",
+        complexity: "O(1) for a large collection, O(N) for a string",
+        cost: Cost::Values,
+        run: Run::Write(rename_copy::copy),
+        ..WRITE_PAIR
+    },
+    Spec {
+        name: "del",
+        summary: "Deletes keys.",
+        since: "1.0.0",
+        group: "generic",
+        acl_categories: &["@keyspace", "@write", "@slow"],
+        run: Run::Write(generic::del),
+        ..WRITE_MANY
+    },
+    Spec {
+        name: "dump",
+        flags: &["readonly"],
+        key_flags: &["RO", "access"],
+        acl_categories: &["@keyspace", "@read", "@slow"],
+        tips: &["nondeterministic_output"],
+        summary: "Serializes a key's value for RESTORE in Flotilla or Redis.",
+        since: "2.6.0",
+        level: 1,
+        complexity: "O(N) in the size of the value",
+        difference: "Redis 5.0 and later can restore the output. A hash with expiring fields needs \
+                     Redis 7.4, and a stream that uses newer features needs Redis 7.0 or 7.2.",
+        cost: Cost::Values,
+        run: Run::Read(dump::dump),
+        ..READ_KEY
+    },
+    Spec {
+        name: "exists",
+        summary: "Counts how many of the keys exist; a key named twice counts twice.",
+        since: "1.0.0",
+        run: Run::Read(generic::exists),
+        ..READ_KEYS
+    },
+    Spec {
+        name: "expire",
+        summary: "Sets a key's time to live in seconds.",
+        syntax: "key seconds [NX | XX | GT | LT]",
+        since: "1.0.0",
+        run: Run::Write(expiry::expire),
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "expireat",
+        summary: "Sets a key to expire at a Unix time in seconds.",
+        syntax: "key unix-seconds [NX | XX | GT | LT]",
+        since: "1.2.0",
+        run: Run::Write(expiry::expireat),
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "expiretime",
+        summary: "Returns the Unix time in seconds at which a key expires.",
+        since: "7.0.0",
+        run: Run::Read(expiry::expiretime),
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "keys",
+        arity: 2,
+        flags: &["readonly"],
+        acl_categories: &["@keyspace", "@read", "@slow", "@dangerous"],
+        tips: &["request_policy:all_shards", "nondeterministic_output_order"],
+        reach: Reach::EveryShardRead(Combine::Concat),
+        summary: "Lists all keys that match a pattern.",
+        syntax: "pattern",
+        since: "1.0.0",
+        group: "generic",
+        complexity: "O(N) in the number of keys",
+        difference: "Not atomic across shards: each shard is read separately.",
+        cost: Cost::Shard,
+        run: Run::Read(whole::keys),
+        ..NODE
+    },
+    Spec {
+        name: "move",
+        arity: 3,
+        key_flags: &["RW", "access", "update"],
+        summary: "Moves a key to another database, unless the key already exists there.",
+        syntax: "key db",
+        since: "1.0.0",
+        level: 1,
+        run: Run::Write(rename_copy::move_key),
+        ..WRITE_EXPIRY
+    },
+    Spec {
+        name: "object",
+        arity: -2,
+        acl_categories: &["@slow"],
+        summary: "Inspects a key's encoding and access statistics.",
+        syntax: "subcommand [argument ...]",
+        since: "2.2.3",
+        group: "generic",
+        level: 1,
+        complexity: "Depends on the subcommand",
+        subcommands: OBJECT_COMMANDS,
+        ..NODE
+    },
+    Spec {
+        name: "persist",
+        summary: "Removes a key's time to live, so that the key never expires.",
+        since: "2.2.0",
+        run: Run::Write(expiry::persist),
+        ..WRITE_EXPIRY
+    },
+    Spec {
+        name: "pexpire",
+        summary: "Sets a key's time to live in milliseconds.",
+        syntax: "key milliseconds [NX | XX | GT | LT]",
+        since: "2.6.0",
+        run: Run::Write(expiry::pexpire),
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "pexpireat",
+        summary: "Sets a key to expire at a Unix time in milliseconds.",
+        syntax: "key unix-milliseconds [NX | XX | GT | LT]",
+        since: "2.6.0",
+        run: Run::Write(expiry::pexpireat),
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "pexpiretime",
+        summary: "Returns the Unix time in milliseconds at which a key expires.",
+        since: "7.0.0",
+        run: Run::Read(expiry::pexpiretime),
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "pttl",
+        tips: &["nondeterministic_output"],
+        summary: "Returns a key's remaining time to live in milliseconds.",
+        since: "2.6.0",
+        run: Run::Read(expiry::pttl),
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "randomkey",
+        flags: &["readonly"],
+        acl_categories: &["@keyspace", "@read", "@slow"],
+        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
+        reach: Reach::EveryShardRead(Combine::Concat),
+        merge: Some(Merge::Choose),
+        summary: "Returns a key chosen uniformly at random.",
+        since: "1.0.0",
+        group: "generic",
+        level: 1,
+        run: Run::Read(whole::randomkey),
+        ..NODE
+    },
+    Spec {
+        name: "rename",
+        key_flags: &["RW", "access", "delete"],
+        summary: "Renames a key, overwriting any key with the new name.",
+        since: "1.0.0",
+        cost: Cost::Values,
+        has_long_reply: Some(|_| false),
+        run: Run::Write(rename_copy::rename),
+        ..WRITE_PAIR
+    },
+    Spec {
+        name: "renamenx",
+        flags: &["write", "fast"],
+        key_flags: &["RW", "access", "delete"],
+        other_key_flags: &["OW", "insert"],
+        acl_categories: &["@keyspace", "@write", "@fast"],
+        summary: "Renames a key, unless a key with the new name exists.",
+        since: "1.0.0",
+        cost: Cost::Values,
+        has_long_reply: Some(|_| false),
+        run: Run::Write(rename_copy::renamenx),
+        ..WRITE_PAIR
+    },
+    Spec {
+        name: "restore",
+        arity: -4,
+        flags: &["write", "denyoom"],
+        key_flags: &["OW", "update"],
+        acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
+        summary: "Creates a key from the output of DUMP in Flotilla or Redis 5.0 to 7.4.",
+        syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+        since: "2.6.0",
+        level: 1,
+        complexity: "O(N) in the size of the value",
+        difference: "Rejects module values. `IDLETIME` and `FREQ` are validated but ignored.",
+        cost: Cost::Payload,
+        run: Run::Write(dump::restore),
+        ..WRITE_EXPIRY
+    },
+    Spec {
+        name: "scan",
+        arity: -2,
+        flags: &["readonly"],
+        acl_categories: &["@keyspace", "@read", "@slow"],
+        tips: &["nondeterministic_output", "request_policy:special"],
+        reach: Reach::Scan,
+        summary: "Returns one page of keys and the cursor for the next page.",
+        syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        since: "2.8.0",
+        group: "generic",
+        complexity: "O(1) a call, O(N) in the number of keys for all pages",
+        difference: "A cursor encodes a hash slot and a key hash, so it stays valid on every node \
+                     and after a failover. `COUNT` is capped at 1,000,000.",
+        cost: Cost::Page,
+        run: Run::Read(whole::scan),
+        ..NODE
+    },
+    SORT,
+    Spec {
+        name: "sort_ro",
+        flags: &["readonly", "movablekeys"],
+        further_keys: FurtherKeys::None,
+        other_key_flags: &[],
+        acl_categories: &["@read", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
+        reach: Reach::Read,
+        summary: "Sorts the elements of a list, set or sorted set, and returns them.",
+        syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
+                 [ASC | DESC] [ALPHA]",
+        since: "7.0.0",
+        cost: Cost::Values,
+        run: Run::Read(sort::sort_ro),
+        ..SORT
+    },
+    Spec {
+        name: "swapdb",
+        arity: 3,
+        flags: &["write", "fast"],
+        acl_categories: &["@keyspace", "@write", "@fast", "@dangerous"],
+        reach: Reach::EveryShardWrite(Combine::AllOk),
+        summary: "Exchanges the contents of two databases.",
+        syntax: "index1 index2",
+        since: "4.0.0",
+        group: "generic",
+        level: 1,
+        difference: "Not atomic across shards: each shard swaps the databases separately.",
+        run: Run::Write(rename_copy::swapdb),
+        ..NODE
+    },
+    Spec {
+        name: "touch",
+        summary: "Counts how many of the keys exist.",
+        since: "3.2.1",
+        difference: "Counts as an access, but access times are approximate; see `OBJECT IDLETIME`.",
+        run: Run::Read(generic::exists),
+        ..READ_KEYS
+    },
+    Spec {
+        name: "ttl",
+        tips: &["nondeterministic_output"],
+        summary: "Returns a key's remaining time to live in seconds.",
+        since: "1.0.0",
+        run: Run::Read(expiry::ttl),
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "type",
+        summary: "Returns the data type of a key's value.",
+        since: "1.0.0",
+        run: Run::Read(generic::kind),
+        ..READ_KEY
+    },
+    Spec {
+        name: "unlink",
+        flags: &["write", "fast"],
+        summary: "Deletes keys.",
+        since: "4.0.0",
+        group: "generic",
+        acl_categories: &["@keyspace", "@write", "@fast"],
+        difference: "Behaves exactly like `DEL`.",
+        run: Run::Write(generic::del),
+        ..WRITE_MANY
+    },
+    Spec {
+        name: "wait",
+        arity: 3,
+        summary: "Returns how many replicas have all of the connection's acknowledged writes.",
+        syntax: "numreplicas timeout",
+        since: "3.0.0",
+        difference: "Never blocks, because a write is acknowledged only after a majority of the \
+                     shard's replicas have it on disk. Returns the size of that majority minus \
+                     one, whatever number was requested: 1 with 3 replicas, 2 with 5. The \
+                     remaining replicas catch up shortly after.",
+        ..WAIT
+    },
+    Spec {
+        name: "waitaof",
+        arity: 4,
+        summary: "Returns how many disks have all of the connection's acknowledged writes.",
+        syntax: "numlocal numreplicas timeout",
+        since: "7.2.0",
+        difference: "Like `WAIT`: one copy counts as local and the others count as replicas. Both \
+                     numbers are 0 if the node's disk does not make synced data durable.",
+        ..WAIT
+    },
+];
+
+/// A command that reports on acknowledged writes.
+const WAIT: Spec = Spec {
+    flags: &["noscript"],
+    acl_categories: &["@slow", "@connection"],
+    tips: &["request_policy:all_shards", "response_policy:agg_min"],
+    group: "generic",
+    ..NODE
+};

@@ -1,0 +1,226 @@
+//! Commands on a shard's whole keyspace: counting, listing and removing all keys.
+
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::pages::PageSize;
+use crate::execute::{Failure, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max};
+use crate::keyspace::{DATABASES, KeyPage};
+use crate::parse::{Glob, until_nul};
+use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
+
+/// The default number of keys that a SCAN page examines.
+const SCAN_COUNT_DEFAULT: usize = 10;
+
+/// Maximum number of keys for a `KEYS` that may run on the event loop: in the log outside a script,
+/// or below feature level 2. More would take longer than an election timeout.
+pub(super) const KEYS_MAX: u64 = 1_000_000;
+
+/// `DBSIZE`
+pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::integer(out, call.keyspace.database_len(call.args.database()).0 as i64);
+    Ok(())
+}
+
+/// `FLUSHALL [ASYNC | SYNC]`
+pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_flush(call)?;
+    if call.keyspace.undoes_flushes() {
+        (0..DATABASES).try_for_each(|database| remove_each(call, database))?;
+    } else {
+        call.keyspace.clear_all();
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`
+pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_flush(call)?;
+    if call.keyspace.undoes_flushes() {
+        remove_each(call, call.args.database())?;
+    } else {
+        call.keyspace.clear_database(call.args.database());
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// Empties a database key by key, which an attempt can undo.
+fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
+    let (count, _) = call.keyspace.database_len(database);
+    check_lowered_limit(count as usize)?;
+    crate::execute::record_work(count as usize);
+    if count > 0 {
+        call.keyspace.remove_each(database);
+    }
+    Ok(())
+}
+
+fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
+    let known =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+    if call.args.len() > 2 || !call.args.iter().skip(1).all(known) {
+        return Err(Failure::Syntax);
+    }
+    Ok(())
+}
+
+/// `KEYS pattern`
+pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
+    let is_limited =
+        (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LEVEL_2;
+    if is_limited && call.keyspace.len() > KEYS_MAX {
+        return Err(Failure::TooManyKeys);
+    }
+    check_lowered_limit(call.keyspace.len() as usize)?;
+    if call.keyspace.level >= LEVEL_2 {
+        check_work(call.keyspace.len() as usize)?;
+    }
+    let mut listed = KeyList::default();
+    call.keyspace.keys_of_database(call.args.database(), call.scope.now_ms, &mut |key| {
+        if !listed.is_too_long() && pattern.matches(key) {
+            listed.push(key);
+        }
+    });
+    if listed.is_too_long() {
+        return Err(Failure::ReplyTooLong);
+    }
+    listed.write_to(out);
+    Ok(())
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+///
+/// A page ends at the first slot of another shard. A node that asks all shards at once adds
+/// `SLOTS all`: the page then skips such slots, and
+/// [`Merge::Pages`](crate::command::Merge::Pages) joins the replies.
+pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let page = Page::parse(call)?;
+    let (database, level) = (call.args.database(), call.keyspace.level);
+    let size = PageSize::of(page.count, level);
+    size.check(call.keyspace.database_len(database).0 as usize)?;
+    let mut listed = KeyList::default();
+    let owned = |slot| page.skips_other_shards || call.scope.owned.contains(slot);
+    let asked = KeyPage { database, cursor: page.cursor, count: size.count, level };
+    let next = call.keyspace.scan_page(asked, call.scope.now_ms, owned, &mut |key, value| {
+        if page.kind.is_none_or(|kind| value.type_name().as_bytes().eq_ignore_ascii_case(kind))
+            && !listed.is_too_long()
+            && page.pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
+        {
+            listed.push(key);
+        }
+        size.has_room(listed.encoded.len())
+    });
+    if listed.is_too_long() {
+        return Err(Failure::ReplyTooLong);
+    }
+    encode::array_header(out, 2);
+    encode::bulk(out, next.to_string());
+    listed.write_to(out);
+    Ok(())
+}
+
+/// Maximum number of draws that `RANDOMKEY` makes while it hits expired keys.
+const DRAWS_MAX: usize = 100;
+
+/// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
+/// [`Merge::Choose`](crate::command::Merge::Choose) uses these to choose among shards.
+pub(crate) fn randomkey(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (database, now_ms) = (call.args.database(), call.scope.now_ms);
+    let (keys, _) = call.keyspace.database_len(database);
+    let mut random = call.random();
+    // If nearly all keys have expired, the first live key is good enough.
+    let drawn = (0..DRAWS_MAX.min(keys as usize))
+        .find_map(|_| call.keyspace.key_at(database, random.below(keys as usize), now_ms));
+    let Some(key) = drawn.or_else(|| call.keyspace.first_key(database, now_ms)) else {
+        encode::null(out);
+        return Ok(());
+    };
+    encode::array_header(out, 3);
+    encode::integer(out, keys as i64);
+    encode::integer(out, random.below(1 << 62) as i64);
+    encode::bulk(out, key);
+    Ok(())
+}
+
+/// The parsed arguments of a SCAN.
+struct Page<'a> {
+    cursor: u64,
+    pattern: Option<Glob>,
+    count: usize,
+    /// The requested value type.
+    kind: Option<&'a [u8]>,
+    /// Whether the page goes on behind slots of other shards.
+    skips_other_shards: bool,
+}
+
+impl<'a> Page<'a> {
+    fn parse(call: &ReadCall<'a>) -> Result<Self, Failure> {
+        let cursor = cursor(call.arg(1)).ok_or(Failure::InvalidCursor)?;
+        let count = SCAN_COUNT_DEFAULT;
+        let mut page = Self { cursor, pattern: None, count, kind: None, skips_other_shards: false };
+        let mut pattern = None;
+        let mut words = call.args.iter().skip(2);
+        while let Some(word) = words.next() {
+            let value = words.next().ok_or(Failure::Syntax)?;
+            match Keyword::of(word).as_slice() {
+                b"match" => pattern = Some(value),
+                b"count" => {
+                    let count = integer(value)?;
+                    if count < 1 {
+                        return Err(Failure::Syntax);
+                    }
+                    page.count = count as usize;
+                }
+                b"type" => page.kind = Some(value),
+                b"slots" if value == b"all" && call.keyspace.level >= LEVEL_2 => {
+                    page.skips_other_shards = true;
+                }
+                _ => return Err(Failure::Syntax),
+            }
+        }
+        if let Some(pattern) = pattern {
+            page.pattern = Some(Glob::new(pattern, usize::MAX).ok_or(Failure::PatternTooLong)?);
+        }
+        Ok(page)
+    }
+}
+
+/// Parses a SCAN cursor as Redis does: a sign is allowed, a negative number wraps around from 2⁶⁴,
+/// and an empty text is 0.
+pub fn cursor(text: &[u8]) -> Option<u64> {
+    let text = until_nul(text);
+    let (negative, digits) = match text {
+        [] => return Some(0),
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] | digits => (false, digits),
+    };
+    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
+    let number: u64 = core::str::from_utf8(digits).ok().filter(|_| is_number)?.parse().ok()?;
+    Some(if negative { number.wrapping_neg() } else { number })
+}
+
+/// Encoded keys of a reply, collected before their number is known.
+#[derive(Default)]
+struct KeyList {
+    count: usize,
+    encoded: Vec<u8>,
+}
+
+impl KeyList {
+    fn push(&mut self, key: &[u8]) {
+        encode::bulk(&mut self.encoded, key);
+        self.count += 1;
+    }
+
+    fn is_too_long(&self) -> bool {
+        self.encoded.len() > reply_max()
+    }
+
+    fn write_to(self, out: &mut Vec<u8>) {
+        encode::array_header(out, self.count);
+        out.extend_from_slice(&self.encoded);
+    }
+}

@@ -1,0 +1,346 @@
+//! `GEOSEARCH`, `GEORADIUS` and related commands: the members within a radius or a rectangle.
+
+use super::grid::{Point, Shape};
+use super::{metres, point, write_distance, write_point};
+use crate::args::{Args, ArgsIter};
+use crate::execute::number::integer;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reply_max};
+use crate::parse::double::parse_double;
+use crate::values::{SortedSet, SortedSetEdit};
+use flotilla_resp::encode;
+
+/// The command being executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Command {
+    /// `GEORADIUS`, and whether `STORE` is allowed.
+    Radius(bool),
+    /// `GEORADIUSBYMEMBER`, and whether `STORE` is allowed.
+    RadiusByMember(bool),
+    Search,
+    SearchStore,
+}
+
+/// The data returned for each result besides the member.
+#[derive(Clone, Copy, Debug, Default)]
+struct Extras {
+    distance: bool,
+    score: bool,
+    point: bool,
+}
+
+/// The parsed arguments of a search.
+#[derive(Default)]
+struct SearchArgs<'a> {
+    centre: Option<Point>,
+    shape: Option<Shape>,
+    /// The length of the unit in metres.
+    metres: f64,
+    extras: Extras,
+    /// `COUNT`
+    count: Option<usize>,
+    /// `ANY`: return the first matches found.
+    any: bool,
+    /// Whether the farthest matches come first; `None` if no order was requested.
+    is_descending: Option<bool>,
+    /// The destination key, and whether distances are stored as the scores.
+    store: Option<(&'a [u8], bool)>,
+}
+
+/// A member that matches the search.
+struct Hit<'a> {
+    member: &'a [u8],
+    score: f64,
+    point: Point,
+    /// The distance from the centre, in the requested unit.
+    distance: f64,
+}
+
+impl Command {
+    /// Whether the centre and the shape are options.
+    fn is_search(self) -> bool {
+        matches!(self, Self::Search | Self::SearchStore)
+    }
+
+    fn may_store(self) -> bool {
+        matches!(self, Self::Radius(true) | Self::RadiusByMember(true))
+    }
+}
+
+impl<'a> SearchArgs<'a> {
+    fn parse(
+        command: Command,
+        args: Args<'a>,
+        set: Option<SortedSet<'_>>,
+    ) -> Result<Self, Failure> {
+        let mut search = Self { metres: 1.0, ..Self::default() };
+        let mut words = args.iter();
+        let mut next = |skipped| words.nth(skipped).ok_or(Failure::Syntax);
+        match command {
+            Command::Radius(_) => {
+                search.centre = Some(point(next(2)?, next(0)?)?);
+                search.set_radius(next(0)?, next(0)?)?;
+            }
+            Command::RadiusByMember(_) => {
+                let (member, radius, unit) = (next(2)?, next(0)?, next(0)?);
+                if let Some(set) = set {
+                    search.centre = Some(point_of(set, member)?);
+                    search.set_radius(radius, unit)?;
+                }
+            }
+            Command::Search => _ = next(1)?,
+            Command::SearchStore => {
+                search.store = Some((next(1)?, false));
+                next(0)?;
+            }
+        }
+        search.parse_options(command, words, set)?;
+        search.check(command, args)?;
+        Ok(search)
+    }
+
+    fn set_radius(&mut self, radius: &[u8], unit: &[u8]) -> Result<(), Failure> {
+        let radius = parse_double(radius).ok_or(Failure::Text(b"ERR need numeric radius"))?;
+        if radius < 0.0 {
+            return Err(Failure::Text(b"ERR radius cannot be negative"));
+        }
+        (self.shape, self.metres) = (Some(Shape::Circle(radius)), metres(unit)?);
+        Ok(())
+    }
+
+    fn set_rectangle(&mut self, width: &[u8], height: &[u8], unit: &[u8]) -> Result<(), Failure> {
+        let width = parse_double(width).ok_or(Failure::Text(b"ERR need numeric width"))?;
+        let height = parse_double(height).ok_or(Failure::Text(b"ERR need numeric height"))?;
+        if width < 0.0 || height < 0.0 {
+            return Err(Failure::Text(b"ERR height or width cannot be negative"));
+        }
+        (self.shape, self.metres) = (Some(Shape::Rectangle(width, height)), metres(unit)?);
+        Ok(())
+    }
+
+    fn parse_options(
+        &mut self,
+        command: Command,
+        mut words: ArgsIter<'a>,
+        set: Option<SortedSet<'_>>,
+    ) -> Result<(), Failure> {
+        // Centre and shape may be repeated, but not given in two different ways.
+        let (mut is_member, mut is_point) = (false, false);
+        while let Some(word) = words.next() {
+            let left = words.len();
+            let mut next = || words.next().ok_or(Failure::Syntax);
+            match word.to_ascii_lowercase().as_slice() {
+                b"withdist" => self.extras.distance = true,
+                b"withhash" => self.extras.score = true,
+                b"withcoord" => self.extras.point = true,
+                b"any" => self.any = true,
+                b"asc" => self.is_descending = Some(false),
+                b"desc" => self.is_descending = Some(true),
+                b"count" if left >= 1 => {
+                    let count = integer(next()?)?;
+                    if count <= 0 {
+                        return Err(Failure::Text(b"ERR COUNT must be > 0"));
+                    }
+                    self.count = Some(count as usize);
+                }
+                b"store" if left >= 1 && command.may_store() => {
+                    self.store = Some((next()?, false));
+                }
+                b"storedist" if left >= 1 && command.may_store() => {
+                    self.store = Some((next()?, true));
+                }
+                b"storedist" if command == Command::SearchStore => {
+                    self.store = self.store.map(|(key, _)| (key, true));
+                }
+                b"frommember" if left >= 1 && command.is_search() && !is_point => {
+                    let (member, nowhere) = (next()?, Point::default());
+                    self.centre = Some(set.map_or(Ok(nowhere), |set| point_of(set, member))?);
+                    is_member = true;
+                }
+                b"fromlonlat" if left >= 2 && command.is_search() && !is_member => {
+                    self.centre = Some(point(next()?, next()?)?);
+                    is_point = true;
+                }
+                b"byradius"
+                    if left >= 2
+                        && command.is_search()
+                        && !matches!(self.shape, Some(Shape::Rectangle(..))) =>
+                {
+                    self.set_radius(next()?, next()?)?;
+                }
+                b"bybox"
+                    if left >= 3
+                        && command.is_search()
+                        && !matches!(self.shape, Some(Shape::Circle(_))) =>
+                {
+                    self.set_rectangle(next()?, next()?, next()?)?;
+                }
+                _ => return Err(Failure::Syntax),
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects incompatible options, and a search without a centre or a shape.
+    fn check(&self, command: Command, args: Args<'_>) -> Result<(), Failure> {
+        if self.store.is_some() && (self.extras.distance || self.extras.score || self.extras.point)
+        {
+            return Err(Failure::Text(if command == Command::SearchStore {
+                b"ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD \
+                  options"
+            } else {
+                b"ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and \
+                  WITHCOORD options"
+            }));
+        }
+        let missing = |what: &str| {
+            let text = format!("ERR exactly one of {what} can be specified for ");
+            let name = args.name().unwrap_or_default();
+            Err(Failure::Rejected([text.as_bytes(), name].concat()))
+        };
+        if command.is_search() && self.centre.is_none() {
+            return missing("FROMMEMBER or FROMLONLAT");
+        }
+        if command.is_search() && self.shape.is_none() {
+            return missing("BYRADIUS and BYBOX");
+        }
+        if self.any && self.count.is_none() {
+            return Err(Failure::Text(b"ERR the ANY argument requires COUNT argument"));
+        }
+        Ok(())
+    }
+
+    /// The members of a set that match the search.
+    fn find<'b>(&self, set: Option<SortedSet<'b>>) -> Result<Vec<Hit<'b>>, Failure> {
+        let (Some(set), Some(centre), Some(shape)) = (set, self.centre, self.shape) else {
+            return Ok(Vec::new());
+        };
+        let (mut hits, mut examined) = (Vec::new(), 0);
+        let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
+        for cell in shape.cells(self.metres, centre) {
+            let (first, behind) = cell.scores();
+            let positions = set.position(first, b"")..set.position(behind, b"");
+            for (score, member) in set.entries(positions.start).take(positions.len()) {
+                examined += 1;
+                check_work(examined)?;
+                let point = Point::of_score(score);
+                if let Some(distance) = shape.distance_inside(self.metres, centre, point) {
+                    hits.push(Hit { member, score, point, distance });
+                }
+                if hits.len() >= enough {
+                    return Ok(self.ordered(hits));
+                }
+            }
+        }
+        Ok(self.ordered(hits))
+    }
+
+    /// Sorts the hits and truncates them to the count. A count without an order means the nearest
+    /// hits.
+    fn ordered<'b>(&self, mut hits: Vec<Hit<'b>>) -> Vec<Hit<'b>> {
+        let is_descending =
+            self.is_descending.or((self.count.is_some() && !self.any).then_some(false));
+        match is_descending {
+            Some(false) => hits.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
+            Some(true) => hits.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            None => {}
+        }
+        hits.truncate(self.count.unwrap_or(usize::MAX));
+        for hit in &mut hits {
+            hit.distance /= self.metres;
+        }
+        hits
+    }
+
+    fn write(&self, hits: &[Hit<'_>], out: &mut Vec<u8>) -> Result<(), Failure> {
+        let start = out.len();
+        encode::array_header(out, hits.len());
+        let extras = [self.extras.distance, self.extras.score, self.extras.point];
+        let extras = extras.into_iter().filter(|&is_shown| is_shown).count();
+        for hit in hits {
+            if extras > 0 {
+                encode::array_header(out, 1 + extras);
+            }
+            encode::bulk(out, hit.member);
+            if self.extras.distance {
+                write_distance(hit.distance, out);
+            }
+            if self.extras.score {
+                encode::integer(out, hit.score as i64);
+            }
+            if self.extras.point {
+                write_point(hit.point, out);
+            }
+            if out.len() - start > reply_max() {
+                return Err(Failure::ReplyTooLong);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The position of a member; fails if the member does not exist.
+fn point_of(set: SortedSet<'_>, member: &[u8]) -> Result<Point, Failure> {
+    let score = set.score(member);
+    let score = score.ok_or(Failure::Text(b"ERR could not decode requested zset member"))?;
+    Ok(Point::of_score(score))
+}
+
+/// `GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit | BYBOX
+/// width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+pub(crate) fn geosearch(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Command::Search, out)
+}
+
+/// `GEORADIUS_RO key longitude latitude radius unit [...]`
+pub(crate) fn georadius_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Command::Radius(false), out)
+}
+
+/// `GEORADIUSBYMEMBER_RO key member radius unit [...]`
+pub(crate) fn georadiusbymember_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Command::RadiusByMember(false), out)
+}
+
+fn list(call: &ReadCall<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let set = call.sorted_set(call.arg(1))?;
+    let search = SearchArgs::parse(command, call.args, set)?;
+    search.write(&search.find(set)?, out)
+}
+
+/// `GEOSEARCHSTORE destination source` and the options of GEOSEARCH, or `STOREDIST`
+pub(crate) fn geosearchstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Command::SearchStore, out)
+}
+
+/// `GEORADIUS key longitude latitude radius unit [...] [STORE key | STOREDIST key]`
+pub(crate) fn georadius(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Command::Radius(true), out)
+}
+
+/// `GEORADIUSBYMEMBER key member radius unit [...] [STORE key | STOREDIST key]`
+pub(crate) fn georadiusbymember(
+    call: &mut WriteCall<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    store(call, Command::RadiusByMember(true), out)
+}
+
+/// Stores the results if a destination was given, and otherwise appends them to the reply.
+fn store(call: &mut WriteCall<'_>, command: Command, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let source = call.arg(if command == Command::SearchStore { 2 } else { 1 });
+    let set = call.sorted_set(source)?;
+    let search = SearchArgs::parse(command, call.args, set)?;
+    let mut hits = search.find(set)?;
+    let Some((destination, has_distances)) = search.store else { return search.write(&hits, out) };
+    if has_distances {
+        for hit in &mut hits {
+            hit.score = hit.distance;
+        }
+    }
+    let hasher = call.keyspace.hasher();
+    let hashed = hits.iter().map(|hit| (hasher.hash(hit.member), hit.score, hit.member));
+    let made = SortedSetEdit::from_members(hasher, &mut hashed.collect::<Vec<_>>());
+    encode::integer(out, made.view().len() as i64);
+    call.store(destination, made);
+    Ok(())
+}

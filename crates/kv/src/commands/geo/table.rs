@@ -1,0 +1,155 @@
+//! The geospatial commands.
+
+use super::search;
+use crate::command::{Cost, FurtherKeys, Run, Spec};
+use crate::commands::{READ, WRITE, geo};
+
+const READ_GEO: Spec = Spec {
+    group: "geo",
+    level: 1,
+    flags: &["readonly"],
+    acl_categories: &["@read", "@geo", "@slow"],
+    ..READ
+};
+
+const GROW: Spec = Spec {
+    group: "geo",
+    level: 1,
+    flags: &["write", "denyoom"],
+    acl_categories: &["@write", "@geo", "@slow"],
+    ..WRITE
+};
+
+/// A search that may name a key to store its result in.
+const STORE_RADIUS: Spec = Spec {
+    flags: &["write", "denyoom", "movablekeys"],
+    key_flags: &["RO", "access"],
+    other_key_flags: &["OW", "update"],
+    ..GROW
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "geoadd",
+        arity: -5,
+        summary: "Sets the coordinates of members and returns the number of new members.",
+        syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
+        since: "3.2.0",
+        complexity: "O(log N) for each member",
+        run: Run::Write(geo::geoadd),
+        ..GROW
+    },
+    Spec {
+        name: "geodist",
+        arity: -4,
+        summary: "Returns the distance between two members.",
+        syntax: "key member1 member2 [M | KM | FT | MI]",
+        since: "3.2.0",
+        run: Run::Read(geo::geodist),
+        ..READ_GEO
+    },
+    Spec {
+        name: "geohash",
+        arity: -2,
+        summary: "Returns the geohashes of members.",
+        syntax: "key [member [member ...]]",
+        since: "3.2.0",
+        complexity: "O(N) in the number of members named",
+        run: Run::Read(geo::geohash),
+        ..READ_GEO
+    },
+    Spec {
+        name: "geopos",
+        arity: -2,
+        summary: "Returns the longitude and latitude of members.",
+        syntax: "key [member [member ...]]",
+        since: "3.2.0",
+        complexity: "O(N) in the number of members named",
+        replies_by_protocol: true,
+        run: Run::Read(geo::geopos),
+        ..READ_GEO
+    },
+    Spec {
+        name: "georadius",
+        arity: -6,
+        further_keys: FurtherKeys::After(6, &["store", "storedist"]),
+        summary: "Returns or stores the members within a radius of a point.",
+        syntax: "key longitude latitude radius <M | KM | FT | MI> [ASC | DESC] [COUNT count \
+                 [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key | STOREDIST key]",
+        since: "3.2.0",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
+        run: Run::Write(search::georadius),
+        ..STORE_RADIUS
+    },
+    Spec {
+        name: "georadius_ro",
+        arity: -6,
+        summary: "Returns the members within a radius of a point.",
+        syntax: "key longitude latitude radius <M | KM | FT | MI> [ASC | DESC] [COUNT count \
+                 [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        since: "3.2.10",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
+        run: Run::Read(search::georadius_ro),
+        ..READ_GEO
+    },
+    Spec {
+        name: "georadiusbymember",
+        arity: -5,
+        further_keys: FurtherKeys::After(5, &["store", "storedist"]),
+        summary: "Returns or stores the members within a radius of a member.",
+        syntax: "key member radius <M | KM | FT | MI> [ASC | DESC] [COUNT count [ANY]] \
+                 [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key | STOREDIST key]",
+        since: "3.2.0",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
+        run: Run::Write(search::georadiusbymember),
+        ..STORE_RADIUS
+    },
+    Spec {
+        name: "georadiusbymember_ro",
+        arity: -5,
+        summary: "Returns the members within a radius of a member.",
+        syntax: "key member radius <M | KM | FT | MI> [ASC | DESC] [COUNT count [ANY]] \
+                 [WITHCOORD] [WITHDIST] [WITHHASH]",
+        since: "3.2.10",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
+        run: Run::Read(search::georadiusbymember_ro),
+        ..READ_GEO
+    },
+    Spec {
+        name: "geosearch",
+        arity: -7,
+        summary: "Returns the members in a circle or a rectangle.",
+        syntax: "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | \
+                 KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT \
+                 count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        since: "6.2.0",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        cost: Cost::Values,
+        run: Run::Read(search::geosearch),
+        ..READ_GEO
+    },
+    Spec {
+        name: "geosearchstore",
+        arity: -8,
+        last_key: 2,
+        key_flags: &["OW", "update"],
+        other_key_flags: &["RO", "access"],
+        summary: "Stores the members in a circle or a rectangle.",
+        syntax: "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
+                 <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \
+                 [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+        since: "6.2.0",
+        complexity: "O(N + log M) for N places in the cells around the shape",
+        difference: "The last two digits of a stored distance may differ.",
+        cost: Cost::Values,
+        run: Run::Write(search::geosearchstore),
+        ..GROW
+    },
+];

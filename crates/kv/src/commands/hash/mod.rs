@@ -1,0 +1,346 @@
+//! Hashes.
+
+pub(super) mod table;
+
+use crate::args::Args;
+use crate::execute::number::integer;
+use crate::execute::options::{Keyword, Unit};
+use crate::execute::pages::MemberPage;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
+use crate::parse::parse_i64;
+use crate::values::{Element, Hash, HashEdit};
+use flotilla_resp::encode;
+
+/// `HSET key field value [field value ...]`
+pub(crate) fn hset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let added = set_all(call)?;
+    encode::integer(out, added);
+    Ok(())
+}
+
+/// `HMSET key field value [field value ...]`
+pub(crate) fn hmset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    set_all(call)?;
+    encode::ok(out);
+    Ok(())
+}
+
+/// Sets all fields and returns the number of new fields.
+fn set_all(call: &mut WriteCall<'_>) -> Result<i64, Failure> {
+    if !call.args.len().is_multiple_of(2) {
+        return Err(Failure::WrongArity(call.spec));
+    }
+    let mut words = call.args.iter().skip(2);
+    call.edit_hash(call.arg(1), |hash| {
+        let mut added = 0;
+        while let (Some(field), Some(value)) = (words.next(), words.next()) {
+            added += i64::from(hash.put([field, value]));
+        }
+        added
+    })
+}
+
+/// `HSETNX key field value`
+pub(crate) fn hsetnx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (field, value) = (call.arg(2), call.arg(3));
+    let is_new = call
+        .edit_hash(call.arg(1), |hash| !hash.view(0).contains(field) && hash.put([field, value]))?;
+    encode::integer(out, i64::from(is_new));
+    Ok(())
+}
+
+/// `HDEL key field [field ...]`
+pub(crate) fn hdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let fields = call.args.iter().skip(2);
+    let removed =
+        call.edit_hash(call.arg(1), |hash| fields.filter(|field| hash.remove(field)).count())?;
+    encode::integer(out, removed as i64);
+    Ok(())
+}
+
+/// `HINCRBY key field increment`
+pub(crate) fn hincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (field, increment) = (call.arg(2), integer(call.arg(3))?);
+    let number = call.edit_hash(call.arg(1), |hash| {
+        let before = match hash.view(0).get(field) {
+            None => 0,
+            Some([_, Element::Integer(value)]) => value,
+            Some([_, Element::Text(text)]) => {
+                parse_i64(text).ok_or(Failure::HashValueNotInteger)?
+            }
+        };
+        let number = before.checked_add(increment).ok_or(Failure::CounterOverflow)?;
+        hash.put_value(field, Element::Integer(number));
+        Ok(number)
+    })??;
+    encode::integer(out, number);
+    Ok(())
+}
+
+/// `HGET key field`
+pub(crate) fn hget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let hash = call.hash(call.arg(1))?;
+    value_or_null(hash, call.arg(2), out);
+    Ok(())
+}
+
+/// `HMGET key field [field ...]`
+pub(crate) fn hmget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (hash, start) = (call.hash(call.arg(1))?, out.len());
+    encode::array_header(out, call.args.len() - 2);
+    for field in call.args.iter().skip(2) {
+        value_or_null(hash, field, out);
+        if out.len() - start > reply_max() {
+            return Err(Failure::ReplyTooLong);
+        }
+    }
+    Ok(())
+}
+
+fn value_or_null(hash: Option<Hash<'_>>, field: &[u8], out: &mut Vec<u8>) {
+    match hash.and_then(|hash| hash.get(field)) {
+        Some([_, value]) => value.write_to(out),
+        None => encode::null(out),
+    }
+}
+
+/// `HEXISTS key field`
+pub(crate) fn hexists(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let hash = call.hash(call.arg(1))?;
+    encode::integer(out, i64::from(hash.is_some_and(|hash| hash.contains(call.arg(2)))));
+    Ok(())
+}
+
+/// `HSTRLEN key field`
+pub(crate) fn hstrlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let value = call.hash(call.arg(1))?.and_then(|hash| hash.get(call.arg(2)));
+    encode::integer(out, value.map_or(0, |[_, value]| value.text_len()) as i64);
+    Ok(())
+}
+
+/// `HLEN key`
+pub(crate) fn hlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::integer(out, call.hash(call.arg(1))?.map_or(0, Hash::len) as i64);
+    Ok(())
+}
+
+/// `HGETALL key`
+pub(crate) fn hgetall(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let hash = call.hash(call.arg(1))?;
+    encode::map_header(out, hash.map_or(0, Hash::len));
+    every_entry(hash, |[field, value], out| [field, value].map(|it| it.write_to(out)), out)
+}
+
+/// `HKEYS key`
+pub(crate) fn hkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let hash = call.hash(call.arg(1))?;
+    encode::array_header(out, hash.map_or(0, Hash::len));
+    every_entry(hash, |[field, _], out| field.write_to(out), out)
+}
+
+/// `HVALS key`
+pub(crate) fn hvals(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let hash = call.hash(call.arg(1))?;
+    encode::array_header(out, hash.map_or(0, Hash::len));
+    every_entry(hash, |[_, value], out| value.write_to(out), out)
+}
+
+/// Writes every entry, if they fit into a reply.
+fn every_entry<R>(
+    hash: Option<Hash<'_>>,
+    write: impl Fn([Element<'_>; 2], &mut Vec<u8>) -> R,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let start = out.len();
+    for entry in hash.into_iter().flat_map(Hash::entries) {
+        write(entry, out);
+        if out.len() - start > reply_max() {
+            return Err(Failure::ReplyTooLong);
+        }
+    }
+    Ok(())
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`
+pub(crate) fn hrandfield(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let with_values = match call.args.get(3) {
+        None => false,
+        Some(word) if word.eq_ignore_ascii_case(b"withvalues") && call.args.len() == 4 => true,
+        Some(_) => return Err(Failure::Syntax),
+    };
+    let count = call.args.get(2).map(integer).transpose()?;
+    let hash = call.hash(call.arg(1))?;
+    let Some(count) = count else {
+        match hash {
+            Some(hash) => hash.at(call.random().below(hash.len()))[0].write_to(out),
+            None => encode::null(out),
+        }
+        return Ok(());
+    };
+    let positions = call.random().positions(hash.map_or(0, Hash::len), count)?;
+    let is_flat = !with_values || call.args.is_resp2();
+    let width = if with_values && is_flat { 2 } else { 1 };
+    encode::array_header(out, positions.len() * width);
+    let start = out.len();
+    for entry in positions.into_iter().filter_map(|at| hash.map(|hash| hash.at(at))) {
+        if !is_flat {
+            encode::array_header(out, 2);
+        }
+        entry.iter().take(1 + usize::from(with_values)).for_each(|it| it.write_to(out));
+        if out.len() - start > reply_max() {
+            return Err(Failure::ReplyTooLong);
+        }
+    }
+    Ok(())
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+pub(crate) fn hscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut words = call.args.iter();
+    words.nth(1);
+    let page = MemberPage::parse(words, true, call.keyspace.level)?;
+    let hash = call.hash(call.arg(1))?;
+    let width = 1 + usize::from(page.has_values);
+    page.reply(
+        hash.and_then(|hash| hash.starting_at(page.first_hash())),
+        hash.into_iter().flat_map(Hash::entries),
+        |[field, _], pattern| pattern.matches(field.text(&mut [0; 20])),
+        |entry, out| {
+            entry.iter().take(width).for_each(|element| element.write_to(out));
+            width
+        },
+        out,
+    )
+}
+
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`, and its variants.
+pub(crate) fn hexpire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let unit = match call.spec.name {
+        "hexpire" => Unit::Seconds,
+        "hpexpire" => Unit::Milliseconds,
+        "hexpireat" => Unit::SecondsAt,
+        _ => Unit::MillisecondsAt,
+    };
+    // Redis looks at the key first.
+    call.hash(call.arg(1))?;
+    let number = parse_i64(call.arg(2)).ok_or(Failure::NotInteger)?;
+    if number < 0 {
+        return Err(Failure::NegativeExpire);
+    }
+    let at_ms = call.shard_ms(unit, number).and_then(|at_ms| u64::try_from(at_ms).ok());
+    let at_ms = at_ms.filter(|&at_ms| at_ms < FIELD_EXPIRY_MAX_MS);
+    let at_ms = at_ms.ok_or(Failure::InvalidExpire(call.spec.name))?;
+    let condition = Keyword::of(call.arg(3));
+    let condition = condition.as_slice();
+    let has_condition = matches!(condition, b"nx" | b"xx" | b"gt" | b"lt");
+    let fields = Fields::parse(call.args, if has_condition { 4 } else { 3 })?;
+    let now_ms = call.scope.now_ms;
+    edit_fields(call, &fields, out, |hash, field| {
+        let present = hash.view(now_ms).expires_at_ms(field);
+        let is_admitted = match condition {
+            b"nx" => present.is_none(),
+            b"xx" => present.is_some(),
+            b"gt" => present.is_some_and(|present| at_ms > present),
+            b"lt" => present.is_none_or(|present| at_ms < present),
+            _ => true,
+        };
+        if !is_admitted {
+            return 0;
+        }
+        if at_ms <= now_ms {
+            hash.remove(field);
+            return 2;
+        }
+        hash.expire(field, at_ms);
+        1
+    })
+}
+
+/// `HPERSIST key FIELDS count field [field ...]`
+pub(crate) fn hpersist(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let fields = Fields::parse(call.args, 2)?;
+    edit_fields(call, &fields, out, |hash, field| if hash.persist(field) { 1 } else { NO_EXPIRY })
+}
+
+/// Edits the existing fields, and replies with the result of `edit` for each.
+fn edit_fields(
+    call: &mut WriteCall<'_>,
+    fields: &Fields<'_>,
+    out: &mut Vec<u8>,
+    mut edit: impl FnMut(&mut HashEdit, &[u8]) -> i64,
+) -> Result<(), Failure> {
+    let now_ms = call.scope.now_ms;
+    let exists = call.hash(call.arg(1))?.is_some();
+    let outcomes: Vec<i64> = if exists {
+        call.edit_hash(call.arg(1), |hash| {
+            let mut outcome = |field: &[u8]| {
+                if hash.view(now_ms).contains(field) { edit(hash, field) } else { NO_FIELD }
+            };
+            fields.iter().map(&mut outcome).collect()
+        })?
+    } else {
+        fields.iter().map(|_| NO_FIELD).collect()
+    };
+    integers(&outcomes, out);
+    Ok(())
+}
+
+/// `HTTL key FIELDS count field [field ...]`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`
+pub(crate) fn httl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let fields = Fields::parse(call.args, 2)?;
+    let hash = call.hash(call.arg(1))?;
+    let name = call.args.name().unwrap_or_default().to_ascii_lowercase();
+    let time = |at_ms: u64| match name.as_slice() {
+        b"httl" => at_ms.saturating_sub(call.scope.ttl_clock_ms).div_ceil(1_000),
+        b"hpttl" => at_ms.saturating_sub(call.scope.ttl_clock_ms),
+        b"hexpiretime" => call.wall_ms(at_ms).div_ceil(1_000),
+        _ => call.wall_ms(at_ms),
+    };
+    let outcome = |field: &[u8]| match hash.filter(|hash| hash.contains(field)) {
+        None => NO_FIELD,
+        Some(hash) => hash.expires_at_ms(field).map_or(NO_EXPIRY, |at_ms| time(at_ms) as i64),
+    };
+    integers(&fields.iter().map(outcome).collect::<Vec<_>>(), out);
+    Ok(())
+}
+
+/// The replies for a missing field, and for a field without an expiry.
+const NO_FIELD: i64 = -2;
+const NO_EXPIRY: i64 = -1;
+
+/// Redis keeps the times of fields in 46 bits.
+const FIELD_EXPIRY_MAX_MS: u64 = 1 << 46;
+
+/// The fields after `FIELDS count`.
+struct Fields<'a> {
+    args: Args<'a>,
+    first: usize,
+}
+
+impl<'a> Fields<'a> {
+    /// Parses the arguments from `at` on.
+    fn parse(args: Args<'a>, at: usize) -> Result<Self, Failure> {
+        let word = args.get(at).ok_or(Failure::FieldsMissing)?;
+        if !word.eq_ignore_ascii_case(b"fields") {
+            return Err(Failure::FieldsMissing);
+        }
+        let count = args.get(at + 1).and_then(parse_i64).filter(|&count| count > 0);
+        let count = count.ok_or(Failure::FieldCount { sets_expiry: at > 2 })?;
+        let first = at + 2;
+        if args.len() - first != count as usize {
+            return Err(Failure::FieldCountDiffers);
+        }
+        Ok(Self { args, first })
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.args.iter().skip(self.first)
+    }
+}
+
+fn integers(numbers: &[i64], out: &mut Vec<u8>) {
+    encode::array_header(out, numbers.len());
+    for &number in numbers {
+        encode::integer(out, number);
+    }
+}

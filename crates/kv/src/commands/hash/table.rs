@@ -1,0 +1,264 @@
+//! The commands of hashes.
+
+use crate::command::{Cost, Run, Spec};
+use crate::commands::string::counter;
+use crate::commands::{READ, WRITE, hash};
+
+const READ_HASH: Spec =
+    Spec { group: "hash", level: 1, acl_categories: &["@read", "@hash", "@fast"], ..READ };
+
+const READ_WHOLE: Spec = Spec {
+    flags: &["readonly"],
+    acl_categories: &["@read", "@hash", "@slow"],
+    complexity: "O(N) in the number of fields",
+    ..READ_HASH
+};
+
+const GROW_HASH: Spec = Spec {
+    group: "hash",
+    level: 1,
+    flags: &["write", "denyoom", "fast"],
+    acl_categories: &["@write", "@hash", "@fast"],
+    ..WRITE
+};
+
+/// A write of the expiry of fields.
+const SET_EXPIRY: Spec = Spec {
+    arity: -6,
+    key_flags: &["RW", "update"],
+    since: "7.4.0",
+    complexity: "O(N) in the number of fields named",
+    run: Run::Write(hash::hexpire),
+    ..GROW_HASH
+};
+
+const READ_EXPIRY: Spec = Spec {
+    arity: -5,
+    key_flags: &["RO", "access"],
+    syntax: "key FIELDS count field [field ...]",
+    since: "7.4.0",
+    complexity: "O(N) in the number of fields named",
+    run: Run::Read(hash::httl),
+    ..READ_HASH
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "hdel",
+        arity: -3,
+        flags: &["write", "fast"],
+        key_flags: &["RW", "delete"],
+        summary: "Deletes fields from a hash.",
+        syntax: "key field [field ...]",
+        since: "2.0.0",
+        complexity: "O(N) in the number of fields named",
+        run: Run::Write(hash::hdel),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hexists",
+        arity: 3,
+        key_flags: &["RO"],
+        summary: "Checks whether a hash has a field.",
+        syntax: "key field",
+        since: "2.0.0",
+        run: Run::Read(hash::hexists),
+        ..READ_HASH
+    },
+    Spec {
+        name: "hexpire",
+        syntax: "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
+        summary: "Sets the time to live of hash fields in seconds.",
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "hexpireat",
+        syntax: "key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
+        summary: "Sets hash fields to expire at a Unix time in seconds.",
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "hexpiretime",
+        summary: "Returns the Unix times in seconds at which hash fields expire.",
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "hget",
+        arity: 3,
+        summary: "Returns the value of a hash field.",
+        syntax: "key field",
+        since: "2.0.0",
+        run: Run::Read(hash::hget),
+        ..READ_HASH
+    },
+    Spec {
+        name: "hgetall",
+        tips: &["nondeterministic_output_order"],
+        summary: "Returns all fields and values of a hash.",
+        since: "2.0.0",
+        cost: Cost::Values,
+        run: Run::Read(hash::hgetall),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "hincrby",
+        arity: 4,
+        key_flags: &["RW", "access", "update"],
+        summary: "Adds an integer to a hash field; a missing field counts as 0.",
+        syntax: "key field increment",
+        since: "2.0.0",
+        run: Run::Write(hash::hincrby),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hincrbyfloat",
+        arity: 4,
+        key_flags: &["RW", "access", "update"],
+        summary: "Adds a floating-point number to a hash field; a missing field counts as 0.",
+        syntax: "key field increment",
+        since: "2.6.0",
+        run: Run::Write(counter::hincrbyfloat),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hkeys",
+        tips: &["nondeterministic_output_order"],
+        summary: "Returns all field names of a hash.",
+        since: "2.0.0",
+        cost: Cost::Values,
+        run: Run::Read(hash::hkeys),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "hlen",
+        key_flags: &["RO"],
+        summary: "Counts the fields of a hash.",
+        since: "2.0.0",
+        run: Run::Read(hash::hlen),
+        ..READ_HASH
+    },
+    Spec {
+        name: "hmget",
+        arity: -3,
+        summary: "Returns the values of several hash fields.",
+        syntax: "key field [field ...]",
+        since: "2.0.0",
+        complexity: "O(N) in the number of fields named",
+        run: Run::Read(hash::hmget),
+        ..READ_HASH
+    },
+    Spec {
+        name: "hmset",
+        arity: -4,
+        summary: "Sets fields of a hash.",
+        syntax: "key field value [field value ...]",
+        since: "2.0.0",
+        complexity: "O(N) in the number of fields named",
+        run: Run::Write(hash::hmset),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hpersist",
+        arity: -5,
+        flags: &["write", "fast"],
+        key_flags: &["RW", "update"],
+        syntax: "key FIELDS count field [field ...]",
+        summary: "Removes the time to live of hash fields, so that they never expire.",
+        run: Run::Write(hash::hpersist),
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "hpexpire",
+        syntax: "key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
+        summary: "Sets the time to live of hash fields in milliseconds.",
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "hpexpireat",
+        syntax: "key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
+        summary: "Sets hash fields to expire at a Unix time in milliseconds.",
+        ..SET_EXPIRY
+    },
+    Spec {
+        name: "hpexpiretime",
+        summary: "Returns the Unix times in milliseconds at which hash fields expire.",
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "hpttl",
+        summary: "Returns the remaining time to live of hash fields in milliseconds.",
+        tips: &["nondeterministic_output"],
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "hrandfield",
+        arity: -2,
+        tips: &["nondeterministic_output"],
+        summary: "Returns random fields of a hash.",
+        syntax: "key [count [WITHVALUES]]",
+        since: "6.2.0",
+        complexity: "O(N) in the number of fields given",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(hash::hrandfield),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "hscan",
+        arity: -3,
+        tips: &["nondeterministic_output"],
+        summary: "Returns one page of a hash's fields and values, and the next cursor.",
+        syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
+        since: "2.8.0",
+        complexity: "O(1) a call, O(N) in the number of fields for all pages",
+        run: Run::Read(hash::hscan),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "hset",
+        arity: -4,
+        key_flags: &["RW", "update"],
+        summary: "Sets fields of a hash and returns the number of new fields.",
+        syntax: "key field value [field value ...]",
+        since: "2.0.0",
+        complexity: "O(N) in the number of fields named",
+        run: Run::Write(hash::hset),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hsetnx",
+        arity: 4,
+        key_flags: &["RW", "insert"],
+        summary: "Sets a hash field, unless the field already exists.",
+        syntax: "key field value",
+        since: "2.0.0",
+        run: Run::Write(hash::hsetnx),
+        ..GROW_HASH
+    },
+    Spec {
+        name: "hstrlen",
+        arity: 3,
+        key_flags: &["RO"],
+        summary: "Returns the length in bytes of a hash field's value.",
+        syntax: "key field",
+        since: "3.2.0",
+        run: Run::Read(hash::hstrlen),
+        ..READ_HASH
+    },
+    Spec {
+        name: "httl",
+        summary: "Returns the remaining time to live of hash fields in seconds.",
+        tips: &["nondeterministic_output"],
+        ..READ_EXPIRY
+    },
+    Spec {
+        name: "hvals",
+        tips: &["nondeterministic_output_order"],
+        summary: "Returns all values of a hash.",
+        since: "2.0.0",
+        cost: Cost::Values,
+        run: Run::Read(hash::hvals),
+        ..READ_WHOLE
+    },
+];

@@ -1,0 +1,58 @@
+//! The HyperLogLog commands, which estimate the number of distinct elements.
+
+use crate::command::{Run, Spec};
+use crate::commands::{READ, WRITE, hyperloglog};
+
+const GROW_SKETCH: Spec = Spec {
+    arity: -2,
+    flags: &["write", "denyoom"],
+    group: "hyperloglog",
+    level: 1,
+    acl_categories: &["@write", "@hyperloglog", "@slow"],
+    ..WRITE
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "pfadd",
+        flags: &["write", "denyoom", "fast"],
+        key_flags: &["RW", "insert"],
+        acl_categories: &["@write", "@hyperloglog", "@fast"],
+        summary: "Adds elements to a HyperLogLog, which estimates the number of distinct elements.",
+        syntax: "key [element [element ...]]",
+        since: "2.8.9",
+        complexity: "O(1) for each element",
+        run: Run::Write(hyperloglog::pfadd),
+        ..GROW_SKETCH
+    },
+    Spec {
+        name: "pfcount",
+        arity: -2,
+        flags: &["readonly"],
+        last_key: -1,
+        key_flags: &["RW", "access"],
+        group: "hyperloglog",
+        level: 1,
+        acl_categories: &["@read", "@hyperloglog", "@slow"],
+        summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
+        syntax: "key [key ...]",
+        since: "2.8.9",
+        complexity: "O(N) in the number of keys",
+        difference: "Does not cache the count in the stored string.",
+        run: Run::Read(hyperloglog::pfcount),
+        ..READ
+    },
+    Spec {
+        name: "pfmerge",
+        last_key: -1,
+        key_flags: &["RW", "access", "insert"],
+        other_key_flags: &["RO", "access"],
+        summary: "Stores the union of several HyperLogLogs.",
+        syntax: "destkey [sourcekey [sourcekey ...]]",
+        since: "2.8.9",
+        complexity: "O(N) in the number of keys",
+        run: Run::Write(hyperloglog::pfmerge),
+        ..GROW_SKETCH
+    },
+];

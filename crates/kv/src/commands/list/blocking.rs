@@ -1,0 +1,64 @@
+//! Blocking list commands. On a shard each is a single attempt that never waits; the client's node
+//! repeats the attempt.
+
+use super::{Side, lmpop_arguments, move_one, pop_first};
+use crate::args::Args;
+use crate::execute::{Failure, Lookup, WriteCall, null_array, timeout};
+use flotilla_resp::encode;
+
+/// `BLPOP key [key ...] timeout`
+pub(crate) fn blpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    pop(call, Side::Left, out)
+}
+
+/// `BRPOP key [key ...] timeout`
+pub(crate) fn brpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    pop(call, Side::Right, out)
+}
+
+fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Failure> {
+    timeout::check_last(call.args)?;
+    for key in call.args.iter().skip(1).take(call.args.len() - 2) {
+        if call.list(key)?.is_some() {
+            encode::array_header(out, 2);
+            encode::bulk(out, key);
+            call.edit(key, |list| side.pop(list, |element| element.write_to(out)))?;
+            return Ok(());
+        }
+    }
+    null_array(call.args, out);
+    Ok(())
+}
+
+/// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
+pub(crate) fn blmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let arguments = lmpop_arguments(call.args, 2)?;
+    timeout::check_first(call.args)?;
+    pop_first(call, 3, arguments, out)
+}
+
+/// The error for BLMPOP arguments that are invalid whatever the data.
+pub(crate) fn blmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
+    let checked = lmpop_arguments(args, 2).and_then(|_| timeout::check_first(args));
+    checked.err().map(Failure::into_text)
+}
+
+/// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
+pub(crate) fn blmove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (from, to) = (Side::parse(call.arg(3))?, Side::parse(call.arg(4))?);
+    timeout::check_last(call.args)?;
+    move_one(call, from, to, out)
+}
+
+/// The error for BLMOVE arguments that are invalid whatever the data.
+pub(crate) fn blmove_error(args: Args<'_>) -> Option<Vec<u8>> {
+    let side = |at| Side::parse(args.get(at).unwrap_or_default());
+    let checked = side(3).and_then(|_| side(4)).and_then(|_| timeout::check_last(args));
+    checked.err().map(Failure::into_text)
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(crate) fn brpoplpush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    timeout::check_last(call.args)?;
+    move_one(call, Side::Right, Side::Left, out)
+}

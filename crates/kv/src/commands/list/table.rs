@@ -1,0 +1,295 @@
+//! The commands of lists.
+
+use crate::command::{Cost, FurtherKeys, Run, Spec, Timeout};
+use crate::commands::{READ, WRITE, list};
+use crate::execute::timeout;
+
+const READ_LIST: Spec = Spec {
+    group: "list",
+    level: 1,
+    flags: &["readonly"],
+    acl_categories: &["@read", "@list", "@slow"],
+    ..READ
+};
+
+/// Adds elements.
+const GROW_LIST: Spec = Spec {
+    group: "list",
+    level: 1,
+    flags: &["write", "denyoom"],
+    key_flags: &["RW", "insert"],
+    acl_categories: &["@write", "@list", "@slow"],
+    ..WRITE
+};
+
+const PUSH: Spec = Spec {
+    arity: -3,
+    flags: &["write", "denyoom", "fast"],
+    acl_categories: &["@write", "@list", "@fast"],
+    syntax: "key element [element ...]",
+    complexity: "O(N) in the number of elements named",
+    ..GROW_LIST
+};
+
+const POP: Spec = Spec {
+    arity: -2,
+    flags: &["write", "fast"],
+    key_flags: &["RW", "access", "delete"],
+    syntax: "key [count]",
+    since: "1.0.0",
+    complexity: "O(N) in the number of elements given",
+    replies_by_protocol: true,
+    ..PUSH
+};
+
+/// Moves an element from the first key to the second.
+const MOVE: Spec = Spec {
+    last_key: 2,
+    key_flags: &["RW", "access", "delete"],
+    other_key_flags: &["RW", "insert"],
+    ..GROW_LIST
+};
+
+/// Waits for an element.
+const BLOCKING_POP: Spec = Spec {
+    arity: -3,
+    flags: &["write", "blocking"],
+    last_key: -2,
+    acl_categories: &["@write", "@list", "@slow", "@blocking"],
+    syntax: "key [key ...] timeout",
+    since: "2.0.0",
+    complexity: "O(N) in the number of keys",
+    timeout: Timeout::Last,
+    argument_error: Some(timeout::last_timeout_error),
+    ..POP
+};
+
+const BLOCKING_MOVE: Spec = Spec {
+    flags: &["write", "denyoom", "blocking"],
+    acl_categories: &["@write", "@list", "@slow", "@blocking"],
+    timeout: Timeout::Last,
+    ..MOVE
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "blmove",
+        arity: 6,
+        summary: "Moves an element like `LMOVE`, blocking while the source list is empty.",
+        syntax: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
+        since: "6.2.0",
+        argument_error: Some(list::blocking::blmove_error),
+        run: Run::Write(list::blocking::blmove),
+        ..BLOCKING_MOVE
+    },
+    Spec {
+        name: "blmpop",
+        arity: -5,
+        flags: &["write", "blocking", "movablekeys"],
+        first_key: 0,
+        last_key: 0,
+        key_step: 0,
+        further_keys: FurtherKeys::Counted(2),
+        summary: "Pops elements like `LMPOP`, blocking while all the lists are empty.",
+        syntax: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
+        since: "7.0.0",
+        complexity: "O(N+M) in the number of keys and of elements given",
+        timeout: Timeout::First,
+        argument_error: Some(list::blocking::blmpop_error),
+        cost: Cost::Count,
+        run: Run::Write(list::blocking::blmpop),
+        ..BLOCKING_POP
+    },
+    Spec {
+        name: "blpop",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
+        run: Run::Write(list::blocking::blpop),
+        ..BLOCKING_POP
+    },
+    Spec {
+        name: "brpop",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
+        run: Run::Write(list::blocking::brpop),
+        ..BLOCKING_POP
+    },
+    Spec {
+        name: "brpoplpush",
+        arity: 4,
+        summary: "Moves an element like `RPOPLPUSH`, blocking while the source list is empty.",
+        syntax: "source destination timeout",
+        since: "2.2.0",
+        argument_error: Some(timeout::last_timeout_error),
+        run: Run::Write(list::blocking::brpoplpush),
+        ..BLOCKING_MOVE
+    },
+    Spec {
+        name: "lindex",
+        arity: 3,
+        summary: "Returns the list element at an index.",
+        syntax: "key index",
+        since: "1.0.0",
+        complexity: "O(log N)",
+        run: Run::Read(list::lindex),
+        ..READ_LIST
+    },
+    Spec {
+        name: "linsert",
+        arity: 5,
+        summary: "Inserts an element into a list, before or after a given element.",
+        syntax: "key BEFORE|AFTER pivot element",
+        since: "2.2.0",
+        complexity: "O(N) in the elements before the pivot",
+        cost: Cost::Values,
+        run: Run::Write(list::linsert),
+        ..GROW_LIST
+    },
+    Spec {
+        name: "llen",
+        flags: &["readonly", "fast"],
+        key_flags: &["RO"],
+        acl_categories: &["@read", "@list", "@fast"],
+        summary: "Returns the length of a list.",
+        since: "1.0.0",
+        run: Run::Read(list::llen),
+        ..READ_LIST
+    },
+    Spec {
+        name: "lmove",
+        arity: 5,
+        summary: "Moves an element from either end of one list to either end of another.",
+        syntax: "source destination LEFT|RIGHT LEFT|RIGHT",
+        since: "6.2.0",
+        run: Run::Write(list::lmove),
+        ..MOVE
+    },
+    Spec {
+        name: "lmpop",
+        arity: -4,
+        flags: &["write", "movablekeys"],
+        first_key: 0,
+        last_key: 0,
+        key_step: 0,
+        further_keys: FurtherKeys::Counted(1),
+        acl_categories: &["@write", "@list", "@slow"],
+        summary: "Removes and returns elements from the first non-empty list.",
+        syntax: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
+        since: "7.0.0",
+        complexity: "O(N+M) in the number of keys and of elements given",
+        argument_error: Some(list::lmpop_error),
+        cost: Cost::Count,
+        run: Run::Write(list::lmpop),
+        ..POP
+    },
+    Spec {
+        name: "lpop",
+        summary: "Removes and returns elements from the head of a list.",
+        cost: Cost::Count,
+        run: Run::Write(list::lpop),
+        ..POP
+    },
+    Spec {
+        name: "lpos",
+        arity: -3,
+        summary: "Returns the indexes at which a value occurs in a list.",
+        syntax: "key element [RANK rank] [COUNT count] [MAXLEN len]",
+        since: "6.0.6",
+        complexity: "O(N) in the elements compared",
+        cost: Cost::Values,
+        run: Run::Read(list::lpos),
+        ..READ_LIST
+    },
+    Spec {
+        name: "lpush",
+        summary: "Adds elements to the head of a list, one after the other.",
+        since: "1.0.0",
+        run: Run::Write(list::lpush),
+        ..PUSH
+    },
+    Spec {
+        name: "lpushx",
+        summary: "Adds elements to the head of a list, if the list exists.",
+        since: "2.2.0",
+        run: Run::Write(list::lpushx),
+        ..PUSH
+    },
+    Spec {
+        name: "lrange",
+        arity: 4,
+        summary: "Returns the list elements between two indexes.",
+        syntax: "key start stop",
+        since: "1.0.0",
+        complexity: "O(log N + M) in the number of elements given",
+        cost: Cost::Values,
+        run: Run::Read(list::lrange),
+        ..READ_LIST
+    },
+    Spec {
+        name: "lrem",
+        arity: 4,
+        flags: &["write"],
+        key_flags: &["RW", "delete"],
+        summary: "Removes occurrences of a value from a list.",
+        syntax: "key count element",
+        since: "1.0.0",
+        complexity: "O(N) in the elements compared",
+        cost: Cost::Values,
+        run: Run::Write(list::lrem),
+        ..GROW_LIST
+    },
+    Spec {
+        name: "lset",
+        arity: 4,
+        key_flags: &["RW", "update"],
+        summary: "Replaces the list element at an index.",
+        syntax: "key index element",
+        since: "1.0.0",
+        complexity: "O(log N)",
+        difference: "An index that needs more than 32 bits is out of range, rather than taken \
+                     modulo 2³².",
+        run: Run::Write(list::lset),
+        ..GROW_LIST
+    },
+    Spec {
+        name: "ltrim",
+        arity: 4,
+        flags: &["write"],
+        key_flags: &["RW", "delete"],
+        summary: "Keeps the list elements between two indexes and removes the rest.",
+        syntax: "key start stop",
+        since: "1.0.0",
+        complexity: "O(N) in the smaller part at either border: what stays, or what goes",
+        run: Run::Write(list::ltrim),
+        ..GROW_LIST
+    },
+    Spec {
+        name: "rpop",
+        summary: "Removes and returns elements from the tail of a list.",
+        cost: Cost::Count,
+        run: Run::Write(list::rpop),
+        ..POP
+    },
+    Spec {
+        name: "rpoplpush",
+        arity: 3,
+        summary: "Moves the last element of one list to the head of another.",
+        syntax: "source destination",
+        since: "1.2.0",
+        run: Run::Write(list::rpoplpush),
+        ..MOVE
+    },
+    Spec {
+        name: "rpush",
+        summary: "Adds elements to the tail of a list.",
+        since: "1.0.0",
+        run: Run::Write(list::rpush),
+        ..PUSH
+    },
+    Spec {
+        name: "rpushx",
+        summary: "Adds elements to the tail of a list, if the list exists.",
+        since: "2.2.0",
+        run: Run::Write(list::rpushx),
+        ..PUSH
+    },
+];

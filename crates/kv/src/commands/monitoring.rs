@@ -1,0 +1,192 @@
+//! The commands with which tools and operators monitor a node.
+
+use super::NODE;
+use crate::command::Spec;
+
+const ADMIN: Spec = Spec {
+    arity: 2,
+    flags: &["admin", "loading", "stale"],
+    acl_categories: &["@admin", "@slow", "@dangerous"],
+    group: "server",
+    ..NODE
+};
+
+const SLOW_LOG: Spec = Spec { since: "2.2.12", ..ADMIN };
+
+const LATENCY: Spec = Spec {
+    flags: &["admin", "noscript", "loading", "stale"],
+    tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
+    since: "2.8.13",
+    ..ADMIN
+};
+
+const HELP: Spec = Spec {
+    arity: 2,
+    flags: &["loading", "stale"],
+    acl_categories: &["@slow"],
+    summary: "Lists the subcommands.",
+    group: "server",
+    ..NODE
+};
+
+/// These commands, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "debug",
+        arity: -2,
+        flags: &["admin", "noscript", "loading", "stale"],
+        summary: "Produces replies for testing client libraries.",
+        syntax: "subcommand [argument ...]",
+        since: "1.0.0",
+        complexity: "Depends on the subcommand",
+        subcommands: DEBUG_COMMANDS,
+        ..ADMIN
+    },
+    Spec {
+        name: "latency",
+        arity: -2,
+        flags: &[],
+        acl_categories: &["@slow"],
+        summary: "Inspects latency spikes and command latencies.",
+        syntax: "subcommand [argument ...]",
+        complexity: "Depends on the subcommand",
+        tips: &[],
+        subcommands: LATENCY_COMMANDS,
+        ..LATENCY
+    },
+    Spec {
+        name: "lolwut",
+        arity: -1,
+        flags: &["readonly", "fast"],
+        acl_categories: &["@read", "@fast"],
+        summary: "Draws some ships and prints the version.",
+        syntax: "[VERSION version] [ships]",
+        since: "5.0.0",
+        difference: "The picture differs from Redis's.",
+        ..ADMIN
+    },
+    Spec {
+        name: "monitor",
+        arity: 1,
+        flags: &["admin", "noscript", "loading", "stale"],
+        summary: "Streams each command to this connection as the command starts.",
+        since: "1.0.0",
+        difference: "Shows only the commands of this node's clients, with timestamps in whole \
+                     milliseconds. Arguments are truncated to 4 KiB. A script's commands appear \
+                     when the script ends, up to the first 64 KiB.",
+        ..ADMIN
+    },
+    Spec {
+        name: "slowlog",
+        arity: -2,
+        flags: &[],
+        acl_categories: &["@slow"],
+        summary: "Inspects the slow log.",
+        syntax: "subcommand [argument ...]",
+        complexity: "Depends on the subcommand",
+        subcommands: SLOW_LOG_COMMANDS,
+        ..SLOW_LOG
+    },
+];
+
+const DEBUG: Spec =
+    Spec { arity: 3, flags: &["admin", "noscript", "loading", "stale"], since: "1.0.0", ..ADMIN };
+
+const DEBUG_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "debug|error",
+        summary: "Replies with the given error.",
+        syntax: "message",
+        ..DEBUG
+    },
+    Spec { name: "debug|help", since: "1.0.0", ..HELP },
+    Spec {
+        name: "debug|protocol",
+        summary: "Replies with a sample value of the given RESP type.",
+        syntax: "STRING | INTEGER | DOUBLE | BIGNUM | NULL | ARRAY | SET | MAP | ATTRIB | PUSH | \
+                 VERBATIM | TRUE | FALSE",
+        ..DEBUG
+    },
+];
+
+const LATENCY_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "latency|doctor",
+        summary: "Summarizes the recorded latency spikes and suggests what to check.",
+        ..LATENCY
+    },
+    Spec {
+        name: "latency|graph",
+        arity: 3,
+        summary: "Draws a graph of one event's latency spikes.",
+        syntax: "event",
+        ..LATENCY
+    },
+    Spec { name: "latency|help", since: "2.8.13", ..HELP },
+    Spec {
+        name: "latency|histogram",
+        arity: -2,
+        summary: "Returns latency histograms of commands, with buckets of 1 µs, 2 µs, 4 µs and so \
+                  on.",
+        syntax: "[command [command ...]]",
+        since: "7.0.0",
+        complexity: "O(N) in the number of commands",
+        difference: "Latency runs from a command's arrival at this node to its reply, as in \
+                     `SLOWLOG GET`.",
+        ..LATENCY
+    },
+    Spec {
+        name: "latency|history",
+        arity: 3,
+        summary: "Returns one event's latency spikes, the longest for each second.",
+        syntax: "event",
+        difference: "The events `command` and `fast-command` measure client latency, as in \
+                     `SLOWLOG GET`. The event `turn` measures one iteration of the node's event \
+                     loop, during which all of the node's clients wait.",
+        ..LATENCY
+    },
+    Spec {
+        name: "latency|latest",
+        summary: "Returns the most recent latency spike of each event.",
+        difference: "Reports the same events as `LATENCY HISTORY`.",
+        ..LATENCY
+    },
+    Spec {
+        name: "latency|reset",
+        arity: -2,
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        summary: "Clears the latency spikes of the given events, or of all events.",
+        syntax: "[event [event ...]]",
+        ..LATENCY
+    },
+];
+
+const SLOW_LOG_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "slowlog|get",
+        arity: -2,
+        tips: &["request_policy:all_nodes", "nondeterministic_output"],
+        summary: "Returns the latest commands that took longer than `slowlog-log-slower-than`.",
+        syntax: "[count]",
+        complexity: "O(N) in the number of entries",
+        difference: "Covers only this node's clients. A command's duration runs from its arrival \
+                     to its reply, as the client experiences it, and so includes disk writes, \
+                     replication and the node's work for other clients. If commands with the same \
+                     name arrive together and are answered together, only one is logged. A \
+                     transaction is one entry. Blocking commands such as `BLPOP` are not logged.",
+        ..SLOW_LOG
+    },
+    Spec { name: "slowlog|help", since: "6.2.0", ..HELP },
+    Spec {
+        name: "slowlog|len",
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+        summary: "Counts the entries in the slow log.",
+        ..SLOW_LOG
+    },
+    Spec {
+        name: "slowlog|reset",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        summary: "Clears the slow log.",
+        ..SLOW_LOG
+    },
+];

@@ -1,0 +1,24 @@
+//! The entries of packs ([`crate::execute::pack`]). They are in no group, so neither a client nor a
+//! script can name them.
+
+use flotilla_shard::LEVEL_2;
+
+use super::NODE;
+use crate::command::{Cost, Reach, Run, Spec};
+use crate::execute::pack;
+
+const PACK: Spec = Spec {
+    arity: -4,
+    first_key: 2,
+    last_key: -1,
+    key_step: 2,
+    level: LEVEL_2,
+    cost: Cost::Values,
+    has_long_reply: Some(pack::has_long_reply),
+    ..NODE
+};
+
+pub(crate) static PACKS: [Spec; 2] = [
+    Spec { name: "flotilla|pack", reach: Reach::Write, run: Run::Write(pack::write), ..PACK },
+    Spec { name: "flotilla|pack_ro", reach: Reach::Read, run: Run::Read(pack::read), ..PACK },
+];

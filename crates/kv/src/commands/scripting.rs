@@ -1,0 +1,291 @@
+//! Scripts.
+
+use super::NODE;
+use crate::args::Args;
+use crate::command::{FurtherKeys, Reach, Run, Spec};
+use crate::functions;
+use crate::parse::parse_i64;
+
+/// The differences between these scripts and those of Redis.
+const DIFFERENCE: &str = "A script is rolled back if it reaches a limit: 10 billion instructions, \
+    1 GiB of Lua memory, 2 GiB of new data, 64 MiB of published messages, or a command's own \
+    limit. In a cluster with several shards, `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and \
+    `FLUSHALL` see the keyspace as of the script's start, and `SWAPDB` fails. A cross-shard script \
+    copies the values of its keys to one node, up to 64 MiB.";
+
+const EVAL: Spec = Spec {
+    arity: -3,
+    flags: &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    further_keys: FurtherKeys::Counted(2),
+    key_flags: &["RW", "access", "update"],
+    acl_categories: &["@slow", "@scripting"],
+    group: "scripting",
+    level: 1,
+    complexity: "That of the script",
+    argument_error: Some(wrong_count),
+    ..NODE
+};
+
+const EVAL_RO: Spec = Spec {
+    flags: &["noscript", "readonly", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    key_flags: &["RO", "access"],
+    since: "7.0.0",
+    ..EVAL
+};
+
+const SCRIPT: Spec = Spec {
+    flags: &["noscript"],
+    acl_categories: &["@slow", "@scripting"],
+    group: "scripting",
+    level: 1,
+    ..NODE
+};
+
+/// A subcommand of `FUNCTION` that reads.
+const FUNCTION: Spec = Spec {
+    arity: 2,
+    since: "7.0.0",
+    reach: Reach::Read,
+    complexity: "O(N) in the number of functions",
+    ..SCRIPT
+};
+
+/// A subcommand of `FUNCTION` that changes libraries.
+const FUNCTION_WRITE: Spec = Spec {
+    flags: &["write", "noscript"],
+    acl_categories: &["@write", "@slow", "@scripting"],
+    tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    reach: Reach::Write,
+    difference: "Takes effect on all nodes as soon as the command is acknowledged.",
+    ..FUNCTION
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "eval",
+        summary: "Runs a Lua script.",
+        syntax: "script numkeys [key ...] [arg ...]",
+        since: "2.6.0",
+        difference: DIFFERENCE,
+        ..EVAL
+    },
+    Spec {
+        name: "eval_ro",
+        summary: "Runs a read-only Lua script.",
+        syntax: "script numkeys [key ...] [arg ...]",
+        difference: "See `EVAL`.",
+        ..EVAL_RO
+    },
+    Spec {
+        name: "evalsha",
+        summary: "Runs a cached Lua script, identified by its SHA-1.",
+        syntax: "sha1 numkeys [key ...] [arg ...]",
+        since: "2.6.0",
+        difference: "See `EVAL`. A node's script cache holds the scripts sent to that node since \
+                     it started, and the scripts loaded with `SCRIPT LOAD` on any node.",
+        ..EVAL
+    },
+    Spec {
+        name: "evalsha_ro",
+        summary: "Runs a cached read-only Lua script, identified by its SHA-1.",
+        syntax: "sha1 numkeys [key ...] [arg ...]",
+        difference: "See `EVALSHA`.",
+        ..EVAL_RO
+    },
+    Spec {
+        name: "fcall",
+        summary: "Calls a function from a loaded library.",
+        syntax: "function numkeys [key ...] [arg ...]",
+        since: "7.0.0",
+        difference: "See `EVAL`. A library's variables do not keep their values between calls.",
+        argument_error: Some(wrong_count_of_function),
+        ..EVAL
+    },
+    Spec {
+        name: "fcall_ro",
+        summary: "Calls a read-only function from a loaded library.",
+        syntax: "function numkeys [key ...] [arg ...]",
+        difference: "See `FCALL`.",
+        argument_error: Some(wrong_count_of_function),
+        ..EVAL_RO
+    },
+    Spec {
+        name: "function",
+        arity: -2,
+        flags: &[],
+        acl_categories: &["@slow"],
+        summary: "Manages function libraries.",
+        syntax: "subcommand [argument ...]",
+        since: "7.0.0",
+        complexity: "Depends on the subcommand",
+        subcommands: FUNCTION_COMMANDS,
+        ..SCRIPT
+    },
+    Spec {
+        name: "script",
+        arity: -2,
+        acl_categories: &["@slow"],
+        summary: "Manages the script cache.",
+        syntax: "subcommand [argument ...]",
+        since: "2.6.0",
+        complexity: "Depends on the subcommand",
+        subcommands: SCRIPT_COMMANDS,
+        ..SCRIPT
+    },
+];
+
+const FUNCTION_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "function|delete",
+        arity: 3,
+        summary: "Deletes a library and its functions.",
+        syntax: "library-name",
+        run: Run::Write(functions::delete),
+        ..FUNCTION_WRITE
+    },
+    Spec {
+        name: "function|dump",
+        summary: "Serializes all libraries for FUNCTION RESTORE.",
+        run: Run::Read(functions::dump),
+        ..FUNCTION
+    },
+    Spec {
+        name: "function|flush",
+        arity: -2,
+        summary: "Deletes all libraries.",
+        syntax: "[ASYNC | SYNC]",
+        run: Run::Write(functions::flush),
+        ..FUNCTION_WRITE
+    },
+    Spec {
+        name: "function|help",
+        flags: &["loading", "stale"],
+        summary: "Lists the subcommands.",
+        reach: Reach::Node,
+        complexity: "O(1)",
+        ..FUNCTION
+    },
+    Spec {
+        name: "function|kill",
+        flags: &["noscript", "allow_busy"],
+        tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+        summary: "Stops the running function.",
+        reach: Reach::Node,
+        complexity: "O(1)",
+        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
+                     a limit of `EVAL`.",
+        ..FUNCTION
+    },
+    Spec {
+        name: "function|list",
+        arity: -2,
+        tips: &["nondeterministic_output_order"],
+        summary: "Describes libraries and their functions.",
+        syntax: "[LIBRARYNAME pattern] [WITHCODE]",
+        run: Run::Read(functions::list),
+        ..FUNCTION
+    },
+    Spec {
+        name: "function|load",
+        arity: -3,
+        flags: &["write", "denyoom", "noscript"],
+        summary: "Loads a function library.",
+        syntax: "[REPLACE] code",
+        run: Run::Write(functions::load),
+        ..FUNCTION_WRITE
+    },
+    Spec {
+        name: "function|restore",
+        arity: -3,
+        flags: &["write", "denyoom", "noscript"],
+        summary: "Loads libraries from the output of FUNCTION DUMP.",
+        syntax: "payload [FLUSH | APPEND | REPLACE]",
+        run: Run::Write(functions::restore),
+        ..FUNCTION_WRITE
+    },
+    Spec {
+        name: "function|stats",
+        flags: &["noscript", "allow_busy"],
+        tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        summary: "Counts libraries and functions.",
+        difference: "Never reports a running function.",
+        run: Run::Read(functions::stats),
+        ..FUNCTION
+    },
+];
+
+const SCRIPT_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "script|exists",
+        arity: -3,
+        summary: "Checks which of the scripts are in this node's script cache.",
+        syntax: "sha1 [sha1 ...]",
+        since: "2.6.0",
+        complexity: "O(N) in the number of scripts",
+        ..SCRIPT
+    },
+    Spec {
+        name: "script|flush",
+        arity: -2,
+        summary: "Clears the script cache on all nodes.",
+        syntax: "[ASYNC | SYNC]",
+        since: "2.6.0",
+        complexity: "O(N) in the number of scripts",
+        reach: Reach::Write,
+        run: Run::Write(functions::flush_scripts),
+        ..SCRIPT
+    },
+    Spec {
+        name: "script|help",
+        arity: 2,
+        flags: &["loading", "stale"],
+        acl_categories: &["@slow", "@scripting"],
+        summary: "Lists the subcommands.",
+        since: "5.0.0",
+        ..SCRIPT
+    },
+    Spec {
+        name: "script|kill",
+        arity: 2,
+        flags: &["noscript", "allow_busy"],
+        summary: "Stops the running script.",
+        since: "2.6.0",
+        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
+                     a limit of `EVAL`.",
+        ..SCRIPT
+    },
+    Spec {
+        name: "script|load",
+        arity: 3,
+        summary: "Caches a script on all nodes and returns its SHA-1.",
+        syntax: "script",
+        since: "2.6.0",
+        complexity: "O(N) in the length of the script",
+        difference: "When the loaded scripts exceed 8 MiB, the oldest are evicted.",
+        reach: Reach::Write,
+        run: Run::Write(functions::load_script),
+        ..SCRIPT
+    },
+];
+
+/// The error for an invalid number of keys.
+fn wrong_count(args: Args<'_>) -> Option<Vec<u8>> {
+    let text: &[u8] = match args.get(2).and_then(parse_i64) {
+        None => b"ERR value is not an integer or out of range",
+        Some(..0) => b"ERR Number of keys can't be negative",
+        Some(count) if count > args.len() as i64 - 3 => {
+            b"ERR Number of keys can't be greater than number of args"
+        }
+        Some(_) => return None,
+    };
+    Some(text.to_vec())
+}
+
+/// The error for an invalid number of keys in a function call, with Redis's text.
+fn wrong_count_of_function(args: Args<'_>) -> Option<Vec<u8>> {
+    match args.get(2).and_then(parse_i64) {
+        None => Some(b"ERR Bad number of keys provided".to_vec()),
+        Some(_) => wrong_count(args),
+    }
+}

@@ -1,0 +1,325 @@
+//! Sets.
+
+pub(super) mod table;
+
+use crate::args::Args;
+use crate::execute::number::{at_least, not_lowest};
+use crate::execute::pages::MemberPage;
+use crate::execute::{
+    Failure, Lookup, ReadCall, WriteCall, check_work, record_work, work_max, write_all,
+};
+use crate::values::set_algebra::{self, Member};
+use crate::values::{Set, SetEdit, removal_work};
+use flotilla_resp::encode;
+
+/// `SADD key member [member ...]`
+pub(crate) fn sadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let members = call.args.iter().skip(2);
+    let added = call.edit(call.arg(1), |set: &mut SetEdit| {
+        members.map(|member| i64::from(set.put([member]))).sum()
+    })?;
+    encode::integer(out, added);
+    Ok(())
+}
+
+/// `SREM key member [member ...]`
+pub(crate) fn srem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let members = call.args.iter().skip(2);
+    let removed = call.edit(call.arg(1), |set: &mut SetEdit| {
+        members.map(|member| i64::from(set.remove(member))).sum()
+    })?;
+    encode::integer(out, removed);
+    Ok(())
+}
+
+/// `SISMEMBER key member`
+pub(crate) fn sismember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let set = call.set(call.arg(1))?;
+    encode::integer(out, i64::from(set.is_some_and(|set| set.contains(call.arg(2)))));
+    Ok(())
+}
+
+/// `SMISMEMBER key member [member ...]`
+pub(crate) fn smismember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let set = call.set(call.arg(1))?;
+    encode::array_header(out, call.args.len() - 2);
+    for member in call.args.iter().skip(2) {
+        encode::integer(out, i64::from(set.is_some_and(|set| set.contains(member))));
+    }
+    Ok(())
+}
+
+/// `SCARD key`
+pub(crate) fn scard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::integer(out, call.set(call.arg(1))?.map_or(0, Set::len) as i64);
+    Ok(())
+}
+
+/// `SMEMBERS key`
+pub(crate) fn smembers(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let set = call.set(call.arg(1))?;
+    encode::set_header(out, set.map_or(0, Set::len));
+    write_all(set.into_iter().flat_map(|set| set.rows().elements(0)), out)
+}
+
+/// `SPOP key [count]`
+pub(crate) fn spop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let key = call.arg(1);
+    let count = match call.args.len() {
+        2 => return pop_one(call, key, out),
+        3 => at_least(0, call.arg(2), Failure::NOT_POSITIVE)?,
+        _ => return Err(Failure::Syntax),
+    };
+    let mut random = call.random();
+    let set = call.set(key)?;
+    let len = set.map_or(0, Set::len);
+    let count = count.min(len);
+    check_work(removal_work(len, count))?;
+    encode::set_header(out, count);
+    if count == len {
+        write_all(set.into_iter().flat_map(|set| set.rows().elements(0)), out)?;
+        call.remove(key);
+        return Ok(());
+    }
+    let positions = random.distinct_below(len, count);
+    let chosen = set.into_iter().flat_map(|set| set.rows().pick(&positions));
+    write_all(chosen.map(|[member]| member), out)?;
+    call.edit(key, |set: &mut SetEdit| set.remove_each(&positions))
+}
+
+fn pop_one(call: &mut WriteCall<'_>, key: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut random = call.random();
+    let exists = call.edit(key, |set: &mut SetEdit| {
+        let len = set.view().len();
+        if len > 0 {
+            set.remove_at(random.below(len), |[member]| member.write_to(out));
+        }
+        len > 0
+    })?;
+    if !exists {
+        encode::null(out);
+    }
+    Ok(())
+}
+
+/// `SRANDMEMBER key [count]`: a negative count may return a member several times.
+pub(crate) fn srandmember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let count = match call.args.len() {
+        2 => None,
+        3 => Some(not_lowest(call.arg(2))?),
+        _ => return Err(Failure::Syntax),
+    };
+    let set = call.set(call.arg(1))?;
+    let Some(count) = count else {
+        match set {
+            Some(set) => set.rows().at(call.random().below(set.len()))[0].write_to(out),
+            None => encode::null(out),
+        }
+        return Ok(());
+    };
+    let positions = call.random().positions(set.map_or(0, Set::len), count)?;
+    encode::array_header(out, positions.len());
+    let Some(set) = set else { return Ok(()) };
+    if count > 0 {
+        write_all(set.rows().pick(&positions).map(|[member]| member), out)
+    } else {
+        write_all(set.rows().draw(&positions).into_iter().map(|[member]| member), out)
+    }
+}
+
+/// `SMOVE source destination member`
+pub(crate) fn smove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (source, destination, member) = (call.arg(1), call.arg(2), call.arg(3));
+    let exists = match call.set(source)? {
+        None => false,
+        Some(set) => {
+            call.set(destination)?;
+            set.contains(member)
+        }
+    };
+    if exists && source != destination {
+        call.edit(source, |set: &mut SetEdit| set.remove(member))?;
+        call.edit(destination, |set: &mut SetEdit| set.put([member]))?;
+    }
+    encode::integer(out, i64::from(exists));
+    Ok(())
+}
+
+/// An operation on several sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Intersection,
+    Union,
+    Difference,
+}
+
+/// `SINTER key [key ...]`
+pub(crate) fn sinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    answer(call, Operation::Intersection, out)
+}
+
+/// `SUNION key [key ...]`
+pub(crate) fn sunion(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    answer(call, Operation::Union, out)
+}
+
+/// `SDIFF key [key ...]`
+pub(crate) fn sdiff(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    answer(call, Operation::Difference, out)
+}
+
+/// `SINTERSTORE destination key [key ...]`
+pub(crate) fn sinterstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Intersection, out)
+}
+
+/// `SUNIONSTORE destination key [key ...]`
+pub(crate) fn sunionstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Union, out)
+}
+
+/// `SDIFFSTORE destination key [key ...]`
+pub(crate) fn sdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Difference, out)
+}
+
+fn answer(call: &ReadCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let sets = Sets::of(call, operation, call.args.iter().skip(1))?;
+    let members = sets.members()?;
+    encode::set_header(out, members.len());
+    write_all(members.iter().map(|&(_, member)| member), out)
+}
+
+fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let sets = Sets::of(call, operation, call.args.iter().skip(2))?;
+    let result = match sets.changed() {
+        Some(changed) => changed,
+        None => SetEdit::of_members(call.keyspace.hasher(), sets.members()?.into_iter()),
+    };
+    encode::integer(out, result.view().len() as i64);
+    call.store(call.arg(1), result);
+    Ok(())
+}
+
+/// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
+pub(crate) fn sintercard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (keys, limit) = sintercard_arguments(call.args)?;
+    let sets = Sets::of(call, Operation::Intersection, call.args.iter().skip(2).take(keys))?;
+    let mut count = 0;
+    sets.sift(|_| {
+        count += 1;
+        count != limit
+    })?;
+    encode::integer(out, count as i64);
+    Ok(())
+}
+
+/// The error for SINTERCARD arguments that are invalid whatever the data.
+pub(crate) fn sintercard_error(args: Args<'_>) -> Option<Vec<u8>> {
+    sintercard_arguments(args).err().map(Failure::into_text)
+}
+
+/// The number of keys and the limit, which is 0 if there is none.
+fn sintercard_arguments(args: Args<'_>) -> Result<(usize, usize), Failure> {
+    let keys = at_least(1, args.get(1).unwrap_or_default(), Failure::NO_KEYS)?;
+    if keys > args.len().saturating_sub(2) {
+        return Err(Failure::Text(b"ERR Number of keys can't be greater than number of args"));
+    }
+    let (mut words, mut limit) = (args.iter().skip(2 + keys), 0);
+    while let Some(word) = words.next() {
+        let value = words.next().filter(|_| word.eq_ignore_ascii_case(b"limit"));
+        limit = at_least(0, value.ok_or(Failure::Syntax)?, b"ERR LIMIT can't be negative")?;
+    }
+    Ok((keys, limit))
+}
+
+/// The operands of a set operation. The first is the set to subtract from, the smallest set of an
+/// intersection, or the largest set of a union.
+struct Sets<'a> {
+    operation: Operation,
+    sets: Vec<Set<'a>>,
+}
+
+impl<'a> Sets<'a> {
+    /// Looks up the operands; each existing key must hold a set. The list is empty if the result is
+    /// known to be empty.
+    fn of<'k>(
+        call: &'a impl Lookup,
+        operation: Operation,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<Self, Failure> {
+        let found = keys.map(|key| call.set(key)).collect::<Result<Vec<_>, _>>()?;
+        let is_empty = match operation {
+            Operation::Intersection => found.iter().any(Option::is_none),
+            Operation::Difference => found.first().is_none_or(Option::is_none),
+            Operation::Union => false,
+        };
+        let mut sets: Vec<Set<'a>> =
+            if is_empty { Vec::new() } else { found.into_iter().flatten().collect() };
+        match operation {
+            Operation::Intersection => sets.sort_by_key(|set| set.len()),
+            Operation::Union => sets.sort_by_key(|set| std::cmp::Reverse(set.len())),
+            // Large sets first: a member found there need not be looked up in the others.
+            Operation::Difference => {
+                let subtracted = sets.get_mut(1..).unwrap_or_default();
+                subtracted.sort_by_key(|set| std::cmp::Reverse(set.len()));
+            }
+        }
+        Ok(Self { operation, sets })
+    }
+
+    /// Passes the members of an intersection or a difference to `visitor`, until `visitor` returns
+    /// `false`.
+    fn sift(&self, visitor: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
+        let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
+        let is_in_others = self.operation == Operation::Intersection;
+        record_work(base.len() * others.len().max(1));
+        set_algebra::sift(base, others.iter().copied(), is_in_others, work_max(), visitor)
+            .map_err(|_| Failure::TooMuchWork)
+    }
+
+    /// All members of the result.
+    fn members(&self) -> Result<Vec<Member<'a>>, Failure> {
+        if self.operation == Operation::Union {
+            record_work(self.sets.iter().map(|set| set.len()).sum());
+            return set_algebra::union(&self.sets, work_max()).map_err(|_| Failure::TooMuchWork);
+        }
+        let mut members = Vec::new();
+        self.sift(|member| {
+            members.push(member);
+            true
+        })?;
+        Ok(members)
+    }
+
+    /// The result as a set, if it can be derived from the first set with few changes.
+    fn changed(&self) -> Option<SetEdit> {
+        let (&first, others) = self.sets.split_first()?;
+        let is_union = self.operation == Operation::Union;
+        let is_derivable = is_union || self.operation == Operation::Difference || others.is_empty();
+        if is_derivable {
+            record_work(others.iter().map(|set| set.len()).sum());
+            set_algebra::changed(first, others.iter().copied(), is_union, work_max())
+        } else {
+            None
+        }
+    }
+}
+
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
+pub(crate) fn sscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut words = call.args.iter();
+    words.nth(1);
+    let page = MemberPage::parse(words, false, call.keyspace.level)?;
+    let set = call.set(call.arg(1))?;
+    page.reply(
+        set.and_then(|set| set.starting_at(page.first_hash())),
+        set.into_iter().flat_map(|set| set.rows().entries(0)).map(|(_, entry)| entry),
+        |[member], pattern| pattern.matches(member.text(&mut [0; 20])),
+        |[member], out| {
+            member.write_to(out);
+            1
+        },
+        out,
+    )
+}

@@ -1,0 +1,224 @@
+//! The commands of sets.
+
+use crate::command::{Cost, FurtherKeys, Run, Spec};
+use crate::commands::{READ, WRITE, set};
+
+const READ_SET: Spec =
+    Spec { group: "set", level: 1, acl_categories: &["@read", "@set", "@fast"], ..READ };
+
+const READ_WHOLE: Spec = Spec {
+    flags: &["readonly"],
+    acl_categories: &["@read", "@set", "@slow"],
+    complexity: "O(N) in the number of members",
+    ..READ_SET
+};
+
+const WRITE_SET: Spec =
+    Spec { group: "set", level: 1, acl_categories: &["@write", "@set", "@fast"], ..WRITE };
+
+/// Reads several sets.
+const READ_SETS: Spec = Spec {
+    arity: -2,
+    last_key: -1,
+    tips: &["nondeterministic_output_order"],
+    syntax: "key [key ...]",
+    since: "1.0.0",
+    ..READ_WHOLE
+};
+
+/// Stores the result of a set operation in the first key.
+const STORE: Spec = Spec {
+    arity: -3,
+    flags: &["write", "denyoom"],
+    last_key: -1,
+    key_flags: &["OW", "update"],
+    other_key_flags: &["RO", "access"],
+    acl_categories: &["@write", "@set", "@slow"],
+    syntax: "destination key [key ...]",
+    since: "1.0.0",
+    ..WRITE_SET
+};
+
+/// The complexity of intersections and differences.
+const FILTER_COMPLEXITY: &str = "O(N*M) in the number of members gone through and of sets, less if \
+                                 sets of similar size are large";
+
+/// The complexity of unions.
+const UNION_COMPLEXITY: &str = "O(N) in the number of members of all sets";
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "sadd",
+        arity: -3,
+        flags: &["write", "denyoom", "fast"],
+        key_flags: &["RW", "insert"],
+        summary: "Adds members to a set and returns the number of new members.",
+        syntax: "key member [member ...]",
+        since: "1.0.0",
+        complexity: "O(N) in the number of members named",
+        run: Run::Write(set::sadd),
+        ..WRITE_SET
+    },
+    Spec {
+        name: "scard",
+        key_flags: &["RO"],
+        summary: "Counts the members of a set.",
+        since: "1.0.0",
+        run: Run::Read(set::scard),
+        ..READ_SET
+    },
+    Spec {
+        name: "sdiff",
+        summary: "Returns the members of the first set that are in none of the other sets.",
+        complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Read(set::sdiff),
+        ..READ_SETS
+    },
+    Spec {
+        name: "sdiffstore",
+        summary: "Stores the members of the first set that are in none of the other sets.",
+        complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Write(set::sdiffstore),
+        ..STORE
+    },
+    Spec {
+        name: "sinter",
+        summary: "Returns the intersection of sets.",
+        complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Read(set::sinter),
+        ..READ_SETS
+    },
+    Spec {
+        name: "sintercard",
+        arity: -3,
+        flags: &["readonly", "movablekeys"],
+        first_key: 0,
+        last_key: 0,
+        key_step: 0,
+        further_keys: FurtherKeys::Counted(1),
+        summary: "Counts the members in the intersection of sets.",
+        syntax: "numkeys key [key ...] [LIMIT limit]",
+        since: "7.0.0",
+        complexity: FILTER_COMPLEXITY,
+        argument_error: Some(set::sintercard_error),
+        cost: Cost::Values,
+        run: Run::Read(set::sintercard),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "sinterstore",
+        summary: "Stores the intersection of sets.",
+        complexity: FILTER_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Write(set::sinterstore),
+        ..STORE
+    },
+    Spec {
+        name: "sismember",
+        arity: 3,
+        key_flags: &["RO"],
+        summary: "Checks whether a set contains a member.",
+        syntax: "key member",
+        since: "1.0.0",
+        run: Run::Read(set::sismember),
+        ..READ_SET
+    },
+    Spec {
+        name: "smembers",
+        tips: &["nondeterministic_output_order"],
+        summary: "Returns all members of a set.",
+        since: "1.0.0",
+        cost: Cost::Values,
+        run: Run::Read(set::smembers),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "smismember",
+        arity: -3,
+        summary: "Checks which of the given members a set contains.",
+        syntax: "key member [member ...]",
+        since: "6.2.0",
+        complexity: "O(N) in the number of members named",
+        run: Run::Read(set::smismember),
+        ..READ_SET
+    },
+    Spec {
+        name: "smove",
+        arity: 4,
+        last_key: 2,
+        key_flags: &["RW", "access", "delete"],
+        other_key_flags: &["RW", "insert"],
+        summary: "Moves a member from one set to another.",
+        syntax: "source destination member",
+        since: "1.0.0",
+        run: Run::Write(set::smove),
+        ..WRITE_SET
+    },
+    Spec {
+        name: "spop",
+        arity: -2,
+        key_flags: &["RW", "access", "delete"],
+        tips: &["nondeterministic_output"],
+        summary: "Removes and returns random members of a set.",
+        syntax: "key [count]",
+        since: "1.0.0",
+        complexity: "O(N) in the number of members given",
+        cost: Cost::Count,
+        run: Run::Write(set::spop),
+        ..WRITE_SET
+    },
+    Spec {
+        name: "srandmember",
+        arity: -2,
+        tips: &["nondeterministic_output"],
+        summary: "Returns random members of a set.",
+        syntax: "key [count]",
+        since: "1.0.0",
+        complexity: "O(N) in the number of members given",
+        cost: Cost::Values,
+        run: Run::Read(set::srandmember),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "srem",
+        arity: -3,
+        key_flags: &["RW", "delete"],
+        summary: "Removes members from a set.",
+        syntax: "key member [member ...]",
+        since: "1.0.0",
+        complexity: "O(N) in the number of members named",
+        run: Run::Write(set::srem),
+        ..WRITE_SET
+    },
+    Spec {
+        name: "sscan",
+        arity: -3,
+        tips: &["nondeterministic_output"],
+        summary: "Returns one page of a set's members, and the next cursor.",
+        syntax: "key cursor [MATCH pattern] [COUNT count]",
+        since: "2.8.0",
+        complexity: "O(1) a call, O(N) in the number of members for all pages",
+        run: Run::Read(set::sscan),
+        ..READ_WHOLE
+    },
+    Spec {
+        name: "sunion",
+        summary: "Returns the union of sets.",
+        complexity: UNION_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Read(set::sunion),
+        ..READ_SETS
+    },
+    Spec {
+        name: "sunionstore",
+        summary: "Stores the union of sets.",
+        complexity: UNION_COMPLEXITY,
+        cost: Cost::Values,
+        run: Run::Write(set::sunionstore),
+        ..STORE
+    },
+];

@@ -1,0 +1,402 @@
+//! `ZUNION`, `ZINTER`, `ZDIFF` and their variants. A source is a sorted set, or a set, whose
+//! members have the score 1.
+//!
+//! A union sorts its members by hash, the order that large sources already have; equal members are
+//! then adjacent.
+
+use super::Shape;
+use crate::args::{Args, ArgsIter};
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, work_max};
+use crate::keyspace::{Entry, KeyHasher};
+use crate::parse::double::parse_double;
+use crate::values::{Element, ScoredMember, Set, SortedSet, SortedSetEdit, sort_by_score};
+use flotilla_resp::encode;
+
+/// The operation on the sources.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Union,
+    Intersection,
+    /// The number of members that are in all sources.
+    Count,
+    Difference,
+}
+
+/// The function that combines a member's scores from several sources.
+#[derive(Clone, Copy, Debug, Default)]
+enum Aggregate {
+    #[default]
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    /// Infinities of opposite signs add up to 0. A NaN score never becomes the minimum or maximum.
+    fn of(self, sum: f64, score: f64) -> f64 {
+        match self {
+            Self::Sum => number_or_zero(sum + score),
+            Self::Min => {
+                if score < sum {
+                    score
+                } else {
+                    sum
+                }
+            }
+            Self::Max => {
+                if score > sum {
+                    score
+                } else {
+                    sum
+                }
+            }
+        }
+    }
+}
+
+/// Infinity times 0 counts as 0.
+fn number_or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+/// The value of a source key.
+#[derive(Clone, Copy, Debug)]
+enum Source<'a> {
+    Absent,
+    Scored(SortedSet<'a>),
+    Plain(Set<'a>),
+}
+
+/// A member: integers of sets are not stored as texts.
+#[derive(Clone, Copy, Debug)]
+enum Member<'a> {
+    Stored(&'a [u8]),
+    Digits([u8; 20], u8),
+}
+
+impl<'a> Member<'a> {
+    fn new(element: Element<'a>) -> Self {
+        if let Element::Text(text) = element {
+            return Self::Stored(text);
+        }
+        let mut buffer = [0; 20];
+        let (mut digits, text) = ([0; 20], element.text(&mut buffer));
+        digits[..text.len()].copy_from_slice(text);
+        Self::Digits(digits, text.len() as u8)
+    }
+
+    fn text(&self) -> &[u8] {
+        match self {
+            Self::Stored(text) => text,
+            Self::Digits(digits, len) => &digits[..usize::from(*len)],
+        }
+    }
+}
+
+/// A member of the result, or of a source of a union.
+#[derive(Clone, Copy, Debug)]
+struct Scored<'a> {
+    /// The hash of the member.
+    hash: u64,
+    score: f64,
+    member: Member<'a>,
+}
+
+impl ScoredMember for Scored<'_> {
+    fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    fn score(&self) -> f64 {
+        self.score
+    }
+
+    fn member(&self) -> &[u8] {
+        self.member.text()
+    }
+}
+
+impl<'a> Source<'a> {
+    /// Looks up a source; fails if the key holds another type.
+    fn find(call: &'a impl Lookup, key: &[u8]) -> Result<Self, Failure> {
+        let Some(Entry { value, .. }) = call.entry(key) else { return Ok(Self::Absent) };
+        let hasher = call.keyspace().hasher();
+        let scored = SortedSet::of(hasher, value).map(Self::Scored);
+        scored.or_else(|| Set::of(hasher, value).map(Self::Plain)).ok_or(Failure::WrongType)
+    }
+
+    fn len(self) -> usize {
+        match self {
+            Self::Absent => 0,
+            Self::Scored(set) => set.len(),
+            Self::Plain(set) => set.len(),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Absent => None,
+            Self::Scored(set) => set.score(member),
+            Self::Plain(set) => set.contains(member).then_some(1.0),
+        }
+    }
+
+    /// Passes all members with their scores and hashes to `visitor`, until `visitor` returns
+    /// `false`. Large sorted sets yield their members in hash order.
+    fn visit(self, hasher: &KeyHasher, mut visitor: impl FnMut(Scored<'a>) -> bool) {
+        let hashed =
+            |member: Member<'a>, score| Scored { hash: hasher.hash(member.text()), score, member };
+        match self {
+            Self::Absent => {}
+            Self::Plain(set) => {
+                let mut entries = set.rows().entries(0);
+                entries.all(|(_, [member])| visitor(hashed(Member::new(member), 1.0)));
+            }
+            Self::Scored(set) => {
+                if let Some(mut members) = set.hashed_from(0) {
+                    members.all(|(hash, member, score)| {
+                        visitor(Scored { hash, score, member: Member::Stored(member) })
+                    });
+                } else {
+                    let mut entries = set.entries(0);
+                    entries.all(|(score, member)| visitor(hashed(Member::Stored(member), score)));
+                }
+            }
+        }
+    }
+}
+
+/// The options after a command's keys.
+struct Options {
+    weights: Vec<f64>,
+    aggregate: Aggregate,
+    has_scores: bool,
+    /// `LIMIT`: stop counting at this number.
+    limit: usize,
+}
+
+impl Options {
+    fn parse(
+        mut words: ArgsIter<'_>,
+        sources: usize,
+        operation: Operation,
+        stores: bool,
+    ) -> Result<Self, Failure> {
+        let (weights, aggregate) = (vec![1.0; sources], Aggregate::default());
+        let mut options = Self { weights, aggregate, has_scores: false, limit: usize::MAX };
+        let has_scores = matches!(operation, Operation::Union | Operation::Intersection);
+        while let Some(word) = words.next() {
+            if has_scores && words.len() >= sources && word.eq_ignore_ascii_case(b"weights") {
+                for (weight, word) in options.weights.iter_mut().zip(words.by_ref()) {
+                    let value = parse_double(word);
+                    *weight = value.ok_or(Failure::Text(b"ERR weight value is not a float"))?;
+                }
+            } else if has_scores && words.len() >= 1 && word.eq_ignore_ascii_case(b"aggregate") {
+                options.aggregate =
+                    match words.next().map(Keyword::of).as_ref().map(Keyword::as_slice) {
+                        Some(b"sum") => Aggregate::Sum,
+                        Some(b"min") => Aggregate::Min,
+                        Some(b"max") => Aggregate::Max,
+                        _ => return Err(Failure::Syntax),
+                    };
+            } else if operation != Operation::Count
+                && !stores
+                && word.eq_ignore_ascii_case(b"withscores")
+            {
+                options.has_scores = true;
+            } else if operation == Operation::Count
+                && words.len() >= 1
+                && word.eq_ignore_ascii_case(b"limit")
+            {
+                let limit = words.next().and_then(|limit| integer(limit).ok());
+                let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+                let limit = limit.ok_or(Failure::Text(b"ERR LIMIT can't be negative"))?;
+                options.limit = if limit == 0 { usize::MAX } else { limit };
+            } else {
+                return Err(Failure::Syntax);
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// The number of sources, which is the argument `at`.
+fn sources(args: Args<'_>, at: usize) -> Result<usize, Failure> {
+    let count = integer(args.get(at).ok_or(Failure::Syntax)?)?;
+    if count < 1 {
+        let name = args.name().unwrap_or_default().to_ascii_lowercase();
+        let text = [b"ERR at least 1 input key is needed for '", &name[..], b"' command"].concat();
+        return Err(Failure::Rejected(text));
+    }
+    let count = usize::try_from(count).ok().filter(|&count| count < args.len() - at);
+    count.ok_or(Failure::Syntax)
+}
+
+/// The error for an invalid number of sources in the first argument.
+pub(crate) fn numkeys_error(args: Args<'_>) -> Option<Vec<u8>> {
+    sources(args, 1).err().map(Failure::into_text)
+}
+
+/// The result of combining the sources, whose number is the argument `at`.
+struct Combined<'a> {
+    /// The result's members, not sorted by score.
+    members: Vec<Scored<'a>>,
+    has_scores: bool,
+}
+
+impl<'a> Combined<'a> {
+    fn new(
+        call: &'a impl Lookup,
+        args: Args<'_>,
+        at: usize,
+        operation: Operation,
+    ) -> Result<Self, Failure> {
+        let count = sources(args, at)?;
+        let (keys, rest) = (args.iter().skip(at + 1).take(count), at + count);
+        let found: Vec<_> = keys.map(|key| Source::find(call, key)).collect::<Result<_, _>>()?;
+        let mut words = args.iter();
+        words.nth(rest);
+        let options = Options::parse(words, count, operation, at > 1)?;
+        let mut sources: Vec<_> = found.into_iter().zip(options.weights.iter().copied()).collect();
+        if operation != Operation::Difference {
+            // Scores are added up from the smallest source on.
+            sources.sort_by_key(|(source, _)| source.len());
+        }
+        let hasher = call.keyspace().hasher();
+        let members = match operation {
+            Operation::Union => union(hasher, &sources, options.aggregate)?,
+            Operation::Difference => difference(hasher, &sources)?,
+            Operation::Intersection | Operation::Count => {
+                intersection(hasher, &sources, options.aggregate, options.limit)?
+            }
+        };
+        Ok(Self { members, has_scores: options.has_scores })
+    }
+}
+
+fn union<'a>(
+    hasher: &KeyHasher,
+    sources: &[(Source<'a>, f64)],
+    aggregate: Aggregate,
+) -> Result<Vec<Scored<'a>>, Failure> {
+    let len = sources.iter().map(|(source, _)| source.len()).sum();
+    check_work(len)?;
+    let mut all = Vec::with_capacity(len);
+    for &(source, weight) in sources {
+        source.visit(hasher, |it| {
+            all.push(Scored { score: number_or_zero(it.score * weight), ..it });
+            true
+        });
+    }
+    // Equal members stay in the order of their sources.
+    all.sort_by(|a, b| a.hash.cmp(&b.hash).then_with(|| a.member().cmp(b.member())));
+    all.dedup_by(|next, first| {
+        let is_same = next.hash == first.hash && next.member() == first.member();
+        if is_same {
+            first.score = aggregate.of(first.score, next.score);
+        }
+        is_same
+    });
+    Ok(all)
+}
+
+fn intersection<'a>(
+    hasher: &KeyHasher,
+    sources: &[(Source<'a>, f64)],
+    aggregate: Aggregate,
+    limit: usize,
+) -> Result<Vec<Scored<'a>>, Failure> {
+    let Some((&(first, weight), others)) = sources.split_first() else { return Ok(Vec::new()) };
+    let (mut found, mut examined) = (Vec::new(), 0);
+    first.visit(hasher, |it| {
+        let mut score = Some(number_or_zero(it.score * weight));
+        for &(other, weight) in others {
+            examined += 1;
+            let further = other.score(it.member.text());
+            score = score.zip(further).map(|(sum, it)| aggregate.of(sum, it * weight));
+            if score.is_none() {
+                break;
+            }
+        }
+        examined += 1;
+        found.extend(score.map(|score| Scored { score, ..it }));
+        found.len() < limit && examined <= work_max()
+    });
+    check_work(examined)?;
+    Ok(found)
+}
+
+fn difference<'a>(
+    hasher: &KeyHasher,
+    sources: &[(Source<'a>, f64)],
+) -> Result<Vec<Scored<'a>>, Failure> {
+    let Some((&(first, _), others)) = sources.split_first() else { return Ok(Vec::new()) };
+    let (mut found, mut examined) = (Vec::new(), 0);
+    first.visit(hasher, |it| {
+        examined += 1;
+        let is_elsewhere = others.iter().any(|(other, _)| {
+            examined += 1;
+            other.score(it.member.text()).is_some()
+        });
+        if !is_elsewhere {
+            found.push(it);
+        }
+        examined <= work_max()
+    });
+    check_work(examined)?;
+    Ok(found)
+}
+
+/// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
+pub(crate) fn zunion(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Union, out)
+}
+
+/// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
+pub(crate) fn zinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Intersection, out)
+}
+
+/// `ZDIFF numkeys key [key ...] [WITHSCORES]`
+pub(crate) fn zdiff(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, Operation::Difference, out)
+}
+
+fn list(call: &ReadCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Combined { mut members, has_scores } = Combined::new(call, call.args, 1, operation)?;
+    sort_by_score(&mut members);
+    let entries = members.iter().map(|it| (it.score, it.member()));
+    Shape::of(call.args, has_scores).write(members.len(), entries, out)
+}
+
+/// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
+pub(crate) fn zintercard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let combined = Combined::new(call, call.args, 1, Operation::Count)?;
+    encode::integer(out, combined.members.len() as i64);
+    Ok(())
+}
+
+/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
+pub(crate) fn zunionstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Union, out)
+}
+
+/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
+pub(crate) fn zinterstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Intersection, out)
+}
+
+/// `ZDIFFSTORE destination numkeys key [key ...]`
+pub(crate) fn zdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    store(call, Operation::Difference, out)
+}
+
+fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut members = Combined::new(&*call, call.args, 2, operation)?.members;
+    let set = SortedSetEdit::from_members(call.keyspace.hasher(), &mut members);
+    encode::integer(out, set.view().len() as i64);
+    call.store(call.arg(1), set);
+    Ok(())
+}

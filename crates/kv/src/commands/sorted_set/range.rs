@@ -1,0 +1,397 @@
+//! Ranges of a sorted set: by rank, by score, or by member where all scores are the same.
+//!
+//! Every range is first converted to positions, in logarithmic time, before any member is read.
+
+use std::ops::Range;
+
+use super::Shape;
+use crate::args::Args;
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, argument, check_work};
+use crate::parse::double::parse_limit;
+use crate::parse::until_nul;
+use crate::values::packed::ELEMENTS_MAX;
+use crate::values::{SortedSet, SortedSetEdit};
+use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
+
+/// The most members of a packed sorted set.
+const SCANNED_MAX: usize = ELEMENTS_MAX / 2;
+
+/// The kind of a range's bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+/// A bound of a range of scores.
+#[derive(Clone, Copy, Debug)]
+struct Score {
+    value: f64,
+    /// `(`: this score is not in the range.
+    is_open: bool,
+}
+
+/// A bound of a range of members.
+#[derive(Clone, Copy, Debug)]
+enum Member<'a> {
+    /// `-`: below all members.
+    Lowest,
+    /// `+`: above all members.
+    Highest,
+    /// `[`: inclusive.
+    Closed(&'a [u8]),
+    /// `(`: exclusive.
+    Open(&'a [u8]),
+}
+
+/// The range of members that a command selects.
+#[derive(Clone, Copy, Debug)]
+enum Span<'a> {
+    /// From one rank to another; negative ones count from the end.
+    Ranks(i64, i64),
+    Scores(Score, Score),
+    Members(Member<'a>, Member<'a>),
+}
+
+impl Score {
+    fn parse(text: &[u8]) -> Option<Self> {
+        let inner = text.strip_prefix(b"(");
+        let value = parse_limit(inner.unwrap_or(text))?;
+        Some(Self { value, is_open: inner.is_some() })
+    }
+}
+
+impl<'a> Member<'a> {
+    fn parse(text: &'a [u8]) -> Option<Self> {
+        match text {
+            [b'[', member @ ..] => Some(Self::Closed(member)),
+            [b'(', member @ ..] => Some(Self::Open(member)),
+            _ if until_nul(text) == b"-" => Some(Self::Lowest),
+            _ if until_nul(text) == b"+" => Some(Self::Highest),
+            _ => None,
+        }
+    }
+
+    /// Whether a member satisfies this bound as the lower bound.
+    fn admits_as_min(self, member: &[u8]) -> bool {
+        match self {
+            Self::Lowest => true,
+            Self::Highest => false,
+            Self::Closed(first) => member >= first,
+            Self::Open(before) => member > before,
+        }
+    }
+
+    /// Whether a member satisfies this bound as the upper bound.
+    fn admits_as_max(self, member: &[u8]) -> bool {
+        match self {
+            Self::Lowest => false,
+            Self::Highest => true,
+            Self::Closed(last) => member <= last,
+            Self::Open(behind) => member < behind,
+        }
+    }
+}
+
+impl<'a> Span<'a> {
+    /// Parses both bounds, the lower one first.
+    fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Self, Failure> {
+        match by {
+            By::Rank => Ok(Self::Ranks(integer(min)?, integer(max)?)),
+            By::Score => {
+                let ends = Score::parse(min).zip(Score::parse(max));
+                let (min, max) = ends.ok_or(Failure::Text(b"ERR min or max is not a float"))?;
+                Ok(Self::Scores(min, max))
+            }
+            By::Member => {
+                let ends = Member::parse(min).zip(Member::parse(max));
+                let (min, max) =
+                    ends.ok_or(Failure::Text(b"ERR min or max not valid string range item"))?;
+                Ok(Self::Members(min, max))
+            }
+        }
+    }
+
+    /// The positions of the range's members, without the first `skipped` ones. `is_reverse` means
+    /// descending order, in which ranks count from the highest member.
+    fn positions(
+        self,
+        set: SortedSet<'_>,
+        (is_reverse, skipped): (bool, usize),
+        level: u8,
+    ) -> Range<usize> {
+        let all = match self {
+            Self::Ranks(first, last) => ranks(set.len(), first, last, is_reverse),
+            Self::Scores(min, max) => {
+                let before = |end: Score, is_included: bool| {
+                    if is_included {
+                        set.position_after(end.value)
+                    } else {
+                        set.position(end.value, b"")
+                    }
+                };
+                before(min, min.is_open)..before(max, !max.is_open)
+            }
+            Self::Members(min, max) if is_scanned(set, level) => {
+                return scan_lex_range(set, (min, max), is_reverse, skipped);
+            }
+            Self::Members(min, max) => {
+                search_lex_bound(set, min, false)..search_lex_bound(set, max, true)
+            }
+        };
+        let skipped = skipped.min(all.len());
+        let end = all.end.max(all.start);
+        if is_reverse { all.start..end - skipped } else { all.start + skipped..end }
+    }
+}
+
+/// Whether a range of members is found by a scan. Scan and search differ if the scores do. From
+/// level 2 on the length decides, so a set that was once large answers like its copy.
+fn is_scanned(set: SortedSet<'_>, level: u8) -> bool {
+    set.is_small() || (level >= LEVEL_2 && set.len() <= SCANNED_MAX)
+}
+
+/// The positions between two ranks.
+fn ranks(len: usize, first: i64, last: i64, is_reverse: bool) -> Range<usize> {
+    let from_start = |rank: i64| if rank < 0 { rank.saturating_add(len as i64) } else { rank };
+    let first = from_start(first).max(0).min(len as i64) as usize;
+    let end = (from_start(last).max(-1).min(len as i64 - 1) + 1) as usize;
+    let end = end.max(first);
+    if is_reverse { len - end..len - first } else { first..end }
+}
+
+/// The positions between two members, by linear scan. If scores differ, which is a client error,
+/// small sets thus answer as in Redis; the scan then does not check whether skipped members are in
+/// the range.
+fn scan_lex_range(
+    set: SortedSet<'_>,
+    (min, max): (Member<'_>, Member<'_>),
+    is_reverse: bool,
+    skipped: usize,
+) -> Range<usize> {
+    let len = set.len();
+    let is_inside =
+        |(_, member): (f64, &[u8])| min.admits_as_min(member) && max.admits_as_max(member);
+    let reaches = set.entries_back(len).next().is_some_and(|(_, last)| min.admits_as_min(last))
+        && set.entries(0).next().is_some_and(|(_, first)| max.admits_as_max(first));
+    if !reaches {
+        return 0..0;
+    }
+    if is_reverse {
+        let above =
+            set.entries_back(len).take_while(|(_, member)| !max.admits_as_max(member)).count();
+        if !set.entries_back(len - above).next().is_some_and(is_inside) {
+            return 0..0;
+        }
+        let end = (len - above).saturating_sub(skipped);
+        let inside = set.entries_back(end).take_while(|(_, member)| min.admits_as_min(member));
+        end - inside.count()..end
+    } else {
+        let below = set.entries(0).take_while(|(_, member)| !min.admits_as_min(member)).count();
+        if !set.entries(below).next().is_some_and(is_inside) {
+            return 0..0;
+        }
+        let start = below.saturating_add(skipped).min(len);
+        let inside = set.entries(start).take_while(|(_, member)| max.admits_as_max(member));
+        start..start + inside.count()
+    }
+}
+
+/// The number of members before a bound, in a large set whose scores are all equal. `is_last` marks
+/// the upper bound, which counts its own member if it is inclusive.
+fn search_lex_bound(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize {
+    let score = set.entries(0).next().map_or(0.0, |(score, _)| score);
+    let (member, is_included) = match end {
+        Member::Lowest => return 0,
+        Member::Highest => return set.len(),
+        Member::Closed(member) => (member, is_last),
+        Member::Open(member) => (member, !is_last),
+    };
+    let exists = is_included && set.score(member) == Some(score);
+    set.position(score, member) + usize::from(exists)
+}
+
+/// The parsed arguments of ZRANGE or one of its variants.
+struct RangeArgs<'a> {
+    span: Span<'a>,
+    is_reverse: bool,
+    has_scores: bool,
+    /// `LIMIT`: offset and count; a negative count means all.
+    limit: (i64, i64),
+}
+
+impl<'a> RangeArgs<'a> {
+    /// Parses the arguments from the first bound on. Options can't repeat a range kind or order
+    /// that the command's name fixes, and ZRANGESTORE (`stores`) always includes the scores.
+    fn parse(
+        args: Args<'a>,
+        from: usize,
+        (by, is_reverse): (Option<By>, Option<bool>),
+        stores: bool,
+    ) -> Result<Self, Failure> {
+        let (mut given_by, mut given_reverse) = (by, is_reverse);
+        let (mut has_scores, mut limit) = (false, (0, -1));
+        let mut words = args.iter().skip(from + 2);
+        while let Some(word) = words.next() {
+            match Keyword::of(word).as_slice() {
+                b"limit" if words.len() >= 2 => {
+                    let offset = integer(words.next().ok_or(Failure::Syntax)?)?;
+                    limit = (offset, integer(words.next().ok_or(Failure::Syntax)?)?);
+                }
+                b"rev" if given_reverse.is_none() => given_reverse = Some(true),
+                b"bylex" if given_by.is_none() => given_by = Some(By::Member),
+                b"byscore" if given_by.is_none() => given_by = Some(By::Score),
+                _ if !stores && word.eq_ignore_ascii_case(b"withscores") => has_scores = true,
+                _ => return Err(Failure::Syntax),
+            }
+        }
+        let (by, is_reverse) = (given_by.unwrap_or(By::Rank), given_reverse.unwrap_or(false));
+        if limit.1 != -1 && by == By::Rank {
+            return Err(Failure::Text(
+                b"ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
+                  BYLEX",
+            ));
+        }
+        if has_scores && by == By::Member {
+            return Err(Failure::Text(
+                b"ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
+        }
+        if by == By::Rank {
+            limit.0 = 0;
+        }
+        let ends = (argument(args, from), argument(args, from + 1));
+        let (min, max) = if is_reverse && by != By::Rank { (ends.1, ends.0) } else { ends };
+        Ok(Self { span: Span::parse(by, min, max)?, is_reverse, has_scores, limit })
+    }
+
+    /// The positions of the requested members.
+    fn positions(&self, set: SortedSet<'_>, level: u8) -> Range<usize> {
+        let (offset, count) = self.limit;
+        let all = match usize::try_from(offset) {
+            Ok(skipped) => self.span.positions(set, (self.is_reverse, skipped), level),
+            Err(_) => 0..0,
+        };
+        let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len());
+        if self.is_reverse { all.end - count..all.end } else { all.start..all.start + count }
+    }
+}
+
+/// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
+pub(crate) fn zrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (None, None), out)
+}
+
+/// `ZREVRANGE key start stop [WITHSCORES]`
+pub(crate) fn zrevrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (Some(By::Rank), Some(true)), out)
+}
+
+/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
+pub(crate) fn zrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (Some(By::Score), Some(false)), out)
+}
+
+/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
+pub(crate) fn zrevrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (Some(By::Score), Some(true)), out)
+}
+
+/// `ZRANGEBYLEX key min max [LIMIT offset count]`
+pub(crate) fn zrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (Some(By::Member), Some(false)), out)
+}
+
+/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
+pub(crate) fn zrevrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list(call, (Some(By::Member), Some(true)), out)
+}
+
+fn list(
+    call: &ReadCall<'_>,
+    named: (Option<By>, Option<bool>),
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let parsed = RangeArgs::parse(call.args, 2, named, false)?;
+    let Some(set) = call.sorted_set(call.arg(1))? else {
+        encode::array_header(out, 0);
+        return Ok(());
+    };
+    let (positions, shape) =
+        (parsed.positions(set, call.keyspace.level), Shape::of(call.args, parsed.has_scores));
+    if parsed.is_reverse {
+        shape.write(positions.len(), set.entries_back(positions.end), out)
+    } else {
+        shape.write(positions.len(), set.entries(positions.start), out)
+    }
+}
+
+/// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
+pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = RangeArgs::parse(call.args, 3, (None, None), true)?;
+    let found = match call.sorted_set(call.arg(2))? {
+        None => SortedSetEdit::empty(call.keyspace.hasher()),
+        Some(set) => {
+            let positions = parsed.positions(set, call.keyspace.level);
+            check_work(positions.len())?;
+            SortedSetEdit::part_of(set, positions)
+        }
+    };
+    encode::integer(out, found.view().len() as i64);
+    call.store(call.arg(1), found);
+    Ok(())
+}
+
+/// `ZCOUNT key min max`
+pub(crate) fn zcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    count(call, By::Score, out)
+}
+
+/// `ZLEXCOUNT key min max`
+pub(crate) fn zlexcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    count(call, By::Member, out)
+}
+
+fn count(call: &ReadCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let span = Span::parse(by, call.arg(2), call.arg(3))?;
+    let set = call.sorted_set(call.arg(1))?;
+    let positions = set.map(|set| span.positions(set, (false, 0), call.keyspace.level));
+    encode::integer(out, positions.unwrap_or_default().len() as i64);
+    Ok(())
+}
+
+/// `ZREMRANGEBYRANK key start stop`
+pub(crate) fn zremrangebyrank(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    remove(call, By::Rank, out)
+}
+
+/// `ZREMRANGEBYSCORE key min max`
+pub(crate) fn zremrangebyscore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    remove(call, By::Score, out)
+}
+
+/// `ZREMRANGEBYLEX key min max`
+pub(crate) fn zremrangebylex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    remove(call, By::Member, out)
+}
+
+fn remove(call: &mut WriteCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, span) = (call.arg(1), Span::parse(by, call.arg(2), call.arg(3))?);
+    let (set, level) = (call.sorted_set(key)?, call.keyspace.level);
+    let (len, positions) =
+        set.map_or((0, 0..0), |set| (set.len(), span.positions(set, (false, 0), level)));
+    let removed = positions.len();
+    if removed == len {
+        // Removing the key frees the whole set incrementally.
+        call.remove(key);
+    } else if removed > 0 {
+        check_work(removed)?;
+        call.edit(key, |set: &mut SortedSetEdit| set.remove_range(positions))?;
+    }
+    encode::integer(out, removed as i64);
+    Ok(())
+}

@@ -1,0 +1,491 @@
+//! The commands of sorted sets.
+
+use super::{blocking, combine, range};
+use crate::command::{Cost, FurtherKeys, Run, Spec, Timeout};
+use crate::commands::{READ, WRITE, sorted_set};
+use crate::execute::timeout;
+
+const READ_SET: Spec = Spec {
+    group: "sorted-set",
+    level: 1,
+    acl_categories: &["@read", "@sortedset", "@fast"],
+    ..READ
+};
+
+const READ_RANGE: Spec =
+    Spec { flags: &["readonly"], acl_categories: &["@read", "@sortedset", "@slow"], ..READ_SET };
+
+/// A read of the keys that follow a key count.
+const READ_MANY_SETS: Spec = Spec {
+    flags: &["readonly", "movablekeys"],
+    first_key: 0,
+    last_key: 0,
+    key_step: 0,
+    further_keys: FurtherKeys::Counted(1),
+    argument_error: Some(combine::numkeys_error),
+    ..READ_RANGE
+};
+
+const GROW: Spec = Spec {
+    group: "sorted-set",
+    level: 1,
+    flags: &["write", "denyoom", "fast"],
+    acl_categories: &["@write", "@sortedset", "@fast"],
+    ..WRITE
+};
+
+const POP: Spec =
+    Spec { flags: &["write", "fast"], key_flags: &["RW", "access", "delete"], ..GROW };
+
+const POP_MANY: Spec = Spec {
+    flags: &["write", "movablekeys"],
+    first_key: 0,
+    last_key: 0,
+    key_step: 0,
+    further_keys: FurtherKeys::Counted(1),
+    acl_categories: &["@write", "@sortedset", "@slow"],
+    argument_error: Some(sorted_set::zmpop_error),
+    ..POP
+};
+
+/// Waits for a member.
+const BLOCKING_POP: Spec = Spec {
+    arity: -3,
+    flags: &["write", "blocking", "fast"],
+    last_key: -2,
+    acl_categories: &["@write", "@sortedset", "@fast", "@blocking"],
+    syntax: "key [key ...] timeout",
+    since: "5.0.0",
+    complexity: "O(log N) in the number of members",
+    replies_by_protocol: true,
+    timeout: Timeout::Last,
+    argument_error: Some(timeout::last_timeout_error),
+    ..POP
+};
+
+const REMOVE: Spec = Spec {
+    flags: &["write"],
+    key_flags: &["RW", "delete"],
+    acl_categories: &["@write", "@sortedset", "@slow"],
+    ..GROW
+};
+
+const STORE_RANGE: Spec = Spec {
+    flags: &["write", "denyoom"],
+    last_key: 2,
+    key_flags: &["OW", "update"],
+    other_key_flags: &["RO", "access"],
+    acl_categories: &["@write", "@sortedset", "@slow"],
+    ..GROW
+};
+
+/// A write of a destination key from the source keys that follow a key count.
+const STORE_MANY: Spec = Spec {
+    flags: &["write", "denyoom", "movablekeys"],
+    last_key: 1,
+    further_keys: FurtherKeys::Counted(2),
+    ..STORE_RANGE
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "bzmpop",
+        arity: -5,
+        flags: &["write", "blocking", "movablekeys"],
+        acl_categories: &["@write", "@sortedset", "@slow", "@blocking"],
+        further_keys: FurtherKeys::Counted(2),
+        summary: "Pops members like `ZMPOP`, blocking while all the sorted sets are empty.",
+        syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        since: "7.0.0",
+        complexity: "O(M * log N) for M members taken",
+        replies_by_protocol: true,
+        timeout: Timeout::First,
+        argument_error: Some(blocking::bzmpop_error),
+        cost: Cost::Count,
+        run: Run::Write(blocking::bzmpop),
+        ..POP_MANY
+    },
+    Spec {
+        name: "bzpopmax",
+        summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking \
+                  while all are empty.",
+        run: Run::Write(blocking::bzpopmax),
+        ..BLOCKING_POP
+    },
+    Spec {
+        name: "bzpopmin",
+        summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while \
+                  all are empty.",
+        run: Run::Write(blocking::bzpopmin),
+        ..BLOCKING_POP
+    },
+    Spec {
+        name: "zadd",
+        arity: -4,
+        summary: "Sets the scores of sorted set members and returns the number of new members.",
+        syntax: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
+        since: "1.2.0",
+        complexity: "O(log N) for each member",
+        difference: "A score of -0 is stored as 0, even in large sorted sets.",
+        run: Run::Write(sorted_set::zadd),
+        ..GROW
+    },
+    Spec {
+        name: "zcard",
+        key_flags: &["RO"],
+        summary: "Counts the members of a sorted set.",
+        since: "1.2.0",
+        run: Run::Read(sorted_set::zcard),
+        ..READ_SET
+    },
+    Spec {
+        name: "zcount",
+        arity: 4,
+        summary: "Counts the members in a score range.",
+        syntax: "key min max",
+        since: "2.0.0",
+        complexity: "O(log N) in the number of members",
+        run: Run::Read(range::zcount),
+        ..READ_SET
+    },
+    Spec {
+        name: "zdiff",
+        arity: -3,
+        summary: "Returns the members of the first sorted set that are in none of the others.",
+        syntax: "numkeys key [key ...] [WITHSCORES]",
+        since: "6.2.0",
+        complexity: "O(N * K) in the members of the first set and the number of sets",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(combine::zdiff),
+        ..READ_MANY_SETS
+    },
+    Spec {
+        name: "zdiffstore",
+        arity: -4,
+        summary: "Stores the members of the first sorted set that are in none of the others.",
+        syntax: "destination numkeys key [key ...]",
+        since: "6.2.0",
+        complexity: "O(N * K) in the members of the first set and the number of sets",
+        cost: Cost::Values,
+        run: Run::Write(combine::zdiffstore),
+        ..STORE_MANY
+    },
+    Spec {
+        name: "zincrby",
+        arity: 4,
+        key_flags: &["RW", "access", "update"],
+        summary: "Adds a number to a member's score; a missing member counts as 0.",
+        syntax: "key increment member",
+        since: "1.2.0",
+        complexity: "O(log N) in the number of members",
+        run: Run::Write(sorted_set::zincrby),
+        ..GROW
+    },
+    Spec {
+        name: "zinter",
+        arity: -3,
+        summary: "Returns the intersection of sorted sets.",
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
+                 MAX>] [WITHSCORES]",
+        since: "6.2.0",
+        complexity: "O(N * K) in the members of the smallest set and the number of sets",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(combine::zinter),
+        ..READ_MANY_SETS
+    },
+    Spec {
+        name: "zintercard",
+        arity: -3,
+        summary: "Counts the members in the intersection of sorted sets.",
+        syntax: "numkeys key [key ...] [LIMIT limit]",
+        since: "7.0.0",
+        complexity: "O(N * K) in the members of the smallest set and the number of sets",
+        cost: Cost::Values,
+        run: Run::Read(combine::zintercard),
+        ..READ_MANY_SETS
+    },
+    Spec {
+        name: "zinterstore",
+        arity: -4,
+        summary: "Stores the intersection of sorted sets.",
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
+                 | MIN | MAX>]",
+        since: "2.0.0",
+        complexity: "O(N * K) in the members of the smallest set and the number of sets",
+        cost: Cost::Values,
+        run: Run::Write(combine::zinterstore),
+        ..STORE_MANY
+    },
+    Spec {
+        name: "zlexcount",
+        arity: 4,
+        summary: "Counts the members in a lexicographic range; all scores must be equal.",
+        syntax: "key min max",
+        since: "2.8.9",
+        complexity: "O(log N) in the number of members",
+        run: Run::Read(range::zlexcount),
+        ..READ_SET
+    },
+    Spec {
+        name: "zmpop",
+        arity: -4,
+        summary: "Pops the lowest- or highest-scoring members of the first non-empty sorted set.",
+        syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        since: "7.0.0",
+        complexity: "O(M * log N) for M members taken",
+        replies_by_protocol: true,
+        cost: Cost::Count,
+        run: Run::Write(sorted_set::zmpop),
+        ..POP_MANY
+    },
+    Spec {
+        name: "zmscore",
+        arity: -3,
+        summary: "Returns the scores of several members.",
+        syntax: "key member [member ...]",
+        since: "6.2.0",
+        complexity: "O(N) in the number of members named",
+        run: Run::Read(sorted_set::zmscore),
+        ..READ_SET
+    },
+    Spec {
+        name: "zpopmax",
+        arity: -2,
+        summary: "Removes and returns the highest-scoring members of a sorted set.",
+        syntax: "key [count]",
+        since: "5.0.0",
+        complexity: "O(M * log N) for M members taken",
+        replies_by_protocol: true,
+        cost: Cost::Count,
+        run: Run::Write(sorted_set::zpopmax),
+        ..POP
+    },
+    Spec {
+        name: "zpopmin",
+        arity: -2,
+        summary: "Removes and returns the lowest-scoring members of a sorted set.",
+        syntax: "key [count]",
+        since: "5.0.0",
+        complexity: "O(M * log N) for M members taken",
+        replies_by_protocol: true,
+        cost: Cost::Count,
+        run: Run::Write(sorted_set::zpopmin),
+        ..POP
+    },
+    Spec {
+        name: "zrandmember",
+        arity: -2,
+        tips: &["nondeterministic_output"],
+        summary: "Returns random members of a sorted set.",
+        syntax: "key [count [WITHSCORES]]",
+        since: "6.2.0",
+        complexity: "O(M * log N) for M members given",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(sorted_set::zrandmember),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrange",
+        arity: -4,
+        summary: "Returns the members in a rank, score or lexicographic range.",
+        syntax: "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        since: "1.2.0",
+        complexity: "O(log N + M) for M members given",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(range::zrange),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrangebylex",
+        arity: -4,
+        summary: "Returns the members in a lexicographic range; all scores must be equal.",
+        syntax: "key min max [LIMIT offset count]",
+        since: "2.8.9",
+        complexity: "O(log N + M) for M members given",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        cost: Cost::Values,
+        run: Run::Read(range::zrangebylex),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrangebyscore",
+        arity: -4,
+        summary: "Returns the members in a score range.",
+        syntax: "key min max [WITHSCORES] [LIMIT offset count]",
+        since: "1.0.5",
+        complexity: "O(log N + M) for M members given",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(range::zrangebyscore),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrangestore",
+        arity: -5,
+        summary: "Stores the members in a rank, score or lexicographic range.",
+        syntax: "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+        since: "6.2.0",
+        complexity: "O(log N + M) for M members stored",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        cost: Cost::Values,
+        run: Run::Write(range::zrangestore),
+        ..STORE_RANGE
+    },
+    Spec {
+        name: "zrank",
+        arity: -3,
+        summary: "Returns the rank of a member, counted from the lowest score.",
+        syntax: "key member [WITHSCORE]",
+        since: "2.0.0",
+        complexity: "O(log N) in the number of members",
+        replies_by_protocol: true,
+        run: Run::Read(sorted_set::zrank),
+        ..READ_SET
+    },
+    Spec {
+        name: "zrem",
+        arity: -3,
+        flags: &["write", "fast"],
+        acl_categories: &["@write", "@sortedset", "@fast"],
+        summary: "Removes members from a sorted set and returns the number removed.",
+        syntax: "key member [member ...]",
+        since: "1.2.0",
+        complexity: "O(log N) for each member",
+        run: Run::Write(sorted_set::zrem),
+        ..REMOVE
+    },
+    Spec {
+        name: "zremrangebylex",
+        arity: 4,
+        summary: "Removes the members in a lexicographic range; all scores must be equal.",
+        syntax: "key min max",
+        since: "2.8.9",
+        complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
+        run: Run::Write(range::zremrangebylex),
+        ..REMOVE
+    },
+    Spec {
+        name: "zremrangebyrank",
+        arity: 4,
+        summary: "Removes the members in a rank range.",
+        syntax: "key start stop",
+        since: "2.0.0",
+        complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
+        run: Run::Write(range::zremrangebyrank),
+        ..REMOVE
+    },
+    Spec {
+        name: "zremrangebyscore",
+        arity: 4,
+        summary: "Removes the members in a score range.",
+        syntax: "key min max",
+        since: "1.2.0",
+        complexity: "O(log N + M) for M members removed",
+        cost: Cost::Values,
+        run: Run::Write(range::zremrangebyscore),
+        ..REMOVE
+    },
+    Spec {
+        name: "zrevrange",
+        arity: -4,
+        summary: "Returns the members in a rank range, highest score first.",
+        syntax: "key start stop [WITHSCORES]",
+        since: "1.2.0",
+        complexity: "O(log N + M) for M members given",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(range::zrevrange),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrevrangebylex",
+        arity: -4,
+        summary: "Returns the members in a lexicographic range, in descending order.",
+        syntax: "key max min [LIMIT offset count]",
+        since: "2.8.9",
+        complexity: "O(log N + M) for M members given",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        cost: Cost::Values,
+        run: Run::Read(range::zrevrangebylex),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrevrangebyscore",
+        arity: -4,
+        summary: "Returns the members in a score range, highest score first.",
+        syntax: "key max min [WITHSCORES] [LIMIT offset count]",
+        since: "2.2.0",
+        complexity: "O(log N + M) for M members given",
+        difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(range::zrevrangebyscore),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zrevrank",
+        arity: -3,
+        summary: "Returns the rank of a member, counted from the highest score.",
+        syntax: "key member [WITHSCORE]",
+        since: "2.0.0",
+        complexity: "O(log N) in the number of members",
+        replies_by_protocol: true,
+        run: Run::Read(sorted_set::zrevrank),
+        ..READ_SET
+    },
+    Spec {
+        name: "zscan",
+        arity: -3,
+        tips: &["nondeterministic_output"],
+        summary: "Returns one page of a sorted set's members and scores, and the next cursor.",
+        syntax: "key cursor [MATCH pattern] [COUNT count]",
+        since: "2.8.0",
+        complexity: "O(1) a call, O(N) in the number of members for all pages",
+        difference: "Scores are formatted as by `ZSCORE`, even in large sorted sets.",
+        run: Run::Read(sorted_set::zscan),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "zscore",
+        arity: 3,
+        summary: "Returns the score of a member.",
+        syntax: "key member",
+        since: "1.2.0",
+        run: Run::Read(sorted_set::zscore),
+        ..READ_SET
+    },
+    Spec {
+        name: "zunion",
+        arity: -3,
+        summary: "Returns the union of sorted sets.",
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
+                 MAX>] [WITHSCORES]",
+        since: "6.2.0",
+        complexity: "O(N * log N) in the number of members",
+        replies_by_protocol: true,
+        cost: Cost::Values,
+        run: Run::Read(combine::zunion),
+        ..READ_MANY_SETS
+    },
+    Spec {
+        name: "zunionstore",
+        arity: -4,
+        summary: "Stores the union of sorted sets.",
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
+                 | MIN | MAX>]",
+        since: "2.0.0",
+        complexity: "O(N * log N) in the number of members",
+        cost: Cost::Values,
+        run: Run::Write(combine::zunionstore),
+        ..STORE_MANY
+    },
+];

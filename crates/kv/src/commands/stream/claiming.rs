@@ -1,0 +1,248 @@
+//! `XCLAIM` and `XAUTOCLAIM`: transferring pending entries to another consumer.
+//!
+//! Claiming an entry that is no longer in the stream removes it from the pending entries.
+
+use super::ids::{first_of_interval, strict_id};
+use super::no_group;
+use super::reading::{List, write_entry};
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, WriteCall};
+use crate::parse::{parse_i64, until_nul};
+use crate::values::StreamEdit;
+use crate::values::stream::{Delivery, Entries, Group, StreamId};
+use flotilla_resp::encode;
+
+/// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
+const TRIES_PER_ENTRY: usize = 10;
+
+/// Maximum number of pending entries that one `XAUTOCLAIM` examines; the next call continues.
+const TRIES_MAX: usize = 100_000;
+
+/// The largest count of `XAUTOCLAIM`.
+const COUNT_MAX: i64 = i64::MAX / 16;
+
+/// The parameters of an `XCLAIM` or `XAUTOCLAIM`.
+struct Claim<'a> {
+    consumer: &'a [u8],
+    min_idle_ms: i64,
+    /// The delivery time to record.
+    delivered_ms: u64,
+    /// The delivery count to record, if one was given.
+    count: Option<u64>,
+    /// Whether entries that are not pending may be claimed too.
+    is_forced: bool,
+    /// Whether the reply has ids only.
+    has_ids_only: bool,
+    now_ms: u64,
+}
+
+/// The outcome of claiming one entry.
+enum Claimed {
+    /// The entry now belongs to the claiming consumer.
+    Yes,
+    /// The entry was not claimed.
+    No,
+    /// The entry is no longer in the stream, and was removed from the pending entries.
+    Gone,
+    /// The reply is full.
+    ReplyFull,
+}
+
+impl Claim<'_> {
+    /// Records that the consumer was seen; returns its number.
+    fn begin(&self, group: &mut Group) -> u64 {
+        let active_ms = group.consumer(self.consumer).and_then(|consumer| consumer.active_ms);
+        group.note_consumer(self.consumer, self.now_ms, active_ms)
+    }
+
+    /// Transfers an entry to the consumer with this number, if the options allow it.
+    fn claim(
+        &self,
+        (entries, group): (&Entries, &mut Group),
+        number: u64,
+        id: StreamId,
+        list: &mut List,
+    ) -> Claimed {
+        let before = group.delivery(id);
+        let Some(fields) = entries.get(id) else {
+            let was_pending = group.acknowledge(id);
+            return if was_pending { Claimed::Gone } else { Claimed::No };
+        };
+        let is_idle = |delivery: Delivery| {
+            self.min_idle_ms <= 0 || self.now_ms as i64 - delivery.at_ms as i64 >= self.min_idle_ms
+        };
+        if !before.map_or(self.is_forced, is_idle) {
+            return Claimed::No;
+        }
+        let is_added = list.push(|out| {
+            if self.has_ids_only {
+                encode::bulk(out, id.to_string());
+            } else {
+                write_entry(id, fields, out);
+            }
+        });
+        if !is_added {
+            return Claimed::ReplyFull;
+        }
+        let counted = before.map_or(1, |delivery| delivery.count);
+        let more = u64::from(!self.has_ids_only);
+        let count = self.count.unwrap_or_else(|| counted.saturating_add(more));
+        group.deliver(id, Delivery { consumer: number, at_ms: self.delivered_ms, count });
+        Claimed::Yes
+    }
+
+    /// Records the consumer's active time, if the consumer has received entries.
+    fn end(&self, group: &mut Group, has_claimed: bool) {
+        if has_claimed {
+            group.note_consumer(self.consumer, self.now_ms, Some(self.now_ms));
+        }
+    }
+}
+
+/// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds]
+/// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]`
+pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, name) = (call.arg(1), call.arg(2));
+    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
+        return Err(no_group(key, name, ""));
+    }
+    let wrong = Failure::Text(b"ERR Invalid min-idle-time argument for XCLAIM");
+    let min_idle_ms = parse_i64(call.arg(4)).ok_or(wrong)?;
+    let ids: Vec<StreamId> = call.args.iter().skip(5).map_while(|id| strict_id(id).ok()).collect();
+    let now_ms = call.scope.now_ms;
+    let mut claim = Claim {
+        consumer: call.arg(3),
+        min_idle_ms,
+        delivered_ms: now_ms,
+        count: None,
+        is_forced: false,
+        has_ids_only: false,
+        now_ms,
+    };
+    let last_id = claim.parse_options(call, 5 + ids.len())?;
+    let mut list = List::new(MAX_REPLY_BYTES / 2);
+    call.edit(key, |stream: &mut StreamEdit| {
+        stream.change_group(name, |entries, group| {
+            group.last_id = group.last_id.max(last_id);
+            let number = claim.begin(group);
+            for id in ids {
+                if let Claimed::ReplyFull =
+                    claim.claim((entries, &mut *group), number, id, &mut list)
+                {
+                    break;
+                }
+            }
+            claim.end(group, list.len > 0);
+        });
+    })?;
+    list.write_to(out);
+    Ok(())
+}
+
+impl Claim<'_> {
+    /// Parses the options from argument `first` on; returns the `LASTID` for the group.
+    fn parse_options(&mut self, call: &WriteCall<'_>, first: usize) -> Result<StreamId, Failure> {
+        let mut last_id = StreamId::ZERO;
+        let mut delivered_ms = None;
+        let mut words = call.args.iter().skip(first);
+        while let Some(word) = words.next() {
+            let has_value = words.len() > 0;
+            let mut number = |wrong: &'static [u8]| {
+                parse_i64(words.next().unwrap_or_default()).ok_or(Failure::Text(wrong))
+            };
+            match word.to_ascii_lowercase().as_slice() {
+                b"force" => self.is_forced = true,
+                b"justid" => self.has_ids_only = true,
+                b"idle" if has_value => {
+                    let idle_ms = number(b"ERR Invalid IDLE option argument for XCLAIM")?;
+                    delivered_ms = (self.now_ms as i64).checked_sub(idle_ms);
+                }
+                b"time" if has_value => {
+                    let at_ms = number(b"ERR Invalid TIME option argument for XCLAIM")?;
+                    delivered_ms = at_ms.checked_add(call.keyspace.ahead_ms as i64);
+                }
+                b"retrycount" if has_value => {
+                    let count = number(b"ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    self.count = u64::try_from(count).ok();
+                }
+                b"lastid" if has_value => last_id = strict_id(words.next().unwrap_or_default())?,
+                _ => {
+                    let start = &b"ERR Unrecognized XCLAIM option '"[..];
+                    return Err(Failure::Rejected([start, until_nul(word), b"'"].concat()));
+                }
+            }
+        }
+        // A negative or future time counts as now.
+        let delivered_ms = delivered_ms.and_then(|at_ms| u64::try_from(at_ms).ok());
+        self.delivered_ms = delivered_ms.map_or(self.now_ms, |at_ms| at_ms.min(self.now_ms));
+        Ok(last_id)
+    }
+}
+
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
+pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let wrong = Failure::Text(b"ERR Invalid min-idle-time argument for XAUTOCLAIM");
+    let min_idle_ms = parse_i64(call.arg(4)).ok_or(wrong)?;
+    let start = first_of_interval(call.arg(5))?;
+    let (mut count, mut has_ids_only) = (100, false);
+    let mut words = call.args.iter().skip(6);
+    while let Some(word) = words.next() {
+        match Keyword::of(word).as_slice() {
+            b"count" if words.len() > 0 => {
+                let number = integer(words.next().unwrap_or_default()).ok();
+                let number = number.filter(|number| (1..=COUNT_MAX).contains(number));
+                count = number.ok_or(Failure::Text(b"ERR COUNT must be > 0"))? as usize;
+            }
+            b"justid" => has_ids_only = true,
+            _ => return Err(Failure::Syntax),
+        }
+    }
+    let (key, name, now_ms) = (call.arg(1), call.arg(2), call.scope.now_ms);
+    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
+        return Err(no_group(key, name, ""));
+    }
+    let claim = Claim {
+        consumer: call.arg(3),
+        min_idle_ms,
+        delivered_ms: now_ms,
+        count: None,
+        is_forced: false,
+        has_ids_only,
+        now_ms,
+    };
+    let (mut claimed, mut gone) = (List::new(MAX_REPLY_BYTES / 2), List::new(usize::MAX));
+    let mut next = StreamId::ZERO;
+    call.edit(key, |stream: &mut StreamEdit| {
+        stream.change_group(name, |entries, group| {
+            let number = claim.begin(group);
+            let tries = count.saturating_mul(TRIES_PER_ENTRY).min(TRIES_MAX);
+            let tried: Vec<_> = group.pending(start).take(tries + 1).map(|(id, _)| id).collect();
+            let mut left = count;
+            for (number_of_try, &id) in tried.iter().enumerate() {
+                if number_of_try == tries || left == 0 {
+                    next = id;
+                    break;
+                }
+                match claim.claim((entries, &mut *group), number, id, &mut claimed) {
+                    Claimed::Yes => left -= 1,
+                    Claimed::No => {}
+                    Claimed::Gone => {
+                        gone.push(|out| encode::bulk(out, id.to_string()));
+                        left -= 1;
+                    }
+                    Claimed::ReplyFull => {
+                        next = id;
+                        break;
+                    }
+                }
+            }
+            claim.end(group, claimed.len > 0);
+        });
+    })?;
+    encode::array_header(out, 3);
+    encode::bulk(out, next.to_string());
+    claimed.write_to(out);
+    gone.write_to(out);
+    Ok(())
+}

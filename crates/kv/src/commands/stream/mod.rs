@@ -1,0 +1,189 @@
+//! Streams: adding and removing entries. Reading, consumer groups and `XINFO` have modules of their
+//! own.
+//!
+//! Generated ids use the log entry's timestamp, and never decrease.
+
+pub(crate) mod claiming;
+pub(crate) mod group;
+pub(crate) mod info;
+pub(crate) mod reading;
+pub(super) mod table;
+
+mod ids;
+mod trimming;
+
+use crate::execute::number::integer;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::parse::until_nul;
+use crate::values::stream::{Head, StreamId};
+use crate::values::{StreamEdit, StreamTree};
+use flotilla_resp::encode;
+use ids::{NewId, strict_id};
+use trimming::Trimming;
+pub use trimming::with_trimming_block;
+
+const ZERO_ID: Failure = Failure::Text(b"ERR The ID specified in XADD must be greater than 0-0");
+const LOW_ID: Failure = Failure::Text(
+    b"ERR The ID specified in XADD is equal or smaller than the target stream top item",
+);
+const NO_MORE_IDS: Failure =
+    Failure::Text(b"ERR The stream has exhausted the last possible ID, unable to add more items");
+
+/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
+/// [field value ...]`
+pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (trimming, rest) = Trimming::of_xadd(call.args, call.keyspace.level)?;
+    let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
+    if fields.len() < 2 || !fields.len().is_multiple_of(2) {
+        return Err(Failure::WrongArity(call.spec));
+    }
+    if new_id == NewId::Whole(StreamId::ZERO) {
+        return Err(ZERO_ID);
+    }
+    let key = call.arg(1);
+    let stream = call.stream(key)?;
+    if stream.is_none() && trimming.needs_stream {
+        encode::null(out);
+        return Ok(());
+    }
+    let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries().head().last_id);
+    if last_id == StreamId::MAX {
+        return Err(NO_MORE_IDS);
+    }
+    let id = new_id.after(last_id, call.scope.now_ms).ok_or(LOW_ID)?;
+    if let Some(stream) = stream {
+        trimming.check_work(stream.entries())?;
+    }
+    let pairs = fields.clone().step_by(2).zip(fields.skip(1).step_by(2));
+    call.edit(key, |stream: &mut StreamEdit| {
+        stream.append(id, pairs);
+        stream.remove_front(trimming.excess(stream.view().entries()));
+    })?;
+    encode::bulk(out, id.to_string());
+    Ok(())
+}
+
+/// The number of entries that an `XADD` visits to trim this stream.
+pub(crate) fn xadd_work(args: crate::Args<'_>, stream: &StreamTree) -> usize {
+    Trimming::of_xadd(args, flotilla_shard::FEATURE_LEVEL)
+        .map_or(0, |(trimming, _)| trimming.work(stream.entries()))
+}
+
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (trimming, key) = (Trimming::of_xtrim(call.args, call.keyspace.level)?, call.arg(1));
+    let mut count = 0;
+    if let Some(stream) = call.stream(key)? {
+        trimming.check_work(stream.entries())?;
+        count = trimming.excess(stream.entries());
+    }
+    if count > 0 {
+        call.edit(key, |stream: &mut StreamEdit| stream.remove_front(count))?;
+    }
+    encode::integer(out, count as i64);
+    Ok(())
+}
+
+/// `XLEN key`
+pub(crate) fn xlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let len = call.stream(call.arg(1))?.map_or(0, |stream| stream.entries().len());
+    encode::integer(out, len as i64);
+    Ok(())
+}
+
+/// `XDEL key id [id ...]`
+pub(crate) fn xdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let key = call.arg(1);
+    if call.stream(key)?.is_none() {
+        encode::integer(out, 0);
+        return Ok(());
+    }
+    let ids: Vec<StreamId> = call.args.iter().skip(2).map(strict_id).collect::<Result<_, _>>()?;
+    let removed = call.edit(key, |stream: &mut StreamEdit| {
+        let (mut head, mut removed) = (stream.view().entries().head(), 0);
+        for id in ids {
+            if stream.remove(id) {
+                head.max_deleted_id = head.max_deleted_id.max(id);
+                removed += 1;
+            }
+        }
+        stream.set_head(head);
+        removed
+    })?;
+    encode::integer(out, removed);
+    Ok(())
+}
+
+/// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
+pub(crate) fn xsetid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let last_id = strict_id(call.arg(2))?;
+    let (mut entries_added, mut max_deleted_id) = (None, StreamId::ZERO);
+    let mut words = call.args.iter().skip(3);
+    while let Some(word) = words.next() {
+        let value = words.next().ok_or(Failure::Syntax)?;
+        if word.eq_ignore_ascii_case(b"entriesadded") {
+            let count = u64::try_from(integer(value)?);
+            let wrong = Failure::Text(b"ERR entries_added must be positive");
+            entries_added = Some(count.map_err(|_| wrong)?);
+        } else if word.eq_ignore_ascii_case(b"maxdeletedid") {
+            max_deleted_id = strict_id(value)?;
+            if last_id < max_deleted_id {
+                return Err(Failure::Text(
+                    b"ERR The ID specified in XSETID is smaller than the provided \
+                      max_deleted_entry_id",
+                ));
+            }
+        } else {
+            return Err(Failure::Syntax);
+        }
+    }
+    let key = call.arg(1);
+    let entries = call.stream(key)?.ok_or(NO_SUCH_KEY)?.entries();
+    let head = entries.head();
+    if last_id < head.max_deleted_id {
+        return Err(Failure::Text(
+            b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
+    if entries.top_id().is_some_and(|top_id| last_id < top_id) {
+        return Err(Failure::Text(
+            b"ERR The ID specified in XSETID is smaller than the target stream top item",
+        ));
+    }
+    if entries_added.is_some_and(|added| added < entries.len() as u64) {
+        return Err(Failure::Text(
+            b"ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    let is_given = max_deleted_id != StreamId::ZERO;
+    let head = Head {
+        last_id,
+        max_deleted_id: if is_given { max_deleted_id } else { head.max_deleted_id },
+        entries_added: entries_added.unwrap_or(head.entries_added),
+    };
+    call.edit(key, |stream: &mut StreamEdit| stream.set_head(head))?;
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA LASTID key`: the id of the last entry that was added, 0-0 if there is no stream.
+pub(crate) fn lastid(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let stream = call.stream(call.arg(2))?;
+    let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries().head().last_id);
+    encode::bulk(out, last_id.to_string());
+    Ok(())
+}
+
+const NO_SUCH_KEY: Failure = Failure::Text(b"ERR no such key");
+
+/// The error for a missing key or group.
+fn no_group(key: &[u8], group: &[u8], after: &str) -> Failure {
+    let parts =
+        [&b"NOGROUP No such key '"[..], until_nul(key), b"' or consumer group '", until_nul(group)];
+    Failure::Rejected([&parts.concat()[..], b"'", after.as_bytes()].concat())
+}
+
+/// Parses the number after `COUNT`; a negative number counts as 0.
+fn count_of(text: &[u8]) -> Result<usize, Failure> {
+    integer(text).map(|count| usize::try_from(count).unwrap_or(0))
+}

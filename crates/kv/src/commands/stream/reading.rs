@@ -1,0 +1,462 @@
+//! Reading entries: a range of one stream, or the entries after an id in several streams.
+
+use super::ids::{first_of_interval, last_of_interval, strict_id};
+use super::{count_of, no_group};
+use crate::args::Args;
+use crate::execute::options::Keyword;
+use crate::execute::{
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, SMALL_WORK_MAX, WriteCall, null_array, reply_max,
+    timeout,
+};
+use crate::readiness::Readiness;
+use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
+use crate::values::{StreamEdit, StreamTree, Value};
+use flotilla_resp::encode;
+
+/// Maximum entries that `XREADGROUP` delivers per stream: a delivery costs as much as many reads.
+const DELIVERED_MAX: usize = SMALL_WORK_MAX / 16;
+
+/// `XRANGE key start end [COUNT count]`
+pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    range(call, call.arg(2), call.arg(3), false, out)
+}
+
+/// `XREVRANGE key end start [COUNT count]`
+pub(crate) fn xrevrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    range(call, call.arg(3), call.arg(2), true, out)
+}
+
+fn range(
+    call: &ReadCall<'_>,
+    first: &[u8],
+    last: &[u8],
+    is_backwards: bool,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let (first, last) = (first_of_interval(first)?, last_of_interval(last)?);
+    let mut count = usize::MAX;
+    let mut words = call.args.iter().skip(4);
+    while let Some(word) = words.next() {
+        let value = words.next().filter(|_| word.eq_ignore_ascii_case(b"count"));
+        count = count_of(value.ok_or(Failure::Syntax)?)?;
+    }
+    let Some(stream) = call.stream(call.arg(1))? else {
+        encode::array_header(out, 0);
+        return Ok(());
+    };
+    if count == 0 {
+        null_array(call.args, out);
+        return Ok(());
+    }
+    let entries = stream.entries();
+    let (start, end) = (entries.position(first), entries.position_after(last));
+    let count = count.min(end.saturating_sub(start));
+    encode::array_header(out, count);
+    if is_backwards {
+        write_entries(entries.back(end).take(count), out)
+    } else {
+        write_entries(entries.from(start).take(count), out)
+    }
+}
+
+/// Appends entries, if they fit into a reply.
+pub(super) fn write_entries<'a>(
+    mut entries: impl Iterator<Item = (StreamId, Fields<'a>)>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let start = out.len();
+    entries.try_for_each(|(id, fields)| {
+        write_entry(id, fields, out);
+        if out.len() - start > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
+    })
+}
+
+/// Appends an entry: its id, then the name and the value of each field.
+pub(super) fn write_entry(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
+    encode::array_header(out, 2);
+    encode::bulk(out, id.to_string());
+    encode::array_header(out, 2 * fields.len());
+    for (name, value) in fields {
+        name.write_to(out);
+        value.write_to(out);
+    }
+}
+
+/// The parsed arguments of `XREAD` or `XREADGROUP`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct XreadArgs<'a> {
+    /// Maximum number of entries per stream.
+    count: usize,
+    /// Milliseconds to wait for an entry, 0 for ever; `None` if the command does not block.
+    pub(crate) timeout_ms: Option<u64>,
+    /// Names of a group and of a consumer.
+    group: Option<(&'a [u8], &'a [u8])>,
+    /// `NOACK`: delivered entries count as acknowledged.
+    is_acknowledged: bool,
+    args: Args<'a>,
+    keys: (usize, usize),
+}
+
+impl<'a> XreadArgs<'a> {
+    /// Reads the arguments; all but the ids are checked.
+    pub(crate) fn parse(args: Args<'a>) -> Result<Self, Failure> {
+        let has_group = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"));
+        let mut parsed = Self {
+            count: usize::MAX,
+            timeout_ms: None,
+            group: None,
+            is_acknowledged: false,
+            args,
+            keys: (0, 0),
+        };
+        let mut words = args.iter().skip(1);
+        while let Some(word) = words.next() {
+            let more = words.len();
+            match Keyword::of(word).as_slice() {
+                b"block" if more > 0 => {
+                    let ms = timeout::milliseconds(words.next().unwrap_or_default())?;
+                    parsed.timeout_ms = Some(ms);
+                }
+                b"count" if more > 0 => {
+                    let count = count_of(words.next().unwrap_or_default())?;
+                    parsed.count = if count == 0 { usize::MAX } else { count };
+                }
+                b"streams" if more > 0 => {
+                    if !more.is_multiple_of(2) {
+                        return Err(unbalanced(has_group));
+                    }
+                    parsed.keys = (args.len() - more, more / 2);
+                    return if has_group && parsed.group.is_none() {
+                        Err(NO_GROUP)
+                    } else {
+                        Ok(parsed)
+                    };
+                }
+                b"group" if more > 1 => {
+                    if !has_group {
+                        return Err(GROUP_OF_XREAD);
+                    }
+                    parsed.group = words.next().zip(words.next());
+                }
+                b"noack" if has_group => parsed.is_acknowledged = true,
+                b"noack" => return Err(NOACK_OF_XREAD),
+                _ => return Err(Failure::Syntax),
+            }
+        }
+        Err(Failure::Syntax)
+    }
+
+    /// Returns the argument number of the first key, and the number of keys.
+    pub(crate) fn keys(self) -> (usize, usize) {
+        self.keys
+    }
+
+    /// The group's name, for `XREADGROUP`.
+    pub(crate) fn group(self) -> Option<&'a [u8]> {
+        self.group.map(|(group, _)| group)
+    }
+
+    /// Whether the command accepts this id.
+    pub(crate) fn accepts(self, id: &[u8]) -> bool {
+        match id {
+            b"$" | b"+" => self.group.is_none(),
+            b">" => self.group.is_some(),
+            _ => strict_id(id).is_ok(),
+        }
+    }
+
+    /// The keys, each with the argument number of its id and the id.
+    pub(crate) fn streams(self) -> impl Iterator<Item = (&'a [u8], usize, &'a [u8])> {
+        let (first, count) = self.keys;
+        let ids = (first + count..).zip(self.args.iter().skip(first + count));
+        let keys = self.args.iter().skip(first).take(count);
+        keys.zip(ids).map(|(key, (at, id))| (key, at, id))
+    }
+}
+
+const NO_GROUP: Failure = Failure::Text(b"ERR Missing GROUP option for XREADGROUP");
+const GROUP_OF_XREAD: Failure = Failure::Text(
+    b"ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const NOACK_OF_XREAD: Failure = Failure::Text(
+    b"ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const NEW_OF_XREAD: Failure = Failure::Text(
+    b"ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
+      <consumer> option.",
+);
+
+fn unbalanced(has_group: bool) -> Failure {
+    Failure::Text(if has_group {
+        b"ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be \
+          specified."
+    } else {
+        b"ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be \
+          specified."
+    })
+}
+
+/// `$` and `+` have no meaning for a group.
+fn meaningless(id: &str) -> Failure {
+    let text = format!(
+        "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history \
+         of this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} \
+         ID would just return an empty result set."
+    );
+    Failure::Rejected(text.into_bytes())
+}
+
+/// The error for `XREAD` or `XREADGROUP` arguments that are invalid whatever the data.
+pub(crate) fn argument_error(args: Args<'_>) -> Option<Vec<u8>> {
+    XreadArgs::parse(args).err().map(Failure::into_text)
+}
+
+/// Whether a key with this value can serve a client that is blocked on a stream read.
+pub(crate) fn readiness(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Readiness {
+    let Ok(parsed) = XreadArgs::parse(args) else { return Readiness::Nothing };
+    if !parsed.streams().all(|(.., id)| parsed.accepts(id)) {
+        return Readiness::WrongKind;
+    }
+    let stream = value.and_then(stream_of);
+    let id = parsed.streams().find(|(name, ..)| *name == key).map(|(.., id)| id);
+    let (Some(stream), Some(id)) = (stream, id) else {
+        return match (parsed.group, value) {
+            // Without its stream a consumer gets an error, even if the consumer is blocked.
+            (Some(_), _) => Readiness::For(usize::MAX),
+            (None, Some(_)) => Readiness::WrongKind,
+            (None, None) => Readiness::Nothing,
+        };
+    };
+    let entries = stream.entries();
+    let Some((group, _)) = parsed.group else {
+        let last_id = strict_id(id).unwrap_or(entries.head().last_id);
+        let has_more = entries.position_after(last_id) < entries.len();
+        return if has_more { Readiness::For(usize::MAX) } else { Readiness::WrongKind };
+    };
+    match stream.group(group) {
+        Some(group) if id == b">" => {
+            let new = entries.len() - entries.position_after(group.last_id);
+            if new == 0 { Readiness::WrongKind } else { Readiness::For(new.div_ceil(parsed.count)) }
+        }
+        // The reply is an error, or the consumer's pending entries.
+        _ => Readiness::For(usize::MAX),
+    }
+}
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`: one attempt, which
+/// never waits.
+pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = XreadArgs::parse(call.args)?;
+    let mut starts = Vec::new();
+    for (key, _, id) in parsed.streams() {
+        let entries = call.stream(key)?.map(StreamTree::entries);
+        let last_id = || entries.map_or(StreamId::ZERO, |entries| entries.head().last_id);
+        starts.push(match id {
+            b"$" => last_id(),
+            // The last existing entry, or else the next one to arrive.
+            b"+" => {
+                let top_id = entries.and_then(Entries::top_id);
+                top_id.and_then(StreamId::previous).unwrap_or_else(last_id)
+            }
+            b">" => return Err(NEW_OF_XREAD),
+            _ => strict_id(id)?,
+        });
+    }
+    let mut reply = Reply::new(call.args);
+    for ((key, ..), start) in parsed.streams().zip(starts) {
+        let Some(stream) = call.stream(key)? else { continue };
+        let entries = stream.entries();
+        let position = entries.position_after(start);
+        if position < entries.len() && !reply.is_full() {
+            reply.stream(key, |list| {
+                let mut entries = entries.from(position).take(parsed.count);
+                entries.all(|(id, fields)| list.push(|out| write_entry(id, fields, out)));
+            });
+        }
+    }
+    reply.finish(out);
+    Ok(())
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key
+/// [key ...] id [id ...]`: one attempt, which never waits.
+pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let parsed = XreadArgs::parse(call.args)?;
+    let (group, consumer) = parsed.group.ok_or(NO_GROUP)?;
+    let mut starts = Vec::new();
+    for (key, _, id) in parsed.streams() {
+        if call.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
+            return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
+        }
+        starts.push(match id {
+            b"$" => return Err(meaningless("$")),
+            b"+" => return Err(meaningless("+")),
+            b">" => StreamId::MAX,
+            _ => strict_id(id)?,
+        });
+    }
+    let now_ms = call.scope.now_ms;
+    let mut reply = Reply::new(call.args);
+    for ((key, ..), start) in parsed.streams().zip(starts) {
+        call.edit(key, |stream: &mut StreamEdit| {
+            stream.change_group(group, |entries, group| {
+                let mut reader = Reader { entries, group, consumer, now_ms };
+                match start.next() {
+                    Some(first) => reader.redeliver(key, first, parsed, &mut reply),
+                    None => reader.deliver_new(key, parsed, &mut reply),
+                }
+            });
+        })?;
+    }
+    reply.finish(out);
+    Ok(())
+}
+
+/// A consumer that reads a stream.
+struct Reader<'a> {
+    entries: &'a Entries,
+    group: &'a mut Group,
+    consumer: &'a [u8],
+    now_ms: u64,
+}
+
+impl Reader<'_> {
+    /// Delivers the entries that no consumer of the group has received yet, if any.
+    fn deliver_new(&mut self, key: &[u8], parsed: XreadArgs<'_>, reply: &mut Reply<'_>) {
+        let now_ms = self.now_ms;
+        let known = self.group.consumer(self.consumer);
+        let active_ms = known.and_then(|consumer| consumer.active_ms);
+        let number = self.group.note_consumer(self.consumer, now_ms, active_ms);
+        let position = self.entries.position_after(self.group.last_id);
+        if position == self.entries.len() || reply.is_full() {
+            return;
+        }
+        let reads = ReadCounter::of(self.entries);
+        reply.stream(key, |list| {
+            let new = self.entries.from(position).take(parsed.count.min(DELIVERED_MAX));
+            for (id, fields) in new {
+                if !list.push(|out| write_entry(id, fields, out)) {
+                    break;
+                }
+                reads.advance(self.group, id);
+                if !parsed.is_acknowledged {
+                    self.group.deliver(id, Delivery { consumer: number, at_ms: now_ms, count: 1 });
+                }
+            }
+        });
+        if !parsed.is_acknowledged {
+            self.group.note_consumer(self.consumer, now_ms, Some(now_ms));
+        }
+    }
+
+    /// Redelivers the entries that the consumer has not acknowledged.
+    fn redeliver(
+        &mut self,
+        key: &[u8],
+        first: StreamId,
+        parsed: XreadArgs<'_>,
+        reply: &mut Reply<'_>,
+    ) {
+        let known = self.group.consumer(self.consumer);
+        let active_ms = known.and_then(|consumer| consumer.active_ms);
+        let number = self.group.note_consumer(self.consumer, self.now_ms, active_ms);
+        if reply.is_full() {
+            return;
+        }
+        let count = parsed.count.min(DELIVERED_MAX);
+        let owned: Vec<_> = self.group.owned(number, first).take(count).collect();
+        let args = parsed.args;
+        reply.stream(key, |list| {
+            for (id, delivery) in owned {
+                let fields = self.entries.get(id);
+                let exists = fields.is_some();
+                let is_added = list.push(|out| {
+                    if let Some(fields) = fields {
+                        return write_entry(id, fields, out);
+                    }
+                    encode::array_header(out, 2);
+                    encode::bulk(out, id.to_string());
+                    null_array(args, out);
+                });
+                if !is_added {
+                    break;
+                }
+                if exists {
+                    let count = delivery.count.saturating_add(1);
+                    self.group.deliver(id, Delivery { at_ms: self.now_ms, count, ..delivery });
+                }
+            }
+        });
+    }
+}
+
+/// A reply with entries by stream key: a map, or pairs in RESP2. If the reply is full, the client
+/// must request the rest with another command.
+struct Reply<'a> {
+    args: Args<'a>,
+    streams: usize,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Reply<'a> {
+    fn new(args: Args<'a>) -> Self {
+        Self { args, streams: 0, bytes: Vec::new() }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes.len() > MAX_REPLY_BYTES / 2
+    }
+
+    /// Adds a stream with the entries that `fill` lists.
+    fn stream(&mut self, key: &[u8], fill: impl FnOnce(&mut List)) {
+        let bytes_max = (MAX_REPLY_BYTES / 2).saturating_sub(self.bytes.len());
+        let mut list = List::new(bytes_max);
+        fill(&mut list);
+        if self.args.is_resp2() {
+            encode::array_header(&mut self.bytes, 2);
+        }
+        encode::bulk(&mut self.bytes, key);
+        list.write_to(&mut self.bytes);
+        self.streams += 1;
+    }
+
+    fn finish(self, out: &mut Vec<u8>) {
+        match (self.streams, self.args.is_resp2()) {
+            (0, _) => null_array(self.args, out),
+            (streams, true) => encode::array_header(out, streams),
+            (streams, false) => encode::map_header(out, streams),
+        }
+        out.extend_from_slice(&self.bytes);
+    }
+}
+
+/// An array reply whose length is not known in advance.
+#[derive(Debug, Default)]
+pub(super) struct List {
+    pub(super) len: usize,
+    bytes: Vec<u8>,
+    /// The byte limit, at which the list accepts no more elements.
+    bytes_max: usize,
+}
+
+impl List {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    /// Adds the element that `write` writes, or returns `false` if full. The first always fits.
+    pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        let fits = self.len == 0 || self.bytes.len() < self.bytes_max;
+        if fits {
+            write(&mut self.bytes);
+            self.len += 1;
+        }
+        fits
+    }
+
+    /// Appends the array to `out`.
+    pub(super) fn write_to(&self, out: &mut Vec<u8>) {
+        encode::array_header(out, self.len);
+        out.extend_from_slice(&self.bytes);
+    }
+}

@@ -1,0 +1,328 @@
+//! The commands of streams.
+
+use super::{claiming, group, info, reading};
+use crate::command::{Cost, FurtherKeys, Reach, Run, Spec, Timeout};
+use crate::commands::{NODE, READ, WRITE, stream};
+
+const READ_STREAM: Spec = Spec {
+    group: "stream",
+    level: 1,
+    flags: &["readonly"],
+    acl_categories: &["@read", "@stream", "@slow"],
+    since: "5.0.0",
+    ..READ
+};
+
+const CHANGE: Spec = Spec {
+    group: "stream",
+    level: 1,
+    acl_categories: &["@write", "@stream", "@fast"],
+    since: "5.0.0",
+    ..WRITE
+};
+
+const READ_RANGE: Spec = Spec {
+    arity: -4,
+    complexity: "O(log N + M) for M entries given",
+    replies_by_protocol: true,
+    ..READ_STREAM
+};
+
+const CLAIM: Spec = Spec {
+    arity: -6,
+    tips: &["nondeterministic_output"],
+    complexity: "O(log N) for each entry claimed",
+    ..CHANGE
+};
+
+/// Reads the streams listed after `STREAMS`.
+const READ_MANY: Spec = Spec {
+    arity: -4,
+    flags: &["readonly", "blocking", "movablekeys"],
+    first_key: 0,
+    last_key: 0,
+    key_step: 0,
+    further_keys: FurtherKeys::Streams(1),
+    acl_categories: &["@read", "@stream", "@slow", "@blocking"],
+    complexity: "O(log N + M) for each stream with M entries given",
+    difference: "Returns up to about 32 MiB per call; call again from the last ID for the rest. A \
+                 cross-shard read returns up to about 32 MiB per stream and fails above 64 MiB in \
+                 total, so use `COUNT`. A cross-shard script, or a cross-shard transaction with \
+                 other keys, copies the entire streams to one node.",
+    replies_by_protocol: true,
+    timeout: Timeout::Block,
+    argument_error: Some(reading::argument_error),
+    ..READ_STREAM
+};
+
+/// Subcommands of `XINFO` and `XGROUP`, whose key follows the subcommand.
+const INFO: Spec = Spec { first_key: 2, last_key: 2, ..READ_STREAM };
+const GROUP: Spec = Spec {
+    arity: 5,
+    flags: &["write"],
+    first_key: 2,
+    last_key: 2,
+    acl_categories: &["@write", "@stream", "@slow"],
+    ..CHANGE
+};
+
+const HELP: Spec = Spec {
+    arity: 2,
+    flags: &["loading", "stale"],
+    acl_categories: &["@stream", "@slow"],
+    summary: "Lists the subcommands.",
+    since: "5.0.0",
+    group: "stream",
+    level: 1,
+    ..NODE
+};
+
+const CONTAINER: Spec = Spec {
+    arity: -2,
+    flags: &[],
+    acl_categories: &["@slow"],
+    syntax: "subcommand [argument ...]",
+    complexity: "Depends on the subcommand",
+    ..HELP
+};
+
+const GROUP_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "xgroup|create",
+        arity: -5,
+        flags: &["write", "denyoom"],
+        key_flags: &["RW", "insert"],
+        summary: "Creates a consumer group that reads the entries after an ID.",
+        syntax: "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]",
+        run: Run::Write(group::create),
+        ..GROUP
+    },
+    Spec {
+        name: "xgroup|createconsumer",
+        flags: &["write", "denyoom"],
+        key_flags: &["RW", "insert"],
+        summary: "Adds a consumer to a consumer group.",
+        syntax: "key group consumer",
+        since: "6.2.0",
+        run: Run::Write(group::createconsumer),
+        ..GROUP
+    },
+    Spec {
+        name: "xgroup|delconsumer",
+        key_flags: &["RW", "delete"],
+        summary: "Removes a consumer and its pending entries, and returns the number of entries.",
+        syntax: "key group consumer",
+        complexity: "O(N) in the number of its pending entries",
+        cost: Cost::Values,
+        run: Run::Write(group::delconsumer),
+        ..GROUP
+    },
+    Spec {
+        name: "xgroup|destroy",
+        arity: 4,
+        key_flags: &["RW", "delete"],
+        summary: "Deletes a consumer group.",
+        syntax: "key group",
+        run: Run::Write(group::destroy),
+        ..GROUP
+    },
+    Spec { name: "xgroup|help", ..HELP },
+    Spec {
+        name: "xgroup|setid",
+        arity: -5,
+        summary: "Sets the ID after which a consumer group continues reading.",
+        syntax: "key group id|$ [ENTRIESREAD entries-read]",
+        run: Run::Write(group::setid),
+        ..GROUP
+    },
+];
+
+const INFO_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "xinfo|consumers",
+        arity: 4,
+        tips: &["nondeterministic_output"],
+        summary: "Describes the consumers in a consumer group.",
+        syntax: "key group",
+        complexity: "O(N) in the number of consumers",
+        run: Run::Read(info::consumers),
+        ..INFO
+    },
+    Spec {
+        name: "xinfo|groups",
+        arity: 3,
+        summary: "Describes the consumer groups of a stream.",
+        complexity: "O(N) in the number of groups",
+        run: Run::Read(info::groups),
+        ..INFO
+    },
+    Spec { name: "xinfo|help", ..HELP },
+    Spec {
+        name: "xinfo|stream",
+        arity: -3,
+        summary: "Describes a stream.",
+        syntax: "key [FULL [COUNT count]]",
+        difference: "The radix tree statistics are what Redis would report for short entries.",
+        run: Run::Read(info::stream),
+        ..INFO
+    },
+];
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "xack",
+        arity: -4,
+        summary: "Acknowledges entries for a consumer group and returns how many were pending.",
+        syntax: "key group id [id ...]",
+        complexity: "O(log N) for each id",
+        run: Run::Write(stream::group::xack),
+        ..CHANGE
+    },
+    Spec {
+        name: "xadd",
+        arity: -5,
+        flags: &["write", "denyoom", "fast"],
+        tips: &["nondeterministic_output"],
+        summary: "Adds an entry to the end of a stream and returns its ID.",
+        syntax: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
+                 [field value ...]",
+        complexity: "O(log N), and O(N) in the entries that are trimmed",
+        difference: "Generated IDs use the shard's replicated clock. For trimming with `~`, see \
+                     `XTRIM`.",
+        run: Run::Write(stream::xadd),
+        ..CHANGE
+    },
+    Spec {
+        name: "xautoclaim",
+        key_flags: &["RW", "delete"],
+        summary: "Transfers idle pending entries to a consumer, one page at a time.",
+        syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
+        since: "6.2.0",
+        difference: "Examines at most 100,000 pending entries and returns up to about 32 MiB per \
+                     call.",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(claiming::xautoclaim),
+        ..CLAIM
+    },
+    Spec {
+        name: "xclaim",
+        summary: "Transfers the given pending entries to another consumer.",
+        syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME \
+                 unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
+        difference: "Returns up to about 32 MiB per call, and claims only the entries that fit.",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(claiming::xclaim),
+        ..CLAIM
+    },
+    Spec {
+        name: "xdel",
+        arity: -3,
+        key_flags: &["RW", "delete"],
+        summary: "Removes entries from a stream and returns the number removed.",
+        syntax: "key id [id ...]",
+        complexity: "O(log N) for each id",
+        run: Run::Write(stream::xdel),
+        ..CHANGE
+    },
+    Spec {
+        name: "xgroup",
+        summary: "Manages consumer groups.",
+        subcommands: GROUP_COMMANDS,
+        ..CONTAINER
+    },
+    Spec {
+        name: "xinfo",
+        summary: "Inspects a stream, its consumer groups and their consumers.",
+        subcommands: INFO_COMMANDS,
+        ..CONTAINER
+    },
+    Spec {
+        name: "xlen",
+        flags: &["readonly", "fast"],
+        key_flags: &["RO"],
+        acl_categories: &["@read", "@stream", "@fast"],
+        summary: "Counts the entries of a stream.",
+        run: Run::Read(stream::xlen),
+        ..READ_STREAM
+    },
+    Spec {
+        name: "xpending",
+        arity: -3,
+        tips: &["nondeterministic_output"],
+        summary: "Reports the entries that a consumer group has received but not acknowledged.",
+        syntax: "key group [[IDLE min-idle-time] start end count [consumer]]",
+        complexity: "O(log N + M) for M pending entries looked at",
+        replies_by_protocol: true,
+        run: Run::Read(stream::group::xpending),
+        ..READ_STREAM
+    },
+    Spec {
+        name: "xrange",
+        summary: "Returns the stream entries between two IDs.",
+        syntax: "key start end [COUNT count]",
+        cost: Cost::Values,
+        run: Run::Read(reading::xrange),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "xread",
+        summary: "Returns each stream's entries after a given ID, optionally blocking for new \
+                  ones.",
+        syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+        run: Run::Read(reading::xread),
+        ..READ_MANY
+    },
+    Spec {
+        name: "xreadgroup",
+        arity: -7,
+        flags: &["write", "blocking", "movablekeys"],
+        further_keys: FurtherKeys::Streams(4),
+        acl_categories: &["@write", "@stream", "@slow", "@blocking"],
+        reach: Reach::Write,
+        summary: "Returns a consumer group's undelivered entries to a consumer, optionally \
+                  blocking for new ones, or returns the consumer's pending entries.",
+        syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
+                 [key ...] id [id ...]",
+        difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
+                     cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
+                     or a cross-shard transaction with other keys, copies the entire streams to \
+                     one node.",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(reading::xreadgroup),
+        ..READ_MANY
+    },
+    Spec {
+        name: "xrevrange",
+        summary: "Returns the stream entries between two IDs, newest first.",
+        syntax: "key end start [COUNT count]",
+        cost: Cost::Values,
+        run: Run::Read(reading::xrevrange),
+        ..READ_RANGE
+    },
+    Spec {
+        name: "xsetid",
+        arity: -3,
+        flags: &["write", "denyoom", "fast"],
+        summary: "Sets a stream's last ID; new entries must have a greater ID.",
+        syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+        run: Run::Write(stream::xsetid),
+        ..CHANGE
+    },
+    Spec {
+        name: "xtrim",
+        arity: -4,
+        flags: &["write"],
+        key_flags: &["RW", "delete"],
+        acl_categories: &["@write", "@stream", "@slow"],
+        tips: &["nondeterministic_output"],
+        summary: "Removes the oldest entries from a stream and returns the number removed.",
+        syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
+        complexity: "O(N) in the entries removed, or in those left if they are fewer",
+        difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries`, \
+                     whatever their size in bytes. In scripts, a block is 100 entries.",
+        cost: Cost::Values,
+        run: Run::Write(stream::xtrim),
+        ..CHANGE
+    },
+];

@@ -1,0 +1,149 @@
+//! Parts of strings, and strings that grow in place.
+
+use crate::args::Args;
+use crate::commands::bitmap::written_end;
+use crate::execute::number::integer;
+use crate::execute::options::Keyword;
+use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall};
+use flotilla_resp::encode;
+
+/// `STRLEN key`
+pub(crate) fn strlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let bytes = call.string(call.arg(1))?.map_or(0, |found| found.value.len());
+    encode::integer(out, bytes as i64);
+    Ok(())
+}
+
+/// `GETRANGE key start end`: both ends are inclusive; negative indexes count from the end.
+pub(crate) fn getrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (start, end) = (integer(call.arg(2))?, integer(call.arg(3))?);
+    let found = call.string(call.arg(1))?;
+    let value = found.as_ref().map_or(&[][..], |found| found.value);
+    encode::bulk(out, part(value, start, end));
+    Ok(())
+}
+
+fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
+    let length = value.len() as i64;
+    let from_front = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
+    // Two indexes before the start would both be clamped to the first byte.
+    if start < 0 && end < 0 && start > end {
+        return &[];
+    }
+    let (start, end) = (from_front(start).max(0), from_front(end).max(0).min(length - 1));
+    if start > end { &[] } else { &value[start as usize..=end as usize] }
+}
+
+/// `APPEND key value`
+pub(crate) fn append(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, tail) = (call.arg(1), call.arg(2));
+    let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
+    check_length(before_bytes, tail.len())?;
+    let bytes = call.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms);
+    encode::integer(out, bytes as i64);
+    Ok(())
+}
+
+/// `SETRANGE key offset value`: pads with zero bytes up to the offset; an empty value changes and
+/// creates nothing. The cost depends on the changed bytes, not on the whole value, since one entry
+/// may hold thousands of these commands.
+pub(crate) fn setrange(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, patch) = (call.arg(1), call.arg(3));
+    let offset = integer(call.arg(2))?;
+    let offset = usize::try_from(offset).map_err(|_| Failure::OffsetOutOfRange)?;
+    let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
+    if patch.is_empty() {
+        encode::integer(out, before_bytes as i64);
+        return Ok(());
+    }
+    let bytes = write_part(call, key, offset, patch)?;
+    encode::integer(out, bytes as i64);
+    Ok(())
+}
+
+/// Writes `patch` into a string at `offset`, extending the string if necessary; returns its length.
+pub(crate) fn write_part(
+    call: &mut WriteCall<'_>,
+    key: &[u8],
+    offset: usize,
+    patch: &[u8],
+) -> Result<usize, Failure> {
+    check_length(offset, patch.len())?;
+    let found = call.string(key)?;
+    let (before_bytes, expires_at_ms) =
+        found.as_ref().map_or((0, None), |found| (found.value.len(), found.expires_at_ms));
+    // Split the patch into the part inside the value and the part that extends it.
+    let (within, beyond) = patch.split_at(before_bytes.saturating_sub(offset).min(patch.len()));
+    if !within.is_empty() && !call.keyspace.overwrite(call.table_of(key), key, offset, within) {
+        let mut value = call.string(key)?.map_or_else(Vec::new, |found| found.value.to_vec());
+        value[offset..offset + within.len()].copy_from_slice(within);
+        call.set_string(key, &value, expires_at_ms);
+    }
+    let mut bytes = before_bytes;
+    if !beyond.is_empty() {
+        let gap = offset.saturating_sub(before_bytes);
+        let mut tail = vec![0; gap];
+        tail.extend_from_slice(beyond);
+        call.keyspace.generated_bytes += gap;
+        bytes = call.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
+    }
+    Ok(bytes)
+}
+
+/// The bytes charged to a command that copies values of unknown length, so that only a few such
+/// commands can be pending at once.
+const COPIED_BYTES: usize = 1 << 20;
+
+/// Bytes that a command may generate beyond its payload, such as the padding of `SETRANGE`.
+#[inline]
+pub fn padding(args: Args<'_>) -> usize {
+    // The names of the most frequent commands are shorter.
+    match args.name() {
+        Some(name) if name.len() > 3 => padding_of(name, args),
+        _ => 0,
+    }
+}
+
+fn padding_of(name: &[u8], args: Args<'_>) -> usize {
+    let number = |at| args.get(at).and_then(|offset| integer(offset).ok()).unwrap_or(0);
+    let bytes = match Keyword::of(name).as_slice() {
+        b"setrange" => number(2),
+        b"setbit" => number(2) / 8,
+        b"bitfield" => return written_end(args).min(MAX_VALUE_BYTES),
+        b"bitop" | b"copy" | b"move" | b"rename" | b"renamenx" | b"restore" => {
+            return COPIED_BYTES;
+        }
+        _ => 0,
+    };
+    usize::try_from(bytes).unwrap_or(0).min(MAX_VALUE_BYTES)
+}
+
+/// Refuses a string of `before_bytes` followed by `more_bytes` that would be too long.
+fn check_length(before_bytes: usize, more_bytes: usize) -> Result<(), Failure> {
+    match before_bytes.checked_add(more_bytes) {
+        Some(bytes) if bytes <= MAX_VALUE_BYTES => Ok(()),
+        _ => Err(Failure::TooLong),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ArgsBuf;
+
+    #[test]
+    fn what_a_command_pads_is_known_before() {
+        let padding_of = |line: &str| {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            padding(ArgsBuf::from_slices(&words).as_args())
+        };
+        assert_eq!(padding_of("setRange key 4096 x"), 4_096);
+        assert_eq!(padding_of("SETRANGE key 99999999999 x"), MAX_VALUE_BYTES);
+        assert_eq!(padding_of("SETBIT key 4096 1"), 512);
+        assert_eq!(padding_of("BITFIELD key GET u8 99 SET u8 #3 1 INCRBY i16 4 1"), 4);
+        assert_eq!(padding_of("copy a b"), COPIED_BYTES);
+        for line in ["SETRANGE key -1 x", "SETRANGE", "GETRANGE key 4096 5000", "SET key 4096"] {
+            assert_eq!(padding_of(line), 0, "{line}");
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! The commands of string values.
+
+use super::{counter, lcs, range};
+use crate::command::{Combine, FurtherKeys, Run, Spec};
+use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, string};
+
+const READ_STRING: Spec =
+    Spec { group: "string", acl_categories: &["@read", "@string", "@fast"], ..READ };
+
+/// A write that may allocate memory.
+const GROW_STRING: Spec = Spec {
+    group: "string",
+    flags: &["write", "denyoom", "fast"],
+    acl_categories: &["@write", "@string", "@fast"],
+    ..WRITE
+};
+
+/// A write that may allocate memory and that Redis does not flag as fast.
+const GROW_SLOWLY: Spec = Spec {
+    flags: &["write", "denyoom"],
+    acl_categories: &["@write", "@string", "@slow"],
+    ..GROW_STRING
+};
+
+const COUNTER: Spec = Spec { key_flags: &["RW", "access", "update"], ..GROW_STRING };
+
+/// The limit for a string that grows in place.
+const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).";
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "append",
+        arity: 3,
+        key_flags: &["RW", "insert"],
+        summary: "Adds bytes to the end of a string, creating the key if needed.",
+        syntax: "key value",
+        since: "2.0.0",
+        complexity: "O(N) in the length of the result",
+        difference: VALUE_LIMIT,
+        run: Run::Write(range::append),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "decr",
+        summary: "Subtracts 1 from a key's integer value; a missing key counts as 0.",
+        since: "1.0.0",
+        run: Run::Write(counter::decr),
+        ..COUNTER
+    },
+    Spec {
+        name: "decrby",
+        arity: 3,
+        summary: "Subtracts an integer from a key's value; a missing key counts as 0.",
+        syntax: "key decrement",
+        since: "1.0.0",
+        run: Run::Write(counter::decrby),
+        ..COUNTER
+    },
+    Spec {
+        name: "delex",
+        arity: -2,
+        flags: &["write", "fast"],
+        key_flags: &["RW", "delete", "variable_flags"],
+        summary: "Deletes a key if its string value meets a condition.",
+        syntax: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
+        since: "8.4.0",
+        level: 1,
+        complexity: "O(N) in the length of the string",
+        run: Run::Write(string::delex),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "digest",
+        summary: "Returns a hexadecimal digest of a key's string value.",
+        since: "8.4.0",
+        level: 1,
+        complexity: "O(N) in the length of the string",
+        run: Run::Read(string::digest_of),
+        ..READ_STRING
+    },
+    Spec {
+        name: "get",
+        summary: "Returns the string stored at a key.",
+        since: "1.0.0",
+        run: Run::Read(string::get),
+        ..READ_STRING
+    },
+    Spec {
+        name: "getdel",
+        flags: &["write", "fast"],
+        key_flags: &["RW", "access", "delete"],
+        summary: "Returns the string stored at a key and deletes the key.",
+        since: "6.2.0",
+        run: Run::Write(string::getdel),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "getex",
+        arity: -2,
+        flags: &["write", "fast"],
+        key_flags: &["RW", "access", "update"],
+        summary: "Returns the string stored at a key and sets or removes its time to live.",
+        syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | \
+                 PXAT unix-milliseconds | PERSIST]",
+        since: "6.2.0",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(string::getex),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "getrange",
+        arity: 4,
+        flags: &["readonly"],
+        acl_categories: &["@read", "@string", "@slow"],
+        summary: "Returns a substring; negative offsets count from the end.",
+        syntax: "key start end",
+        since: "2.4.0",
+        complexity: "O(N) in the length of the part",
+        run: Run::Read(range::getrange),
+        ..READ_STRING
+    },
+    Spec {
+        name: "getset",
+        arity: 3,
+        key_flags: &["RW", "access", "update"],
+        summary: "Sets a key and returns the string that it held before.",
+        syntax: "key value",
+        since: "1.0.0",
+        has_long_reply: Some(|_| true),
+        run: Run::Write(string::getset),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "incr",
+        summary: "Adds 1 to a key's integer value; a missing key counts as 0.",
+        since: "1.0.0",
+        run: Run::Write(counter::incr),
+        ..COUNTER
+    },
+    Spec {
+        name: "incrby",
+        arity: 3,
+        summary: "Adds an integer to a key's value; a missing key counts as 0.",
+        syntax: "key increment",
+        since: "1.0.0",
+        run: Run::Write(counter::incrby),
+        ..COUNTER
+    },
+    Spec {
+        name: "incrbyfloat",
+        arity: 3,
+        summary: "Adds a floating-point number to a key's value; a missing key counts as 0.",
+        syntax: "key increment",
+        since: "2.6.0",
+        level: 1,
+        run: Run::Write(counter::incrbyfloat),
+        ..COUNTER
+    },
+    Spec {
+        name: "lcs",
+        arity: -3,
+        flags: &["readonly"],
+        last_key: 2,
+        acl_categories: &["@read", "@string", "@slow"],
+        summary: "Returns the longest common subsequence of two strings.",
+        syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
+        since: "7.0.0",
+        level: 1,
+        complexity: "O(N*M) for strings of these lengths, 64 at once",
+        run: Run::Read(lcs::lcs),
+        ..READ_STRING
+    },
+    Spec {
+        name: "mget",
+        tips: &["request_policy:multi_shard"],
+        combine: Some(Combine::Interleave),
+        summary: "Returns the strings stored at several keys.",
+        since: "1.0.0",
+        group: "string",
+        acl_categories: &["@read", "@string", "@fast"],
+        run: Run::Read(string::mget),
+        ..READ_MANY
+    },
+    Spec {
+        name: "mset",
+        arity: -3,
+        flags: &["write", "denyoom"],
+        key_step: 2,
+        key_flags: &["OW", "update"],
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        combine: Some(Combine::AllOk),
+        summary: "Sets several keys.",
+        syntax: "key value [key value ...]",
+        since: "1.0.1",
+        group: "string",
+        acl_categories: &["@write", "@string", "@slow"],
+        run: Run::Write(string::mset),
+        ..WRITE_MANY
+    },
+    Spec {
+        name: "msetex",
+        arity: -4,
+        flags: &["write", "denyoom", "movablekeys"],
+        first_key: 0,
+        last_key: 0,
+        key_step: 0,
+        further_keys: FurtherKeys::CountedPairs(1),
+        key_flags: &["OW", "update"],
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        summary: "Atomically sets several keys with the same time to live.",
+        syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
+                 EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]",
+        since: "8.4.0",
+        level: 1,
+        complexity: "O(N) in the number of keys",
+        argument_error: Some(string::msetex_error),
+        run: Run::Write(string::msetex),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "msetnx",
+        arity: -3,
+        last_key: -1,
+        key_step: 2,
+        key_flags: &["OW", "insert"],
+        summary: "Sets several keys, if none of them exists.",
+        syntax: "key value [key value ...]",
+        since: "1.0.1",
+        level: 1,
+        complexity: "O(N) in the number of keys",
+        run: Run::Write(string::msetnx),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "psetex",
+        arity: 4,
+        key_flags: &["OW", "update"],
+        summary: "Sets a key with a time to live in milliseconds.",
+        syntax: "key milliseconds value",
+        since: "2.6.0",
+        run: Run::Write(string::psetex),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "set",
+        arity: -3,
+        key_flags: &["RW", "access", "update", "variable_flags"],
+        summary: "Stores a string at a key, replacing any value; takes an optional condition and \
+                  time to live.",
+        syntax: "key value \
+                 [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] \
+                 [EX seconds | PX milliseconds | \
+                 EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]",
+        since: "1.0.0",
+        options_level: Some(string::level_of_set),
+        has_long_reply: Some(string::returns_old_value),
+        run: Run::Write(string::set),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "setex",
+        arity: 4,
+        key_flags: &["OW", "update"],
+        summary: "Sets a key with a time to live in seconds.",
+        syntax: "key seconds value",
+        since: "2.0.0",
+        run: Run::Write(string::setex),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "setnx",
+        arity: 3,
+        key_flags: &["OW", "insert"],
+        summary: "Sets a key, unless the key already exists.",
+        syntax: "key value",
+        since: "1.0.0",
+        run: Run::Write(string::setnx),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "setrange",
+        arity: 4,
+        summary: "Overwrites a string from an offset, padding with zero bytes if needed.",
+        syntax: "key offset value",
+        since: "2.2.0",
+        complexity: "O(N) in the length of the result",
+        difference: VALUE_LIMIT,
+        run: Run::Write(range::setrange),
+        ..GROW_SLOWLY
+    },
+    Spec {
+        name: "strlen",
+        key_flags: &["RO"],
+        summary: "Returns the length of a string in bytes.",
+        since: "2.2.0",
+        run: Run::Read(range::strlen),
+        ..READ_STRING
+    },
+    Spec {
+        name: "substr",
+        arity: 4,
+        flags: &["readonly"],
+        acl_categories: &["@read", "@string", "@slow"],
+        summary: "Returns a substring; the old name of GETRANGE.",
+        syntax: "key start end",
+        since: "1.0.0",
+        level: 1,
+        complexity: "O(N) in the length of the part",
+        run: Run::Read(range::getrange),
+        ..READ_STRING
+    },
+];

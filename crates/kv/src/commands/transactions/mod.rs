@@ -1,0 +1,65 @@
+//! The commands that control a transaction.
+
+pub(crate) mod two_phase;
+pub(crate) mod watch;
+
+use super::NODE;
+use crate::command::Spec;
+
+const TRANSACTION: Spec = Spec {
+    flags: &["noscript", "loading", "stale", "fast", "allow_busy"],
+    acl_categories: &["@fast", "@transaction"],
+    group: "transactions",
+    ..NODE
+};
+
+/// The group, by name.
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "discard",
+        summary: "Cancels the transaction and drops the commands queued since MULTI.",
+        since: "2.0.0",
+        complexity: "O(1)",
+        ..TRANSACTION
+    },
+    Spec {
+        name: "exec",
+        flags: &["noscript", "loading", "stale", "skip_slowlog"],
+        acl_categories: &["@slow", "@transaction"],
+        summary: "Atomically runs the commands queued since MULTI.",
+        since: "1.2.0",
+        ..TRANSACTION
+    },
+    Spec {
+        name: "multi",
+        summary: "Begins a transaction: later commands are queued until EXEC.",
+        since: "1.2.0",
+        difference: "The queued commands may total at most 64 MiB, the size limit of one request.",
+        ..TRANSACTION
+    },
+    Spec {
+        name: "unwatch",
+        summary: "Stops watching all keys.",
+        since: "2.2.0",
+        complexity: "O(1)",
+        level: 1,
+        ..TRANSACTION
+    },
+    Spec {
+        name: "watch",
+        arity: -2,
+        first_key: 1,
+        last_key: -1,
+        key_step: 1,
+        key_flags: &["RO"],
+        summary: "Makes the next EXEC fail if any of the keys is modified first.",
+        syntax: "key [key ...]",
+        since: "2.2.0",
+        complexity: "O(N) in the number of keys",
+        difference: "Writes to the Raft log. `EXEC` fails as if a key had been modified once the \
+                     watch is more than 50 minutes old. A shard watches at most 100,000 keys; \
+                     beyond that, the oldest watch fails in the same way.",
+        level: 1,
+        ..TRANSACTION
+    },
+];

@@ -1,0 +1,159 @@
+//! The two-phase commit commands with which nodes run a cross-shard transaction (P16). The
+//! commands identify a transaction by its node, that node's incarnation, and a number.
+
+use crate::args::Args;
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::hashing::hash_words;
+use crate::keyspace::Watcher;
+use crate::transactions::{TransactionId, number};
+use flotilla_resp::encode;
+
+const INVALID_ID: Failure = Failure::Text(b"ERR no transaction has such a name");
+
+/// `FLOTILLA HOLD node incarnation number primary WAIT|TRY client`: the prepare phase. Computes the
+/// replies of the joined commands, and locks their keys until `FINISH`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hold {
+    /// The transaction's id.
+    pub(crate) id: TransactionId,
+    /// The primary shard, which decides the transaction.
+    pub(crate) primary: u32,
+    /// Whether the transaction waits for locked keys.
+    pub(crate) waits: bool,
+    /// The client, if the client watches keys in this shard.
+    pub(crate) watcher: Option<Watcher>,
+}
+
+impl Hold {
+    /// Reads a `HOLD`; `None` for any other command.
+    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+        let id = is_subcommand(args, b"hold").then(|| TransactionId::of(args, 2))??;
+        let primary = u32::try_from(number(args, 5)?).ok()?;
+        Some(Self {
+            id,
+            primary,
+            waits: has_keyword_at(args, 6, b"wait"),
+            watcher: watcher_in(args),
+        })
+    }
+}
+
+/// `FLOTILLA FINISH node incarnation number COMMIT|ABORT`: applies or discards the prepared
+/// commands of a transaction, and releases its locks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Finish {
+    /// The transaction's id.
+    pub(crate) id: TransactionId,
+    /// Whether the transaction is committed.
+    pub(crate) is_committed: bool,
+}
+
+impl Finish {
+    /// Reads a `FINISH`; `None` for any other command.
+    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+        let id = is_subcommand(args, b"finish").then(|| TransactionId::of(args, 2))??;
+        Some(Self { id, is_committed: has_keyword_at(args, 5, b"commit") })
+    }
+}
+
+/// The transaction that a `HOLD` or `RUN` begins in this shard.
+pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
+    let begins = is_subcommand(args, b"hold") || is_subcommand(args, b"run");
+    begins.then(|| TransactionId::of(args, 2))?
+}
+
+/// The client whose watch a command checks.
+pub(crate) fn watcher_in(args: Args<'_>) -> Option<Watcher> {
+    if is_subcommand(args, b"untouched") {
+        return Watcher::of(args);
+    }
+    let client = if is_subcommand(args, b"run") { 5 } else { 7 };
+    let TransactionId { node, incarnation, .. } = begun_by(args)?;
+    let client = number(args, client).filter(|client| *client > 0)?;
+    Some(Watcher { node, incarnation, client })
+}
+
+/// `HOLD` and `FINISH`: only replies, since the machine updates the lock queue for them.
+pub(crate) fn done(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA RUN node incarnation number client [shard ...]`: commits, on the primary shard, a
+/// transaction that holds locks in the listed shards. The joined commands are the primary's own
+/// part. The shard skips them if the transaction is aborted, or if a watched key here has changed.
+pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let id = TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
+    let watcher = watcher_in(call.args);
+    if watcher.is_some_and(|it| call.keyspace.untouched(it, call.scope.now_ms).is_none()) {
+        call.keyspace.is_aborted = true;
+        encode::null(out);
+        return Ok(());
+    }
+    let shards = (6..call.args.len()).map(|at| u32::try_from(number(call.args, at)?).ok());
+    let shards = shards.collect::<Option<_>>().ok_or(INVALID_ID)?;
+    if call.keyspace.outcomes.commit(id, shards, call.scope.now_ms) {
+        encode::ok(out);
+    } else {
+        call.keyspace.is_aborted = true;
+        encode::error(out, b"ABORTED the transaction was taken for dead");
+    }
+    Ok(())
+}
+
+/// `FLOTILLA ATTEMPT node incarnation client`: lets all joined commands run, unless a key that the
+/// client watches in this shard has changed. The watch stays in place.
+pub(crate) fn attempt(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let watcher = Watcher::of(call.args).ok_or(INVALID_ID)?;
+    let watches = watcher.client > 0;
+    if watches && call.keyspace.untouched(watcher, call.scope.now_ms).is_none() {
+        call.keyspace.is_aborted = true;
+        encode::null(out);
+    } else {
+        encode::ok(out);
+    }
+    Ok(())
+}
+
+/// `FLOTILLA RESOLVE node incarnation number`: replies whether a transaction is committed, and
+/// aborts an uncommitted one. Releases the transaction's locks in this shard.
+pub(crate) fn resolve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let id = TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
+    call.keyspace.unlock(id);
+    encode::integer(out, i64::from(call.keyspace.outcomes.resolve(id)));
+    Ok(())
+}
+
+/// `FLOTILLA CLOSE node incarnation number`: forgets a commit that all shards have learned of.
+pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    call.keyspace.outcomes.close(TransactionId::of(call.args, 2).ok_or(INVALID_ID)?);
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA MARK key [key ...]`: a version number that changes whenever any of these keys does.
+pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut mark = 0;
+    for key in call.args.iter().skip(2) {
+        let (at, now_ms) = (call.table_of(key), call.now_ms());
+        let entry = call.entry(key);
+        // Fields of a hash may expire at any time, and nothing else shows that.
+        let expires = entry.and_then(|entry| entry.due_ms()).is_some_and(|due| due <= now_ms);
+        let passes = if expires { now_ms } else { 0 };
+        let exists = u64::from(entry.is_some());
+        // Include the table number, since databases may have been swapped.
+        let table = hash_words(at.number().into(), call.keyspace.changed_at(at), passes);
+        mark = hash_words(mark, table, exists);
+    }
+    encode::integer(out, (mark >> 1) as i64);
+    Ok(())
+}
+
+fn is_subcommand(args: Args<'_>, verb: &[u8]) -> bool {
+    has_keyword_at(args, 0, b"flotilla") && has_keyword_at(args, 1, verb)
+}
+
+fn has_keyword_at(args: Args<'_>, at: usize, word: &[u8]) -> bool {
+    args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word))
+}
