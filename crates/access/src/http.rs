@@ -13,20 +13,20 @@ use crate::users::Users;
 
 /// The resource that an HTTP client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum HttpResource {
     /// The output of `FLOTILLA STATUS`.
     Status,
     /// A copy of all keys. Requires permission to run `DUMP` on every key.
-    Copy,
+    Backup,
 }
 
 /// The reason why an HTTP request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Withheld {
+pub enum HttpDenial {
     /// The request lacks a valid user name and password.
-    NotLoggedIn,
+    Unauthenticated,
     /// The user lacks permission for the resource.
-    NotAllowed,
+    Forbidden,
 }
 
 impl Users {
@@ -34,24 +34,24 @@ impl Users {
     pub fn check_http(
         &self,
         login: Option<(&[u8], &[u8])>,
-        wanted: Wanted,
-    ) -> Result<(), Withheld> {
+        resource: HttpResource,
+    ) -> Result<(), HttpDenial> {
         let user = match login {
             Some((name, password)) => self.authenticate(name, password),
             None => Some(self.default_user()).filter(|it| it.is_on() && it.needs_no_password()),
         };
-        let user: &Arc<User> = user.ok_or(Withheld::NotLoggedIn)?;
-        let words: [&[u8]; 2] = match wanted {
-            Wanted::Status => [b"FLOTILLA", b"STATUS"],
-            Wanted::Copy => [b"DUMP", b"*"],
+        let user: &Arc<User> = user.ok_or(HttpDenial::Unauthenticated)?;
+        let words: [&[u8]; 2] = match resource {
+            HttpResource::Status => [b"FLOTILLA", b"STATUS"],
+            HttpResource::Backup => [b"DUMP", b"*"],
         };
         let request = ArgsBuf::from_slices(&words);
-        let spec = resolve(request.as_args()).map_err(|_| Withheld::NotAllowed)?;
-        let may = match wanted {
-            Wanted::Status => user.check(spec, request.as_args()).is_ok(),
-            Wanted::Copy => user.may_with_all_keys(spec, request.as_args()),
+        let spec = resolve(request.as_args()).map_err(|_| HttpDenial::Forbidden)?;
+        let may = match resource {
+            HttpResource::Status => user.check(spec, request.as_args()).is_ok(),
+            HttpResource::Backup => user.may_with_all_keys(spec, request.as_args()),
         };
-        if may { Ok(()) } else { Err(Withheld::NotAllowed) }
+        if may { Ok(()) } else { Err(HttpDenial::Forbidden) }
     }
 }
 
@@ -63,14 +63,17 @@ mod tests {
     #[test]
     fn data_is_for_those_who_may_have_it() {
         let mut users = Users::default();
-        assert_eq!(users.check_http(None, Wanted::Copy), Ok(()));
+        assert_eq!(users.check_http(None, HttpResource::Backup), Ok(()));
         users = Users::new(Some(PasswordHash::of(b"secret")));
-        assert_eq!(users.check_http(None, Wanted::Status), Err(Withheld::NotLoggedIn));
-        let check = |users: &Users, name: &str, password: &str, wanted| {
-            users.check_http(Some((name.as_bytes(), password.as_bytes())), wanted)
+        assert_eq!(users.check_http(None, HttpResource::Status), Err(HttpDenial::Unauthenticated));
+        let check = |users: &Users, name: &str, password: &str, resource| {
+            users.check_http(Some((name.as_bytes(), password.as_bytes())), resource)
         };
-        assert_eq!(check(&users, "default", "guess", Wanted::Status), Err(Withheld::NotLoggedIn));
-        assert_eq!(check(&users, "default", "secret", Wanted::Copy), Ok(()));
+        assert_eq!(
+            check(&users, "default", "guess", HttpResource::Status),
+            Err(HttpDenial::Unauthenticated)
+        );
+        assert_eq!(check(&users, "default", "secret", HttpResource::Backup), Ok(()));
         for (rules, may_ask, may_copy) in [
             ("on nopass +flotilla|status", true, false),
             ("on nopass +dump ~a*", false, false),
@@ -78,9 +81,9 @@ mod tests {
             ("on nopass ~a* +flotilla (+@all ~*)", true, true),
         ] {
             users.set(User::from_rules(b"ann", rules.as_bytes()).expect("they are rules"));
-            let told = |may| if may { Ok(()) } else { Err(Withheld::NotAllowed) };
-            assert_eq!(check(&users, "ann", "", Wanted::Status), told(may_ask), "{rules}");
-            assert_eq!(check(&users, "ann", "", Wanted::Copy), told(may_copy), "{rules}");
+            let told = |may| if may { Ok(()) } else { Err(HttpDenial::Forbidden) };
+            assert_eq!(check(&users, "ann", "", HttpResource::Status), told(may_ask), "{rules}");
+            assert_eq!(check(&users, "ann", "", HttpResource::Backup), told(may_copy), "{rules}");
         }
     }
 }

@@ -59,7 +59,7 @@ mod users;
 pub use category::{CATEGORIES, category, commands_of};
 pub use error::{RuleError, RulesError};
 pub use flotilla_kv::permissions::Denied;
-pub use http::{Wanted, Withheld};
+pub use http::{HttpDenial, HttpResource};
 pub use link_secrets::{LinkSecrets, PROOF_BYTES};
 pub use log::{AccessLog, Denial, ENTRIES_MAX, Entry, Place, Reason};
 pub use password::PasswordHash;

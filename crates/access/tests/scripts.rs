@@ -3,9 +3,9 @@
 //! `setuser`, `getuser`, `deluser`, `list`, `dryrun` and `auth` take the arguments of Redis.
 
 use flotilla_access::{SelectorDescription, User, Users, line};
+use flotilla_golden::Command;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::resolve;
-use flotilla_script::Command;
 
 /// The answer to one line, as text.
 fn answer(users: &mut Users, command: &Command) -> Result<String, String> {
@@ -58,7 +58,7 @@ fn permissions(it: &SelectorDescription) -> String {
 
 #[test]
 fn scripts_are_answered_exactly() {
-    flotilla_script::run("tests/scripts", || {
+    flotilla_golden::run("tests/scripts", || {
         let mut users = Users::default();
         move |command| answer(&mut users, command)
     });

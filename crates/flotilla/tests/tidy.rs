@@ -16,7 +16,7 @@ const EDGES: [(&str, &[&str]); 16] = [
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
-    ("flotilla-script", &[]),
+    ("flotilla-golden", &[]),
     ("flotilla-lua", &["flotilla-resp"]),
     ("flotilla-kv", &["flotilla-lua", "flotilla-resp", "flotilla-shard"]),
     ("flotilla-access", &["flotilla-kv"]),

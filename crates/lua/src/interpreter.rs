@@ -11,17 +11,17 @@ use crate::dialect::Dialect;
 use crate::engine::{Error, Limit, Run};
 use crate::flags::Flags;
 use crate::functions::{Library, name_of_library};
-use crate::kept::Kept;
+use crate::script_cache::ScriptCache;
 use crate::session::Session;
 use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
-use crate::{bits, json, math, messagepack, random, redis, sha1_hex, standard, structs};
+use crate::{bits, json, math, messagepack, random, redis, sha1_hex, stdlib_guards, structs};
 
 /// Runs the scripts of one dialect.
 pub(crate) struct Interpreter {
     pub(crate) machine: Machine,
     /// The state before any script was loaded.
     empty: Moment,
-    kept: Kept,
+    cache: ScriptCache,
     /// The work before the last run's first instruction; 0 if the run did not get that far.
     pub(crate) loading_work: u64,
 }
@@ -41,8 +41,8 @@ impl Interpreter {
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let mut machine = Machine::new(dialect, memory_bytes)?;
         let (standard, more_json) = match dialect {
-            Dialect::Level1 => (standard::level_1::FUNCTIONS, [].as_slice()),
-            Dialect::Level2 => (standard::FUNCTIONS, json::LEVEL_2_FUNCTIONS),
+            Dialect::Level1 => (stdlib_guards::level_1::FUNCTIONS, [].as_slice()),
+            Dialect::Level2 => (stdlib_guards::FUNCTIONS, json::LEVEL_2_FUNCTIONS),
         };
         for &(library, name, function) in standard {
             machine.register(library, name, function);
@@ -66,7 +66,7 @@ impl Interpreter {
         let is_wanted = |line: &&str| dialect >= Dialect::Level2 || !line.ends_with("-- level 2\n");
         machine.arrange(&lines.filter(is_wanted).collect::<String>());
         let empty = machine.save();
-        Ok(Self { machine, empty, kept: Kept::default(), loading_work: 0 })
+        Ok(Self { machine, empty, cache: ScriptCache::default(), loading_work: 0 })
     }
 
     /// Runs a script and returns its reply.
@@ -96,7 +96,7 @@ impl Interpreter {
     /// Brings the state to the point just after the script was compiled or the library was loaded.
     fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
         let is_library = run.function.is_some();
-        if let Some(program) = self.kept.find(run) {
+        if let Some(program) = self.cache.find(run) {
             self.machine.restore(&program.moment);
             *self.machine.lua().session() = program.session(run)?;
             return Ok(());
@@ -108,7 +108,7 @@ impl Interpreter {
         } else {
             let flags = self.compile(run.script)?;
             let (sha1, library) = (sha1_hex(run.script), None);
-            if !self.kept.is_wanted(run.script) {
+            if !self.cache.is_wanted(run.script) {
                 let session = session_of(run, sha1, flags);
                 self.machine.settle();
                 *self.machine.lua().session() = session;
@@ -117,7 +117,7 @@ impl Interpreter {
             Program { moment: self.machine.save(), sha1, flags, library }
         };
         let session = program.session(run);
-        self.kept.add(run.script, is_library, program);
+        self.cache.add(run.script, is_library, program);
         *self.machine.lua().session() = session?;
         Ok(())
     }

@@ -57,14 +57,14 @@ mod heap;
 mod input;
 mod interpreter;
 mod json;
-mod kept;
 mod math;
 mod messagepack;
 mod number;
 mod random;
 mod redis;
+mod script_cache;
 mod session;
-mod standard;
+mod stdlib_guards;
 mod structs;
 mod vm;
 

@@ -78,7 +78,7 @@ pub use clients::documents::Freshness;
 pub use cluster::requests::setting;
 pub use durations::Durations;
 pub use event::*;
-pub use flotilla_access::{LinkSecrets, PasswordHash, Secrets, Users, Wanted, Withheld};
+pub use flotilla_access::{HttpDenial, HttpResource, LinkSecrets, PasswordHash, Secrets, Users};
 pub use node::Node;
 pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};

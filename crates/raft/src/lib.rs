@@ -133,6 +133,7 @@ mod election;
 mod force;
 #[doc = include_str!("guide.md")]
 pub mod guide {}
+mod deferred_replication;
 pub mod host;
 mod invariants;
 mod io;
@@ -148,7 +149,6 @@ mod random;
 mod read;
 mod repair;
 mod replication;
-mod reserve;
 mod role;
 mod sending;
 mod snapshot;

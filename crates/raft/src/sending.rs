@@ -7,10 +7,10 @@
 
 use alloc::vec::Vec;
 
+use crate::deferred_replication::Reserve;
 use crate::log::{Log, Position, entry_bytes};
 use crate::progress::{Flow, Progress};
 use crate::raft::Raft;
-use crate::reserve::Reserve;
 use crate::role::{Leader, Role};
 use crate::{Body, Config, Configuration, Effect, Entry, Index, Message, ReplicaId, Term, Time};
 

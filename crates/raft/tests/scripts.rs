@@ -49,17 +49,17 @@ use std::fmt::Write;
 
 use cluster::host::Host;
 use cluster::{Cluster, Parcel, id, transfer};
+use flotilla_golden::Command;
 use flotilla_raft::chunks::ChunkMessage;
 use flotilla_raft::{
     AppendOutcome, Body, Config, Configuration, Effect, Entry, EntryKind, HardState, Index, Input,
     Message, Note, Payload, Recovered, ReplicaId, RoleName, SnapshotMeta, Term, Time,
 };
-use flotilla_script::Command;
 
 #[test]
 fn scripts() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
-    flotilla_script::run(directory, || {
+    flotilla_golden::run(directory, || {
         let mut group = None;
         move |command| run(&mut group, command)
     });

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use flotilla_node::{Freshness, Wanted, Withheld};
+use flotilla_node::{Freshness, HttpDenial, HttpResource};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use hyper::server::conn::http1;
@@ -188,7 +188,7 @@ async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
 
 /// Responds with the node's status as JSON.
 async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status).await {
+    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Status).await {
         return refusal;
     }
     let body = serde_json::to_string(&shared.status().unwrap_or_default())
@@ -201,7 +201,7 @@ async fn metrics_text(
     State((shared, tls)): State<(Arc<SharedState>, Option<Arc<Tls>>)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Status).await {
+    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Status).await {
         return refusal;
     }
     let Some(mut report) = shared.report() else {
@@ -219,7 +219,7 @@ async fn backup(
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
+    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
         return refusal;
     }
     match backups.copy(ShardId(shard), Index(from), bytes_per_second).await {
@@ -240,7 +240,7 @@ async fn pause(
     Path(millis): Path<u64>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
+    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
         return refusal;
     }
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
@@ -252,7 +252,7 @@ async fn cut(
     Path(shards): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, Wanted::Copy).await {
+    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
         return refusal;
     }
     let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
@@ -266,17 +266,21 @@ async fn cut(
 async fn authorize(
     shared: &SharedState,
     headers: &HeaderMap,
-    wanted: Wanted,
+    resource: HttpResource,
 ) -> Result<(), Response> {
     let deadline = Instant::now() + USERS_WAIT;
     let unavailable = |text| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     let users = loop {
         let Some(PublishedUsers { users, freshness, current_until }) = shared.users() else {
-            return if wanted == Wanted::Status { Ok(()) } else { Err(unavailable(STARTING)) };
+            return if resource == HttpResource::Status {
+                Ok(())
+            } else {
+                Err(unavailable(STARTING))
+            };
         };
         let now = Instant::now();
         let gives_up = freshness == Freshness::CutOff || now >= deadline;
-        if now < current_until || (gives_up && wanted == Wanted::Status) {
+        if now < current_until || (gives_up && resource == HttpResource::Status) {
             break users;
         }
         if gives_up {
@@ -287,13 +291,13 @@ async fn authorize(
     };
     let login = headers.get(header::AUTHORIZATION).and_then(|it| credentials(it.as_bytes()));
     let login = login.as_ref().map(|(name, password)| (&name[..], &password[..]));
-    users.check_http(login, wanted).map_err(|withheld| match withheld {
-        Withheld::NotLoggedIn => {
+    users.check_http(login, resource).map_err(|denial| match denial {
+        HttpDenial::Unauthenticated => {
             let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"flotilla\"")];
             let text = "a user name and password are required\n";
             (StatusCode::UNAUTHORIZED, challenge, text).into_response()
         }
-        Withheld::NotAllowed => {
+        HttpDenial::Forbidden => {
             (StatusCode::FORBIDDEN, "this user lacks permission for this path\n").into_response()
         }
     })

@@ -267,8 +267,8 @@ fn usual(random: &mut Random) -> (Config, Mix) {
         segment_bytes: random.between(64, 256) << 10,
         spare_segments: random.between(1, 2) as usize,
         max_segments: random.between(4, 8) as usize,
-        carry_frame_bytes: 8 << 10,
-        carry_load_bytes: 32 << 10,
+        relocation_frame_bytes: 8 << 10,
+        relocation_load_bytes: 32 << 10,
     };
     let config = Config {
         family: "",

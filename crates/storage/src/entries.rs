@@ -2,7 +2,7 @@
 //!
 //! An entry nearly always follows the previous one, so the entries are kept in a vector that
 //! recovery can hand over as is. The vector may have gaps: replay starts in the middle of a log,
-//! and carried entries appear later.
+//! and relocated entries appear later.
 //!
 //! Invariants: indexes increase; each entry has one spot.
 

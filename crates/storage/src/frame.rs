@@ -64,8 +64,8 @@ impl<'a> FrameEncoder<'a> {
         self.payloads(entries);
     }
 
-    pub(crate) fn carry(&mut self, entries: &[Entry]) {
-        table::put_carry(&mut self.table, entries);
+    pub(crate) fn relocate(&mut self, entries: &[Entry]) {
+        table::put_relocated(&mut self.table, entries);
         self.payloads(entries);
     }
 

@@ -18,7 +18,7 @@
 //! - The *floor* is the log's low-water mark: no segment with a lower number is needed.
 //! - An entry's *identity* is its index, term and kind. A *hole* is an entry whose identity is
 //!   known but whose payload is lost on this disk.
-//! - To *carry* live entries is to rewrite them in a new frame, so that their old segment can be
+//! - To *relocate* live entries is to rewrite them in a new frame, so that their old segment can be
 //!   reused.
 //! - A shard is *lost* if its replica may have forgotten a term, a vote or an acknowledged entry.
 //!
@@ -101,16 +101,12 @@
 
 #![forbid(unsafe_code)]
 
-mod attentive;
 mod buffer;
-mod carry;
 mod chain;
-mod chore;
 mod disk;
-mod dying_disk;
 mod entries;
 mod error;
-mod failing_disk;
+mod error_tracking_disk;
 mod format;
 mod frame;
 mod image;
@@ -119,34 +115,34 @@ mod job;
 mod live;
 mod load;
 mod log;
-mod memory_disk;
+mod maintenance;
 mod recovery;
+mod relocation;
 mod replay;
 mod scan;
 mod scrub;
 mod segment;
-mod shelf;
 mod snapshot;
+mod snapshot_files;
 mod table;
+mod testing;
 
 pub use buffer::AlignedBuffer;
 pub use chain::is_own_file;
-pub use chore::Chore;
 pub use disk::{Disk, DiskError, ReadFilter};
-pub use dying_disk::DyingDisk;
 pub use error::{DamagedFrame, RecoverError};
-pub use failing_disk::FailingDisk;
 pub use format::BLOCK;
 pub use inspect::{
     FrameView, HeaderView, SegmentView, describe_table, format_version, inspect_segment,
 };
 pub use job::{BuildOn, Job};
-pub use load::CarryLoad;
+pub use load::RelocationLoad;
 pub use log::{Damage, FrameWrite, Log, Options, SEGMENT_BYTES, Space};
-pub use memory_disk::{Counters, MemoryDisk};
+pub use maintenance::Chore;
 pub use recovery::{Cut, RecoveredLane, Recovery, RecoveryReport, examine};
 pub use scrub::Scrub;
 pub use snapshot::{
     Base, MAX_CHUNK_BYTES, SnapshotCopy, SnapshotError, SnapshotFile, SnapshotReader,
     SnapshotWriter, StoredSnapshot,
 };
+pub use testing::{Counters, DyingDisk, FailingDisk, MemoryDisk};

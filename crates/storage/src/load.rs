@@ -1,4 +1,4 @@
-//! Reads frames of old segments, to carry their live entries or to describe their damage.
+//! Reads frames of old segments, to relocate their live entries or to describe their damage.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use crate::image::Image;
 use crate::live::Place;
 use crate::table::{Record, read_table};
 
-/// A request to read entries for carrying. Holds the entries after [`crate::Chore::run`].
+/// A request to read entries for relocation. Holds the entries after [`crate::Chore::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CarryLoad {
+pub struct RelocationLoad {
     pub(crate) file: String,
     pub(crate) id: SegmentId,
-    pub(crate) wanted: Vec<CarryPiece>,
+    pub(crate) wanted: Vec<RelocationPiece>,
     /// Frames that can't be read.
     pub(crate) damaged: Vec<BadFrame>,
 }
 
 /// Live entries of one shard in one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CarryPiece {
+pub(crate) struct RelocationPiece {
     pub(crate) shard: ShardId,
     pub(crate) place: Place,
     pub(crate) first: Index,
@@ -44,7 +44,7 @@ pub(crate) struct BadFrame {
     pub(crate) kinds: BTreeMap<(ShardId, Index), EntryKind>,
 }
 
-impl CarryLoad {
+impl RelocationLoad {
     pub(crate) fn run(&mut self, disk: &mut dyn Disk) {
         self.wanted.sort_by_key(|piece| (piece.place, piece.shard, piece.first));
         let mut damaged = Vec::new();
@@ -103,7 +103,7 @@ fn fill(
     file: &str,
     offset: u64,
     of: SegmentId,
-    pieces: &mut [CarryPiece],
+    pieces: &mut [RelocationPiece],
 ) -> Result<(), BadFrame> {
     let bytes = read_bytes(disk, file, offset);
     let frame = match read_frame(&bytes, offset, of) {
@@ -145,7 +145,7 @@ fn entries_of(
                 let entries = payloads.take(&identities)?;
                 log.extend(entries.map(|entry| (entry.index, entry)));
             }
-            Record::Carry { shard, identities } => {
+            Record::Relocated { shard, identities } => {
                 let entries = payloads.take(&identities)?;
                 let log = found.entry(shard).or_default();
                 log.extend(entries.map(|entry| (entry.index, entry)));
@@ -174,7 +174,7 @@ pub(crate) fn bad_frame(
     let records = own.or(repeated).and_then(|table| read_table(table, of.entries_max));
     let mut kinds = BTreeMap::new();
     for record in records.unwrap_or_default() {
-        if let Record::Entries { shard, identities, .. } | Record::Carry { shard, identities } =
+        if let Record::Entries { shard, identities, .. } | Record::Relocated { shard, identities } =
             record
         {
             kinds.extend(identities.iter().map(|(index, _, kind)| ((shard, index), kind)));

@@ -11,15 +11,15 @@ use flotilla_raft::{Entry, Index, SnapshotMeta, SplitMix64, Write};
 use flotilla_shard::ShardId;
 
 use crate::buffer::AlignedBuffer;
-use crate::carry::Carry;
-use crate::chore::Chore;
 use crate::disk::{Disk, DiskError};
 use crate::live::{Live, Place, ShardLog};
-use crate::load::{CarryLoad, CarryPiece};
+use crate::load::{RelocationLoad, RelocationPiece};
+use crate::maintenance::Chore;
+use crate::relocation::RelocationQueue;
 use crate::scan::segment_id;
 use crate::segment::Segments;
-use crate::shelf::Shelf;
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotWriter, StoredSnapshot};
+use crate::snapshot_files::SnapshotFiles;
 use append::Turn;
 pub use damage::Damage;
 use scrub::Scrubber;
@@ -35,14 +35,14 @@ pub struct Options {
     pub segment_bytes: u64,
     /// The number of blank segments to keep ready.
     pub spare_segments: usize,
-    /// Above this number of segments, the log carries the live entries of the oldest segment,
+    /// Above this number of segments, the log relocates the live entries of the oldest segment,
     /// unless more than half of all bytes are live. The log also keeps up to this number of files,
     /// free ones included, for reuse.
     pub max_segments: usize,
-    /// The approximate number of bytes of carried entries per frame.
-    pub carry_frame_bytes: usize,
-    /// The approximate number of bytes of entries to read at a time for carrying.
-    pub carry_load_bytes: u64,
+    /// The approximate number of bytes of relocated entries per frame.
+    pub relocation_frame_bytes: usize,
+    /// The approximate number of bytes of entries to read at a time for relocation.
+    pub relocation_load_bytes: u64,
 }
 
 impl Default for Options {
@@ -51,8 +51,8 @@ impl Default for Options {
             segment_bytes: SEGMENT_BYTES,
             spare_segments: 2,
             max_segments: 8,
-            carry_frame_bytes: 1 << 20,
-            carry_load_bytes: 4 << 20,
+            relocation_frame_bytes: 1 << 20,
+            relocation_load_bytes: 4 << 20,
         }
     }
 }
@@ -121,8 +121,8 @@ pub struct Log {
     incomplete: bool,
     live: Live,
     segments: Segments,
-    shelf: Shelf,
-    carry: Carry,
+    snapshot_files: SnapshotFiles,
+    relocation: RelocationQueue,
     leaving: Vec<ShardId>,
     renewed: Vec<ShardId>,
     /// Damage that was found but not yet reported.
@@ -159,7 +159,7 @@ pub(crate) struct Parts {
     pub(crate) incomplete: bool,
     pub(crate) live: Live,
     pub(crate) segments: Segments,
-    pub(crate) shelf: Shelf,
+    pub(crate) snapshot_files: SnapshotFiles,
     /// The sequence before the first new frame's.
     pub(crate) sequence: u64,
     /// The sequence of the last frame kept. All kept frames are durable.
@@ -182,8 +182,8 @@ impl Log {
             incomplete: parts.incomplete,
             live: parts.live,
             segments: parts.segments,
-            shelf: parts.shelf,
-            carry: Carry::default(),
+            snapshot_files: parts.snapshot_files,
+            relocation: RelocationQueue::default(),
             leaving: Vec::new(),
             renewed: Vec::new(),
             damage: Vec::new(),
@@ -211,12 +211,12 @@ impl Log {
     /// Panics if a write does not fit its shard's log (a gap, an unknown snapshot, a term or vote
     /// that goes back), or if the shard is lost.
     pub fn append(&mut self, node_state: Option<&[u8]>, writes: &[(ShardId, Write)]) -> FrameWrite {
-        let mut carried = self.carry.take(self.options.carry_frame_bytes, &self.shards);
+        let mut relocated = self.relocation.take(self.options.relocation_frame_bytes, &self.shards);
         let leaving = std::mem::take(&mut self.leaving);
-        // The entries of a removed shard need no carrying.
-        carried.retain(|(shard, _)| !leaving.contains(shard));
+        // The entries of a removed shard need no relocation.
+        relocated.retain(|(shard, _)| !leaving.contains(shard));
         let renewed = std::mem::take(&mut self.renewed);
-        self.write_frame(&Turn { node_state, leaving, renewed, carried, writes })
+        self.write_frame(&Turn { node_state, leaving, renewed, relocated, writes })
     }
 
     /// Removes a shard in the next frame, before that frame's writes.
@@ -243,7 +243,7 @@ impl Log {
     /// Queues intact copies of damaged entries for the next frame. Ignores entries that the log
     /// does not have, or already has intact.
     pub fn repair(&mut self, shard: ShardId, entries: Vec<Entry>) {
-        self.carry.repaired(shard, entries);
+        self.relocation.repaired(shard, entries);
     }
 
     /// Whether the log needs a frame even if the node has nothing to write. [`Log::append`] without
@@ -252,9 +252,9 @@ impl Log {
         self.has_more_to_state() || self.can_free_segments()
     }
 
-    /// Whether carried entries, shard removals or shard renewals are waiting for a frame.
+    /// Whether relocated entries, shard removals or shard renewals are waiting for a frame.
     pub(crate) fn has_more_to_state(&self) -> bool {
-        !self.carry.is_empty() || !self.leaving.is_empty() || !self.renewed.is_empty()
+        !self.relocation.is_empty() || !self.leaving.is_empty() || !self.renewed.is_empty()
     }
 
     /// Whether two more frames would free segments: one to record the floor, and one to attest the
@@ -298,7 +298,7 @@ impl Log {
             self.floors.attested = due.1;
         }
         self.release_segments();
-        let unneeded = self.shelf.removable(attested);
+        let unneeded = self.snapshot_files.removable(attested);
         self.segments.removals.extend(unneeded);
     }
 
@@ -328,7 +328,7 @@ impl Log {
         }
         let removals = std::mem::take(&mut self.segments.removals);
         chores.extend(removals.into_iter().map(|name| Chore::Remove { name }));
-        chores.extend(self.load_to_carry().map(Chore::Load));
+        chores.extend(self.load_to_relocate().map(Chore::Load));
         chores
     }
 
@@ -338,7 +338,7 @@ impl Log {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
             Chore::Remove { .. } => {}
             Chore::Load(load) => {
-                self.carry.loaded(load);
+                self.relocation.loaded(load);
                 for bad in &load.damaged {
                     self.puncture(load.id.number, &load.file, bad);
                 }
@@ -388,7 +388,7 @@ impl Log {
     /// The snapshot stays on disk until the one built on it is durable, because the shard's log
     /// cannot begin at a newer snapshot before then.
     pub fn snapshot_to_build_on(&self, shard: ShardId, since: Index) -> Option<&StoredSnapshot> {
-        self.shelf.newest(shard).filter(|former| {
+        self.snapshot_files.newest(shard).filter(|former| {
             let mut names = former.file.names();
             former.file.meta.index == since && !names.any(|it| self.bad_snapshots.contains(&it))
         })
@@ -408,14 +408,14 @@ impl Log {
             self.damage.push(Damage::Snapshot { file: new.file.clone(), error });
         }
         let begins_at = self.shards.get(&shard).map_or(Index(0), |log| log.snapshot.index);
-        let dropped = self.shelf.register(new, begins_at);
+        let dropped = self.snapshot_files.register(new, begins_at);
         self.segments.removals.extend(dropped);
     }
 
     /// Discards a durable snapshot that will not be used.
     pub fn discard_snapshot(&mut self, shard: ShardId, index: Index) {
         let begins_at = self.shards.get(&shard).map_or(Index(0), |log| log.snapshot.index);
-        self.shelf.discard(shard, index, begins_at);
+        self.snapshot_files.discard(shard, index, begins_at);
     }
 
     /// Marks a snapshot file as unreadable, so that no new snapshot builds on the file.
@@ -426,27 +426,27 @@ impl Log {
     /// Protects a snapshot file from removal until a matching [`Log::release_snapshot`]. Holds are
     /// counted.
     pub fn hold_snapshot(&mut self, name: &str) {
-        self.shelf.hold(name);
+        self.snapshot_files.hold(name);
     }
 
     /// Ends one [`Log::hold_snapshot`].
     pub fn release_snapshot(&mut self, name: &str) {
-        self.shelf.release(name);
-        let unneeded = self.shelf.removable(self.attested_through);
+        self.snapshot_files.release(name);
+        let unneeded = self.snapshot_files.removable(self.attested_through);
         self.segments.removals.extend(unneeded);
     }
 
     /// The newest durable snapshot of a shard.
     pub fn snapshot_file(&self, shard: ShardId) -> Option<&SnapshotFile> {
-        self.shelf.newest(shard).map(|stored| &stored.file)
+        self.snapshot_files.newest(shard).map(|stored| &stored.file)
     }
 
     /// The durable snapshot of a shard at exactly this index, if its file still exists. Also finds
     /// the snapshot at which the shard's log begins, even if recovery could not read that file.
     pub fn snapshot_at(&self, shard: ShardId, index: Index) -> Option<&SnapshotFile> {
         let begins_at = || self.shards.get(&shard)?.file.as_ref();
-        let on_shelf = self.shelf.at(shard, index);
-        on_shelf.or_else(|| begins_at().filter(|file| file.meta.index == index))
+        let registered = self.snapshot_files.at(shard, index);
+        registered.or_else(|| begins_at().filter(|file| file.meta.index == index))
     }
 
     /// The last sequence assigned.
@@ -507,11 +507,11 @@ impl Log {
     pub fn space(&self) -> Space {
         let waiting = self.segments.needless_bytes();
         Space {
-            needless_bytes: waiting + self.shelf.retired_bytes(),
+            needless_bytes: waiting + self.snapshot_files.retired_bytes(),
             log_bytes: self.live.bytes(),
             ready_bytes: self.segments.ready_bytes() - waiting,
-            snapshot_bytes: self.shelf.sizes().max().unwrap_or(0),
-            all_snapshots_bytes: self.shelf.sizes().sum(),
+            snapshot_bytes: self.snapshot_files.sizes().max().unwrap_or(0),
+            all_snapshots_bytes: self.snapshot_files.sizes().sum(),
             segment_bytes: self.segments.standard_bytes(),
         }
     }
@@ -554,14 +554,14 @@ impl Log {
     pub(crate) fn state_all_holes(&mut self) {
         for (&shard, log) in &self.shards {
             if let Some((first, last)) = log.hole_range() {
-                self.carry.state_holes(shard, first, last);
+                self.relocation.state_holes(shard, first, last);
             }
         }
     }
 
     /// Frees the segments that are no longer needed. Keeps any segment that a chore is reading.
     fn release_segments(&mut self) {
-        let reading = [self.carry.loading, self.scrubber.reading].into_iter().flatten().min();
+        let reading = [self.relocation.loading, self.scrubber.reading].into_iter().flatten().min();
         let floor = self.floors.attested.min(reading.unwrap_or(u64::MAX));
         self.segments.release_below(floor);
         let oldest = Place { segment: self.segments.chain[0].number, offset: 0 };
@@ -573,13 +573,13 @@ impl Log {
         self.live.oldest().unwrap_or(active)
     }
 
-    /// Chooses the entries to read and carry from the oldest segment, if the log has too many
+    /// Chooses the entries to read and relocate from the oldest segment, if the log has too many
     /// segments.
-    fn load_to_carry(&mut self) -> Option<CarryLoad> {
+    fn load_to_relocate(&mut self) -> Option<RelocationLoad> {
         let chain = &self.segments.chain;
         let crowded = chain.len() > self.options.max_segments;
         let bytes: u64 = chain.iter().map(|segment| segment.bytes).sum();
-        if !crowded || !self.carry.is_idle() || self.live.bytes() > bytes / 2 {
+        if !crowded || !self.relocation.is_idle() || self.live.bytes() > bytes / 2 {
             return None;
         }
         let oldest = chain.iter().find(|segment| Some(segment.number) == self.live.oldest())?;
@@ -594,8 +594,8 @@ impl Log {
                 let (place, first, last) = (extent.place, extent.first, extent.last);
                 if !extent.whole {
                     holes.push((shard, first, last));
-                } else if bytes < self.options.carry_load_bytes {
-                    wanted.push(CarryPiece { shard, place, first, last, entries: Vec::new() });
+                } else if bytes < self.options.relocation_load_bytes {
+                    wanted.push(RelocationPiece { shard, place, first, last, entries: Vec::new() });
                     bytes += extent.bytes;
                 }
             }
@@ -603,12 +603,12 @@ impl Log {
         let id = segment_id(oldest.nonce, oldest.number, oldest.bytes);
         let file = oldest.file.to_string();
         for (shard, first, last) in holes {
-            self.carry.state_holes(shard, first, last);
+            self.relocation.state_holes(shard, first, last);
         }
         if wanted.is_empty() {
             return None;
         }
-        self.carry.loading = Some(id.number);
-        Some(CarryLoad { file, id, wanted, damaged: Vec::new() })
+        self.relocation.loading = Some(id.number);
+        Some(RelocationLoad { file, id, wanted, damaged: Vec::new() })
     }
 }

@@ -41,10 +41,10 @@ use flotilla_raft::SplitMix64;
 use flotilla_raft::Recovered;
 use flotilla_shard::ShardId;
 
-use crate::attentive::Attentive;
 use crate::chain::{Chain, Search, Survey};
 use crate::disk::{Disk, DiskError};
 use crate::error::{DamagedFrame, RecoverError};
+use crate::error_tracking_disk::ErrorTrackingDisk;
 use crate::frame::read_frame;
 use crate::image::Image;
 use crate::live::{Live, Place, ShardLog};
@@ -52,8 +52,8 @@ use crate::log::{Log, Options, Parts};
 use crate::replay::{Frame, Replay};
 use crate::scan::{Content, Found, Slot};
 use crate::segment::{FreeFile, Segment, Segments};
-use crate::shelf::Shelf;
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotReader, StoredSnapshot};
+use crate::snapshot_files::SnapshotFiles;
 use crate::table::read_table;
 
 /// The gap in sequences after a recovery. Exceeds any number of frames in flight at a crash.
@@ -163,12 +163,12 @@ impl Recovery {
         options: Options,
         seed: u64,
     ) -> Result<(Self, RecoveredLane), RecoverError> {
-        let mut attentive = Attentive { disk, misread: None };
-        let survey = Survey::take(&mut attentive)?;
+        let mut tracking = ErrorTrackingDisk { disk, first_error: None };
+        let survey = Survey::take(&mut tracking)?;
         let mut search = Search::new(&survey);
-        let (chain, replay, mut lane) = read(&mut attentive, &mut search)?;
+        let (chain, replay, mut lane) = read(&mut tracking, &mut search)?;
         let gives_up = replay.loses || replay.in_doubt;
-        if let Some(error) = attentive.misread.filter(|_| gives_up) {
+        if let Some(error) = tracking.first_error.filter(|_| gives_up) {
             return Err(error.into());
         }
         let unneeded = unneeded(&survey, &replay);
@@ -480,8 +480,8 @@ fn build(
     let survey = search.survey;
     let (mut live, table) = (Live::default(), replay.table.clone());
     let shards = hand_over(replay, &mut live, lane);
-    let mut shelf = Shelf::default();
-    lane.stored.drain(..).for_each(|stored| shelf.restore(stored));
+    let mut snapshot_files = SnapshotFiles::default();
+    lane.stored.drain(..).for_each(|stored| snapshot_files.restore(stored));
     let blank = survey.found.is_empty() && search.highest_sequence == 0;
     let highest = search.highest_sequence.max(chain.last_kept());
     let sequence = if blank { 0 } else { highest + SEQUENCE_JUMP };
@@ -498,7 +498,7 @@ fn build(
         floor: live.oldest().unwrap_or(newest),
         live,
         segments,
-        shelf,
+        snapshot_files,
         sequence,
         last_kept: chain.last_kept(),
         bad_frames: bad_frames(survey, chain),

@@ -64,9 +64,9 @@ pub(crate) struct ReplayedShard {
     in_doubt: bool,
     /// Whether the shard was ever in doubt. If so, missing entries make the shard lost.
     was_in_doubt: bool,
-    /// The entries carried since the doubt began. These belonged to the log when carried, whatever
-    /// the unreadable frames held. Replay has seen every later change to them.
-    carried: BTreeMap<Index, (Entry, Spot)>,
+    /// The entries relocated since the doubt began. These belonged to the log when relocated,
+    /// whatever the unreadable frames held. Replay has seen every later change to them.
+    relocated: BTreeMap<Index, (Entry, Spot)>,
     pub(crate) lost: bool,
 }
 
@@ -106,7 +106,7 @@ impl Replay {
         self.table = None;
         for log in self.shards.values_mut() {
             (log.in_doubt, log.was_in_doubt) = (true, true);
-            log.carried.clear();
+            log.relocated.clear();
         }
     }
 
@@ -147,13 +147,13 @@ impl Replay {
                     Ok(())
                 })?;
             }
-            Record::Carry { shard, identities } => {
+            Record::Relocated { shard, identities } => {
                 let spot = Spot { place, whole: payloads.is_some() };
-                self.shard(shard)?.carry(shard, &identities, payloads, spot)?;
+                self.shard(shard)?.relocate(shard, &identities, payloads, spot)?;
             }
             Record::Holes { shard, identities } => {
                 let spot = Spot { place, whole: false };
-                self.shard(shard)?.carry(shard, &identities, &mut None, spot)?;
+                self.shard(shard)?.relocate(shard, &identities, &mut None, spot)?;
             }
             Record::Reset { shard, keeps_later, to } => {
                 let (meta, file) = *to;
@@ -254,7 +254,7 @@ impl ReplayedShard {
             if joins != Some(previous_term) {
                 self.entries.clear();
             }
-            self.carried.split_off(&first);
+            self.relocated.split_off(&first);
         } else if first <= self.snapshot.index || first > self.last.0.next() {
             let (snapshot, last) = (self.snapshot.index, self.last.0);
             let log = format!("a log with snapshot {snapshot} and last {last}");
@@ -273,7 +273,7 @@ impl ReplayedShard {
 
     /// Moves existing entries to a new location. A copy without a payload never replaces an intact
     /// one.
-    fn carry(
+    fn relocate(
         &mut self,
         shard: ShardId,
         identities: &Identities,
@@ -286,13 +286,13 @@ impl ReplayedShard {
             let known = self.term_at(index);
             let inside = index > self.snapshot.index && index <= self.last.0;
             if self.in_doubt && (!inside || known != Some(term)) {
-                if spot.whole || !self.carried.contains_key(&index) {
-                    self.carried.insert(index, (entry, spot));
+                if spot.whole || !self.relocated.contains_key(&index) {
+                    self.relocated.insert(index, (entry, spot));
                 }
                 return Ok(());
             }
             if !inside || known.is_some_and(|known| known != term) {
-                return Err(format!("shard {}: {index} is carried but not in the log", shard.0));
+                return Err(format!("shard {}: {index} is relocated but not in the log", shard.0));
             }
             match self.entries.get(index) {
                 None => missing.push((entry, spot)),
@@ -326,10 +326,10 @@ impl ReplayedShard {
         }
         if keeps_later {
             self.entries.drop_through(index);
-            self.carried = self.carried.split_off(&index.next());
+            self.relocated = self.relocated.split_off(&index.next());
         } else {
             self.entries.clear();
-            self.carried.clear();
+            self.relocated.clear();
             self.last = (index, meta.term);
         }
         self.snapshot = meta;
@@ -347,10 +347,10 @@ impl ReplayedShard {
         } else {
             self.entries.clear();
         }
-        let mut carried = std::mem::take(&mut self.carried);
+        let mut relocated = std::mem::take(&mut self.relocated);
         let inside = said.snapshot.index.next()..=last;
-        carried.retain(|index, _| inside.contains(index) && self.entries.get(*index).is_none());
-        self.entries.fill(carried.into_values().collect());
+        relocated.retain(|index, _| inside.contains(index) && self.entries.get(*index).is_none());
+        self.entries.fill(relocated.into_values().collect());
         self.hard_state = said.hard_state;
         self.snapshot = said.snapshot.clone();
         self.file.clone_from(&said.file);
@@ -446,9 +446,9 @@ mod tests {
     use super::*;
 
     /// The older segment that held the last entry is gone. The checkpoint after the unreadable
-    /// frames still describes the same log, so entries carried before those frames stay valid.
+    /// frames still describes the same log, so entries relocated before those frames stay valid.
     #[test]
-    fn what_was_carried_before_a_doubt_counts_though_the_last_entry_is_not_there_yet() {
+    fn what_was_relocated_before_a_doubt_counts_though_the_last_entry_is_not_there_yet() {
         let said = ShardCheckpoint {
             shard: ShardId(1),
             hard_state: HardState { term: Term(2), voted_for: None },
@@ -458,18 +458,18 @@ mod tests {
             lost: false,
         };
         let spot = Spot { place: Place { segment: 3, offset: 8192 }, whole: false };
-        let carry = |log: &mut ReplayedShard, index| {
+        let relocate = |log: &mut ReplayedShard, index| {
             let identity = (Index(index), Term(2), EntryKind::Normal);
-            let carried = log.carry(said.shard, &Identities::of([identity]), &mut None, spot);
-            carried.expect("it is in the log");
+            let relocated = log.relocate(said.shard, &Identities::of([identity]), &mut None, spot);
+            relocated.expect("it is in the log");
         };
         let mut log = ReplayedShard::default();
         log.adopt(&said, false);
-        carry(&mut log, 3);
+        relocate(&mut log, 3);
         log.in_doubt = true;
         log.adopt(&said, true);
-        carry(&mut log, 4);
-        carry(&mut log, 5);
+        relocate(&mut log, 4);
+        relocate(&mut log, 5);
         assert_eq!(log.first_gap(), None);
     }
 }

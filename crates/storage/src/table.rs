@@ -18,7 +18,7 @@ use crate::snapshot::SnapshotFile;
 const NODE: u8 = 1;
 const STATE: u8 = 2;
 const ENTRIES: u8 = 3;
-const CARRY: u8 = 4;
+const RELOCATED: u8 = 4;
 const HOLES: u8 = 5;
 const RESET: u8 = 6;
 const REMOVED: u8 = 7;
@@ -150,8 +150,8 @@ pub(crate) fn put_entries(out: &mut Vec<u8>, previous_term: Term, entries: &[Ent
 }
 
 /// Encodes the identities of entries that move to this frame.
-pub(crate) fn put_carry(out: &mut Vec<u8>, entries: &[Entry]) {
-    out.put_u8(CARRY);
+pub(crate) fn put_relocated(out: &mut Vec<u8>, entries: &[Entry]) {
+    out.put_u8(RELOCATED);
     put_entry_runs(out, entries);
 }
 
@@ -210,10 +210,10 @@ impl Measure {
 
     pub(crate) fn entries(&mut self, entries: &[Entry]) {
         self.table += 8;
-        self.carry(entries);
+        self.relocate(entries);
     }
 
-    pub(crate) fn carry(&mut self, entries: &[Entry]) {
+    pub(crate) fn relocate(&mut self, entries: &[Entry]) {
         self.table += 1 + runs_length(runs(entries).count());
         let payloads: usize = entries.iter().map(|entry| entry.payload.len()).sum();
         self.body += ENTRY_HEAD * entries.len() + payloads;
@@ -250,7 +250,7 @@ pub(crate) enum Record<'a> {
     Incomplete,
     State { shard: ShardId, hard_state: HardState },
     Entries { shard: ShardId, previous_term: Term, identities: Identities },
-    Carry { shard: ShardId, identities: Identities },
+    Relocated { shard: ShardId, identities: Identities },
     Holes { shard: ShardId, identities: Identities },
     Reset { shard: ShardId, keeps_later: bool, to: Box<(SnapshotMeta, Option<SnapshotFile>)> },
     Removed { shard: ShardId },
@@ -265,7 +265,7 @@ impl Record<'_> {
             Self::Node(_) | Self::Incomplete => None,
             Self::State { shard, .. }
             | Self::Entries { shard, .. }
-            | Self::Carry { shard, .. }
+            | Self::Relocated { shard, .. }
             | Self::Holes { shard, .. }
             | Self::Reset { shard, .. }
             | Self::Removed { shard }
@@ -283,7 +283,7 @@ impl Record<'_> {
             Self::State { .. } | Self::Incomplete => None,
             Self::Node(_) => Some("the state of the node".into()),
             Self::Entries { identities, .. } => Some(entries(identities)),
-            Self::Carry { identities, .. } => Some(format!("{} again", entries(identities))),
+            Self::Relocated { identities, .. } => Some(format!("{} again", entries(identities))),
             Self::Holes { identities, .. } => Some(format!("{} as lost", entries(identities))),
             Self::Reset { to, .. } => Some(format!("the reset to snapshot {}", to.0.index)),
             Self::Removed { .. } => Some("its removal".into()),
@@ -335,7 +335,7 @@ impl<'a> Reader<'a> {
                 let previous_term = Term(self.take.u64()?);
                 Record::Entries { shard, previous_term, identities: self.identities()? }
             }
-            CARRY => Record::Carry { shard, identities: self.identities()? },
+            RELOCATED => Record::Relocated { shard, identities: self.identities()? },
             HOLES => Record::Holes { shard, identities: self.identities()? },
             RESET => {
                 let keeps_later = self.take.u8()? == 1;

@@ -23,7 +23,7 @@ const HEAD_BYTES_MAX: u64 = 16 << 10;
 
 /// A request for a snapshot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct SnapshotRequest<'a> {
     /// The HTTP port of the node, `ip:port`.
     pub(crate) at: &'a str,
     /// The client's credentials.
@@ -51,12 +51,12 @@ pub(crate) enum Refused {
 /// whether the download is complete. Calls `on_bytes` with the bytes received and their upper
 /// bound. The outer error is a failure of the local disk.
 pub(crate) fn fetch(
-    wanted: Wanted<'_>,
+    wanted: SnapshotRequest<'_>,
     file: &mut File,
     on_bytes: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Result<(), Refused>> {
     let failed = |error: &anyhow::Error| Ok(Err(Refused::Failed(format!("{error:#}"))));
-    let Wanted { at, login, shard, from, bytes_per_second } = wanted;
+    let SnapshotRequest { at, login, shard, from, bytes_per_second } = wanted;
     let path = format!("/backup/{shard}/{from}/{bytes_per_second}");
     let mut answer = match post(at, login, &path, MAKING_TIMEOUT) {
         Ok(answer) => answer,

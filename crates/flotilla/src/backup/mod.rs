@@ -26,7 +26,7 @@ use flotilla_server::{utc, wall_ms};
 use flotilla_shard::{Slot, slot_of};
 
 use self::consistent::{Cut, Indexes};
-use self::fetch::{Refused, Wanted, fetch};
+use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
 use crate::restore::Pipe;
@@ -268,7 +268,7 @@ impl Task<'_> {
         let mut file = self.folder.create(&name)?;
         let at = node.http_address();
         let bytes_per_second = self.bytes_per_second;
-        let wanted = Wanted { at: &at, login: &self.login, shard, from, bytes_per_second };
+        let wanted = SnapshotRequest { at: &at, login: &self.login, shard, from, bytes_per_second };
         let address = &node.address;
         progress.begin(&format!("shard {shard}: {address} makes a snapshot"));
         let fetched = fetch(wanted, &mut file, &mut |come, all| {

@@ -28,12 +28,12 @@ pub(crate) struct Item {
     /// The key's contribution to the backup's totals: its size in bytes and its digest.
     pub(crate) sums: (u64, u64),
     /// The key's value.
-    pub(crate) value: Wanted,
+    pub(crate) value: ItemValue,
 }
 
 /// The value to restore.
 #[derive(Clone, Debug)]
-pub(crate) enum Wanted {
+pub(crate) enum ItemValue {
     /// A string.
     String(Vec<u8>),
     /// A collection.
@@ -47,7 +47,7 @@ pub(crate) enum Wanted {
     },
 }
 
-impl Default for Wanted {
+impl Default for ItemValue {
     fn default() -> Self {
         Self::String(Vec::new())
     }
@@ -68,8 +68,8 @@ impl Item {
             commands.push(&[b"PEXPIREAT", item.key(), at.to_string().as_bytes()]);
         }
         let value = match string {
-            Some(value) => Wanted::String(value),
-            None => Wanted::Collection {
+            Some(value) => ItemValue::String(value),
+            None => ItemValue::Collection {
                 digest: format!("{:016x}", item.contents_digest()),
                 changes_at_ms: item.first_field_expires_at_ms(),
                 commands,
@@ -96,8 +96,8 @@ impl Batch {
         let item = Item::new(item);
         self.bytes += item.key.len();
         self.bytes += match &item.value {
-            Wanted::String(value) => value.len(),
-            Wanted::Collection { commands, .. } => commands.bytes(),
+            ItemValue::String(value) => value.len(),
+            ItemValue::Collection { commands, .. } => commands.bytes(),
         };
         self.items.push(item);
         self.bytes >= BYTES || self.items.len() >= KEYS

@@ -5,7 +5,7 @@ use flotilla_kv::KeySums;
 use flotilla_resp::Value;
 use flotilla_server::wall_ms;
 
-use super::batch::{Batch, Item, Wanted};
+use super::batch::{Batch, Item, ItemValue};
 use super::pipe::{Pipe, Requests};
 
 /// The allowed clock skew between the cluster and this machine, in milliseconds. A key that expires
@@ -72,7 +72,7 @@ pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
         &mut |at, replies| check_replies(wanted[at], replies),
     )?;
     for item in wanted {
-        if let Wanted::Collection { commands, .. } = &item.value {
+        if let ItemValue::Collection { commands, .. } = &item.value {
             commands.write_rest(pipe, item)?;
         }
         tally.add(item);
@@ -92,11 +92,11 @@ pub(super) fn check_replies(item: &Item, replies: &[Value]) -> anyhow::Result<()
 fn write_item(item: &Item, requests: &mut Requests) {
     let expiry = item.expires_at_ms.map(|at| at.to_string());
     match (&item.value, &expiry) {
-        (Wanted::String(value), None) => requests.push(&[b"SET", &item.key, value]),
-        (Wanted::String(value), Some(at)) => {
+        (ItemValue::String(value), None) => requests.push(&[b"SET", &item.key, value]),
+        (ItemValue::String(value), Some(at)) => {
             requests.push(&[b"SET", &item.key, value, b"PXAT", at.as_bytes()]);
         }
-        (Wanted::Collection { commands, .. }, _) => {
+        (ItemValue::Collection { commands, .. }, _) => {
             // An earlier attempt may have written part of the collection.
             requests.push(&[b"DEL", &item.key]);
             commands.first(requests);
@@ -116,8 +116,8 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
             let item = &batch.items[at];
             in_database(item, requests, |requests| {
                 match item.value {
-                    Wanted::String(_) => requests.push(&[b"GET", &item.key]),
-                    Wanted::Collection { .. } => {
+                    ItemValue::String(_) => requests.push(&[b"GET", &item.key]),
+                    ItemValue::Collection { .. } => {
                         requests.push(&[b"FLOTILLA", b"DIGEST", &item.key]);
                     }
                 }
@@ -144,7 +144,7 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
 /// if the key has expired.
 fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let (value, expiry) = (&replies[0], &replies[1]);
-    if let Wanted::Collection { changes_at_ms: Some(at), .. } = wanted.value
+    if let ItemValue::Collection { changes_at_ms: Some(at), .. } = wanted.value
         && at <= wall_ms() + CLOCK_SKEW_MS
         && value.as_error().is_none()
     {
@@ -164,14 +164,14 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
         at => Some(u64::try_from(at).context("the key vanished during verification")?),
     };
     match &wanted.value {
-        Wanted::String(wanted) if value != wanted => {
+        ItemValue::String(wanted) if value != wanted => {
             bail!(
                 "its value differs from the backup: {} bytes, expected {}",
                 value.len(),
                 wanted.len()
             );
         }
-        Wanted::Collection { digest, .. } if value != digest.as_bytes() => {
+        ItemValue::Collection { digest, .. } if value != digest.as_bytes() => {
             bail!("its value differs from the backup");
         }
         _ => {}
@@ -199,7 +199,7 @@ mod tests {
     use crate::restore::parts::Parts;
 
     fn item(value: &str, expires_at_ms: Option<u64>) -> Item {
-        let value = Wanted::String(value.into());
+        let value = ItemValue::String(value.into());
         Item { key: b"k".to_vec(), value, expires_at_ms, ..Item::default() }
     }
 
@@ -212,7 +212,7 @@ mod tests {
         assert!(is_there(&plain, &[bulk("x"), there.clone()]).expect("it is as it should be"));
         let collection = |digest: &str| {
             let (digest, commands) = (digest.into(), Parts::default());
-            let value = Wanted::Collection { digest, changes_at_ms: None, commands };
+            let value = ItemValue::Collection { digest, changes_at_ms: None, commands };
             Item { value, ..item("", None) }
         };
         assert!(is_there(&collection("7f"), &[bulk("7f"), there.clone()]).expect("it is"));

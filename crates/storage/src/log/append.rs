@@ -9,16 +9,16 @@ use flotilla_shard::ShardId;
 
 use super::{FrameWrite, InFlight, Log};
 use crate::buffer::AlignedBuffer;
-use crate::carry::Carried;
 use crate::format::{
     ENTRY_HEAD, FLAG_CHECKPOINT, FLAG_PREVIOUS_UNKNOWN, FrameHeader, SEGMENT_HEAD, SegmentHeader,
     whole_blocks,
 };
 use crate::frame::FrameEncoder;
 use crate::live::{Extent, Place};
+use crate::relocation::RelocatedRun;
 use crate::segment::Segment;
-use crate::shelf::Shelf;
 use crate::snapshot::SnapshotFile;
+use crate::snapshot_files::SnapshotFiles;
 use crate::table::{Measure, ShardCheckpoint};
 
 /// The content of one frame.
@@ -27,12 +27,12 @@ pub(super) struct Turn<'a> {
     pub(super) node_state: Option<&'a [u8]>,
     pub(super) leaving: Vec<ShardId>,
     pub(super) renewed: Vec<ShardId>,
-    pub(super) carried: Vec<(ShardId, Carried)>,
+    pub(super) relocated: Vec<(ShardId, RelocatedRun)>,
     pub(super) writes: &'a [(ShardId, Write)],
 }
 
 impl Turn<'_> {
-    fn measure(&self, shelf: &Shelf) -> Measure {
+    fn measure(&self, snapshot_files: &SnapshotFiles) -> Measure {
         let mut measure = Measure::default();
         if let Some(state) = self.node_state {
             measure.node(state);
@@ -45,17 +45,17 @@ impl Turn<'_> {
             measure.state();
             measure.renewed();
         }
-        for (_, carried) in &self.carried {
+        for (_, relocated) in &self.relocated {
             measure.state();
-            match carried {
-                Carried::Holes(identities) => measure.holes(identities),
-                Carried::Entries(entries) => measure.carry(entries),
+            match relocated {
+                RelocatedRun::Holes(identities) => measure.holes(identities),
+                RelocatedRun::Entries(entries) => measure.relocate(entries),
             }
         }
         for (shard, write) in self.writes {
             measure.state();
             if let Some(meta) = &write.snapshot {
-                measure.reset(durable_file(shelf, *shard, meta));
+                measure.reset(durable_file(snapshot_files, *shard, meta));
             }
             if !write.entries.is_empty() {
                 measure.entries(&write.entries);
@@ -65,15 +65,20 @@ impl Turn<'_> {
     }
 }
 
-fn durable_file<'a>(shelf: &'a Shelf, shard: ShardId, meta: &SnapshotMeta) -> &'a SnapshotFile {
-    let file = shelf.find(shard, meta).expect("a snapshot is durable before a log begins at it");
+fn durable_file<'a>(
+    snapshot_files: &'a SnapshotFiles,
+    shard: ShardId,
+    meta: &SnapshotMeta,
+) -> &'a SnapshotFile {
+    let file =
+        snapshot_files.find(shard, meta).expect("a snapshot is durable before a log begins at it");
     assert_eq!(&file.meta, meta, "a snapshot's file says the same as its write");
     file
 }
 
 impl Log {
     pub(super) fn write_frame(&mut self, turn: &Turn<'_>) -> FrameWrite {
-        let measure = turn.measure(&self.shelf);
+        let measure = turn.measure(&self.snapshot_files);
         let mut out = self.open_for(measure);
         self.sequence += 1;
         let offset = out.offset + out.data.len() as u64;
@@ -92,13 +97,13 @@ impl Log {
             if let Some(mut log) = self.shards.remove(&shard) {
                 log.clear(&mut self.live);
             }
-            self.shelf.retire_all(shard, self.sequence);
+            self.snapshot_files.retire_all(shard, self.sequence);
         }
         for &shard in &turn.renewed {
             self.renew(&mut frame, shard);
         }
-        for (shard, carried) in &turn.carried {
-            self.carry_run(&mut frame, *shard, carried, place);
+        for (shard, relocated) in &turn.relocated {
+            self.relocate_run(&mut frame, *shard, relocated, place);
         }
         for (shard, write) in turn.writes {
             self.write_shard(&mut frame, *shard, write, place);
@@ -125,23 +130,23 @@ impl Log {
         frame.renewed();
     }
 
-    fn carry_run(
+    fn relocate_run(
         &mut self,
         frame: &mut FrameEncoder<'_>,
         shard: ShardId,
-        carried: &Carried,
+        relocated: &RelocatedRun,
         place: Place,
     ) {
-        let log = self.shards.get_mut(&shard).expect("only what is live is carried");
+        let log = self.shards.get_mut(&shard).expect("only what is live is relocated");
         frame.state(shard, &log.hard_state);
-        let (first, last, bytes, whole) = match carried {
-            Carried::Holes(identities) => {
+        let (first, last, bytes, whole) = match relocated {
+            RelocatedRun::Holes(identities) => {
                 frame.holes(identities);
                 let (first, last) = (identities.first, identities.last());
                 (first, last, ENTRY_HEAD as u64 * (last.0 + 1 - first.0), false)
             }
-            Carried::Entries(entries) => {
-                frame.carry(entries);
+            RelocatedRun::Entries(entries) => {
+                frame.relocate(entries);
                 let payloads: usize = entries.iter().map(|entry| entry.payload.len()).sum();
                 let bytes = (ENTRY_HEAD * entries.len() + payloads) as u64;
                 (entries[0].index, entries[entries.len() - 1].index, bytes, true)
@@ -162,10 +167,10 @@ impl Log {
         log.promise(shard, write.hard_state);
         frame.state(shard, &write.hard_state);
         if let Some(meta) = &write.snapshot {
-            let file = durable_file(&self.shelf, shard, meta);
+            let file = durable_file(&self.snapshot_files, shard, meta);
             let keeps_later = log.reset(shard, file, &mut self.live);
             frame.reset(keeps_later, file);
-            self.shelf.retire_below(shard, meta.index, self.sequence);
+            self.snapshot_files.retire_below(shard, meta.index, self.sequence);
         }
         if !write.entries.is_empty() {
             let previous = log.replace(shard, &write.entries, place, &mut self.live);

@@ -64,7 +64,7 @@ impl Log {
                 |index| bad.kinds.get(&(shard, index)).copied().unwrap_or(EntryKind::Configuration);
             let holes = log.puncture(place, kind);
             if let (Some(&first), Some(&last)) = (holes.first(), holes.last()) {
-                self.carry.state_holes(shard, first, last);
+                self.relocation.state_holes(shard, first, last);
                 entries.insert(shard, holes);
             }
         }

@@ -7,9 +7,9 @@
 use flotilla_shard::ShardId;
 
 use super::{Damage, Log};
-use crate::chore::Chore;
 use crate::format::SEGMENT_HEAD;
 use crate::live::Place;
+use crate::maintenance::Chore;
 use crate::scan::segment_id;
 use crate::scrub::{Scrub, Target};
 use crate::segment::Segment;
@@ -85,7 +85,7 @@ impl Log {
     fn begin_scrub(&mut self, target: Target, bytes_max: u64) -> Chore {
         match &target {
             Target::Segment { id, .. } => self.scrubber.reading = Some(id.number),
-            Target::Snapshot { file, .. } => self.shelf.hold(&file.name),
+            Target::Snapshot { file, .. } => self.snapshot_files.hold(&file.name),
         }
         self.scrubber.is_busy = true;
         Chore::Scrub(Scrub { target, bytes_max: bytes_max.max(1) })
@@ -114,7 +114,7 @@ impl Log {
 
     fn next_snapshot(&self, shard: ShardId, chunk: u32) -> Option<Target> {
         let mut files = self.shards.range(shard..).filter_map(|(&of, log)| {
-            let file = self.shelf.find(of, &log.snapshot)?;
+            let file = self.snapshot_files.find(of, &log.snapshot)?;
             Some((of, Box::new(file.clone())))
         });
         let (of, file) = files.next()?;

@@ -106,24 +106,24 @@ fn a_log_at_rest_frees_what_a_snapshot_has_left_behind() {
 }
 
 #[test]
-fn an_idle_shard_is_carried_and_keeps_vote_and_entries() {
+fn an_idle_shard_is_relocated_and_keeps_vote_and_entries() {
     let mut lane = Lane::new(small());
     lane.turn(&[write(5, 3, 1, 20)]);
-    let (mut most, mut carried) = (0, 0);
+    let (mut most, mut relocated) = (0, 0);
     for index in 1..600 {
         lane.turn(&[write(1, 1, index, index)]);
         if index % 5 == 0 {
             lane.reset(ShardId(1), &meta(index, 1));
         }
         let chores = lane.log.housekeeping();
-        carried += chores.iter().filter(|chore| matches!(chore, Chore::Load(_))).count();
+        relocated += chores.iter().filter(|chore| matches!(chore, Chore::Load(_))).count();
         crate::support::run_all(&mut lane.disk, &mut lane.log, chores);
         most = most.max(lane.disk.used_bytes());
         if index % 50 == 0 {
             lane = lane.reopen();
         }
     }
-    assert!(carried > 20 && most < 9 * (32 << 10), "{carried} loads, {most} bytes");
+    assert!(relocated > 20 && most < 9 * (32 << 10), "{relocated} loads, {most} bytes");
     let shard = &lane.twin.shards[&ShardId(5)];
     assert_eq!((shard.hard_state.term, shard.entries.len()), (Term(3), 20));
     assert_eq!(shard.entries[19], entry(ShardId(5), 20, 3));
@@ -148,7 +148,7 @@ fn a_segment_that_is_being_read_is_not_used_again() {
             }
         }
     }
-    let mut load = open.expect("something was to be carried");
+    let mut load = open.expect("something was to be relocated");
     let held = lane.log.disk_bytes();
     load.run(&mut lane.disk).expect("it is still there");
     lane.log.chore_done(&load);
@@ -158,7 +158,7 @@ fn a_segment_that_is_being_read_is_not_used_again() {
 }
 
 #[test]
-fn what_is_mostly_live_is_not_carried() {
+fn what_is_mostly_live_is_not_relocated() {
     let mut lane = Lane::new(Options { max_segments: 2, segment_bytes: 256 << 10, ..small() });
     for index in 0..150 {
         // About a block of entries in each frame.
@@ -222,11 +222,11 @@ fn a_chore_that_fails_is_given_out_again() {
 }
 
 #[test]
-fn entries_of_many_frames_are_carried_as_one_run() {
+fn entries_of_many_frames_are_relocated_as_one_run() {
     let idle = ShardId(5);
     let mut lane = Lane::new(Options {
-        carry_frame_bytes: 64 << 10,
-        carry_load_bytes: 64 << 10,
+        relocation_frame_bytes: 64 << 10,
+        relocation_load_bytes: 64 << 10,
         max_segments: 6,
         ..small()
     });
@@ -238,13 +238,13 @@ fn entries_of_many_frames_are_carried_as_one_run() {
         lane.reset(ShardId(1), &meta(index, 1));
         lane.chores();
     }
-    let mut carried = Vec::new();
+    let mut relocated = Vec::new();
     for file in files(&mut lane.disk, ".log") {
         let view = inspect_segment(&mut lane.disk, &file).expect("it can be read");
         let records = view.frames.into_iter().flat_map(|frame| frame.records);
-        carried.extend(records.filter(|(shard, _)| *shard == Some(idle)).map(|(_, what)| what));
+        relocated.extend(records.filter(|(shard, _)| *shard == Some(idle)).map(|(_, what)| what));
     }
-    carried.retain(|what| what.ends_with("again"));
-    assert!((1..=8).contains(&carried.len()), "{carried:?}");
+    relocated.retain(|what| what.ends_with("again"));
+    assert!((1..=8).contains(&relocated.len()), "{relocated:?}");
     lane.reopen();
 }

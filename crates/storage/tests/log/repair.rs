@@ -1,4 +1,4 @@
-//! Payloads that were lost come back, and stay: through crashes, carrying and more damage.
+//! Payloads that were lost come back, and stay: through crashes, relocation and more damage.
 
 use flotilla_raft::{Entry, Index};
 use flotilla_shard::ShardId;
@@ -99,7 +99,7 @@ fn what_waits_for_a_shard_that_leaves_goes_with_it() {
 }
 
 #[test]
-fn holes_are_carried_without_a_payload_while_nobody_repairs_them() {
+fn holes_are_relocated_without_a_payload_while_nobody_repairs_them() {
     let lane = Lane::new(small());
     let (mut lane, _) = damaged(lane, &[write(5, 3, 1, 20)]);
     let mut most = 0;
@@ -121,7 +121,7 @@ fn holes_are_carried_without_a_payload_while_nobody_repairs_them() {
 }
 
 #[test]
-fn damage_met_while_carrying_is_told_and_healed() {
+fn damage_met_while_relocation_is_told_and_healed() {
     let mut lane = Lane::new(small());
     let frame = lane.log.append(None, &[write(5, 3, 1, 20)]);
     lane.twin.apply(None, &[write(5, 3, 1, 20)]);
@@ -327,8 +327,8 @@ fn run_after_doubt(seed: u64) -> bool {
 
 #[test]
 fn what_survived_damage_is_lost_at_no_later_start() {
-    // Found among the first 3,000: what had been carried behind the damage was not believed, and in
-    // the last of these what stood before it was dropped.
+    // Found among the first 3,000: what had been relocated behind the damage was not believed, and
+    // in the last of these what stood before it was dropped.
     let once_lost = [791, 1287, 1292, 2569, 2923, 2971];
     let survived = (0..100).chain(once_lost).filter(|&seed| run_after_doubt(seed)).count();
     assert!(survived > 60, "{survived}");

@@ -182,8 +182,8 @@ pub(crate) fn small() -> Options {
         segment_bytes: 32 << 10,
         spare_segments: 1,
         max_segments: 3,
-        carry_frame_bytes: 600,
-        carry_load_bytes: 3000,
+        relocation_frame_bytes: 600,
+        relocation_load_bytes: 3000,
     }
 }
 

@@ -25,8 +25,8 @@ fn what_was_reported_durable_comes_back_and_nothing_else() {
     }
     let Seen { recoveries, cuts, resets, rewrites, .. } = total;
     assert!(recoveries > 500 && cuts > 100 && resets > 100 && rewrites > 300, "{total:?}");
-    let Seen { carries, failed_recoveries, lost_frames, segments, removals, .. } = total;
-    assert!(carries > 20 && failed_recoveries > 100 && removals > 100, "{total:?}");
+    let Seen { relocations, failed_recoveries, lost_frames, segments, removals, .. } = total;
+    assert!(relocations > 20 && failed_recoveries > 100 && removals > 100, "{total:?}");
     assert!(lost_frames > 100 && segments > 300, "{total:?}");
     let Seen { rotted, rotted_last, found_alive, holes, healed, .. } = total;
     assert!(rotted > 200 && rotted_last > 50 && found_alive > 10, "{total:?}");

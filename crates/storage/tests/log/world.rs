@@ -78,7 +78,7 @@ pub(crate) struct Seen {
     pub(crate) resets: u64,
     pub(crate) rewrites: u64,
     pub(crate) removals: u64,
-    pub(crate) carries: u64,
+    pub(crate) relocations: u64,
     pub(crate) failed_recoveries: u64,
     pub(crate) lost_frames: u64,
     pub(crate) segments: u64,
@@ -98,7 +98,7 @@ impl Seen {
         self.resets += other.resets;
         self.rewrites += other.rewrites;
         self.removals += other.removals;
-        self.carries += other.carries;
+        self.relocations += other.relocations;
         self.failed_recoveries += other.failed_recoveries;
         self.lost_frames += other.lost_frames;
         self.segments += other.segments;
@@ -340,7 +340,7 @@ impl World {
             let at = self.random.below(self.chores.len() as u64) as usize;
             let mut chore = self.chores.swap_remove(at);
             chore.run(&mut self.disk).expect("a chore");
-            self.seen.carries += u64::from(matches!(chore, Chore::Load(_)));
+            self.seen.relocations += u64::from(matches!(chore, Chore::Load(_)));
             self.log.chore_done(&chore);
         }
         self.take_damage();

@@ -1,8 +1,8 @@
 //! An in-memory disk on which one change fails and all others succeed. Tests use this disk to check
 //! that the caller stops after the failure.
 
+use super::MemoryDisk;
 use crate::disk::{Disk, DiskError};
-use crate::memory_disk::MemoryDisk;
 
 /// Fails one change (a creation, write, sync or rename) after a given number of successful ones.
 ///

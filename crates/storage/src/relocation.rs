@@ -1,9 +1,9 @@
 //! The queue of existing entries that the log must write again.
 //!
-//! *Carrying* is log cleaning. A few entries can keep an old segment live when their shard takes no
-//! snapshot (the shard has no quorum, or is idle). The log reads these entries and rewrites them in
-//! new frames, which frees the segment. Carrying changes only an entry's location. A hole is
-//! carried as a hole. A repaired entry is carried too, and fills its hole.
+//! *Relocation* is log cleaning. A few entries can keep an old segment live when their shard takes
+//! no snapshot (the shard has no quorum, or is idle). The log reads these entries and rewrites them
+//! in new frames, which frees the segment. Relocation changes only an entry's location. A hole is
+//! relocated as a hole. A repaired entry is relocated too, and fills its hole.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use flotilla_raft::{Entry, Index};
 use flotilla_shard::ShardId;
 
 use crate::live::ShardLog;
-use crate::load::{CarryLoad, CarryPiece};
+use crate::load::{RelocationLoad, RelocationPiece};
 use crate::table::Identities;
 
 /// The maximum number of holes in one record.
@@ -21,7 +21,7 @@ const HOLES_MAX: usize = 512;
 #[derive(Clone, Debug)]
 enum Waiting {
     /// Entries that were read from an old segment.
-    Loaded(CarryPiece),
+    Loaded(RelocationPiece),
     /// The holes in this range must be recorded again.
     Holes { shard: ShardId, first: Index, last: Index },
     /// Repaired entries, whose payloads fill holes.
@@ -30,22 +30,22 @@ enum Waiting {
 
 /// Contiguous entries of one shard for one frame.
 #[derive(Clone, Debug)]
-pub(crate) enum Carried {
+pub(crate) enum RelocatedRun {
     Holes(Identities),
     Entries(Vec<Entry>),
 }
 
 /// The items that are queued for the next frames.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Carry {
+pub(crate) struct RelocationQueue {
     queue: VecDeque<Waiting>,
     /// The segment that is being read.
     pub(crate) loading: Option<u64>,
 }
 
-impl Carry {
+impl RelocationQueue {
     /// Queues the entries that a chore has read.
-    pub(crate) fn loaded(&mut self, load: &CarryLoad) {
+    pub(crate) fn loaded(&mut self, load: &RelocationLoad) {
         assert_eq!(self.loading, Some(load.id.number), "a load was asked for");
         self.loading = None;
         self.queue.extend(load.wanted.iter().cloned().map(Waiting::Loaded));
@@ -71,13 +71,13 @@ impl Carry {
         self.queue.is_empty() && self.loading.is_none()
     }
 
-    /// Dequeues the runs to carry in one frame: at least one piece, and about `limit` bytes. Holes
-    /// come first, because a repair in the same frame may fill them.
+    /// Dequeues the runs to relocate in one frame: at least one piece, and about `limit` bytes.
+    /// Holes come first, because a repair in the same frame may fill them.
     pub(crate) fn take(
         &mut self,
         limit: usize,
         shards: &BTreeMap<ShardId, ShardLog>,
-    ) -> Vec<(ShardId, Carried)> {
+    ) -> Vec<(ShardId, RelocatedRun)> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < limit {
             let Some(waiting) = self.queue.pop_front() else { break };
@@ -92,18 +92,18 @@ impl Carry {
                         self.queue.push_front(Waiting::Holes { shard, first, last });
                     }
                     bytes += run.iter().count();
-                    taken.push((shard, Carried::Holes(run)));
+                    taken.push((shard, RelocatedRun::Holes(run)));
                 }
                 Waiting::Repaired { shard, entries } => {
                     let Some(log) = shards.get(&shard) else { continue };
                     for run in fitting(log, entries) {
                         bytes += run.iter().map(|entry| entry.payload.len()).sum::<usize>();
-                        taken.push((shard, Carried::Entries(run)));
+                        taken.push((shard, RelocatedRun::Entries(run)));
                     }
                 }
             }
         }
-        taken.sort_by_key(|(_, carried)| matches!(carried, Carried::Entries(_)));
+        taken.sort_by_key(|(_, relocated)| matches!(relocated, RelocatedRun::Entries(_)));
         taken
     }
 }
@@ -111,9 +111,9 @@ impl Carry {
 /// Adds to `taken` the entries of a piece that are still live in the frame they were read from.
 /// Returns their size in bytes.
 fn take_loaded(
-    piece: &CarryPiece,
+    piece: &RelocationPiece,
     shards: &BTreeMap<ShardId, ShardLog>,
-    taken: &mut Vec<(ShardId, Carried)>,
+    taken: &mut Vec<(ShardId, RelocatedRun)>,
 ) -> usize {
     let Some(log) = shards.get(&piece.shard) else { return 0 };
     let mut bytes = 0;
@@ -123,7 +123,7 @@ fn take_loaded(
         let entries = piece.entries[from as usize..=to as usize].to_vec();
         for entry in &entries {
             let same = log.term_at(entry.index) == Some(entry.term);
-            assert!(same, "what is carried is what the log has");
+            assert!(same, "what is relocated is what the log has");
         }
         bytes += extent.bytes as usize;
         add_run(taken, piece.shard, entries);
@@ -133,14 +133,14 @@ fn take_loaded(
 
 /// Appends entries to the previous run if they continue that run, or else starts a new run. Entries
 /// from many small frames thus merge, so neither the log nor replay handles them one by one.
-fn add_run(taken: &mut Vec<(ShardId, Carried)>, shard: ShardId, entries: Vec<Entry>) {
+fn add_run(taken: &mut Vec<(ShardId, RelocatedRun)>, shard: ShardId, entries: Vec<Entry>) {
     match taken.last_mut() {
-        Some((last, Carried::Entries(run)))
+        Some((last, RelocatedRun::Entries(run)))
             if *last == shard && run[run.len() - 1].index.next() == entries[0].index =>
         {
             run.extend(entries);
         }
-        _ => taken.push((shard, Carried::Entries(entries))),
+        _ => taken.push((shard, RelocatedRun::Entries(entries))),
     }
 }
 

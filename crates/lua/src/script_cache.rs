@@ -14,37 +14,37 @@ const SEEN_MAX: usize = 64;
 
 /// Compiled scripts, most recently used first.
 #[derive(Default)]
-pub(crate) struct Kept {
-    programs: Vec<Known>,
+pub(crate) struct ScriptCache {
+    programs: Vec<Cached>,
     /// The hashes of scripts that ran once, newest last.
     seen: Vec<u64>,
 }
 
-struct Known {
+struct Cached {
     text: Arc<[u8]>,
     is_library: bool,
     program: Program,
 }
 
-impl Known {
+impl Cached {
     fn len(&self) -> usize {
         self.text.len() + self.program.moment.len()
     }
 }
 
-impl Kept {
+impl ScriptCache {
     /// Returns the cached program for a run, if any.
     pub(crate) fn find(&mut self, run: &Run<'_>) -> Option<&Program> {
         let is_text = |text: &[u8]| std::ptr::eq(text, run.script) || text == run.script;
-        let is_it = |it: &Known| it.is_library == run.function.is_some() && is_text(&it.text);
+        let is_it = |it: &Cached| it.is_library == run.function.is_some() && is_text(&it.text);
         let at = self.programs.iter().position(is_it)?;
         self.programs[..=at].rotate_right(1);
-        let known = &mut self.programs[0];
+        let cached = &mut self.programs[0];
         if let Some(owner) = run.owner.filter(|owner| std::ptr::eq(Arc::as_ptr(owner), run.script))
         {
-            known.text = Arc::clone(owner);
+            cached.text = Arc::clone(owner);
         }
-        Some(&known.program)
+        Some(&cached.program)
     }
 
     /// Whether a script ran recently and is thus worth caching. Otherwise remembers its hash.
@@ -62,12 +62,12 @@ impl Kept {
 
     /// Caches a program, and evicts the least recently used programs if needed.
     pub(crate) fn add(&mut self, text: &[u8], is_library: bool, program: Program) {
-        let known = Known { text: text.into(), is_library, program };
-        let mut bytes = known.len();
-        self.programs.insert(0, known);
+        let cached = Cached { text: text.into(), is_library, program };
+        let mut bytes = cached.len();
+        self.programs.insert(0, cached);
         let mut fits = 1;
-        while let Some(known) = self.programs.get(fits).filter(|_| fits < PROGRAMS_MAX) {
-            bytes += known.len();
+        while let Some(cached) = self.programs.get(fits).filter(|_| fits < PROGRAMS_MAX) {
+            bytes += cached.len();
             if bytes > BYTES_MAX {
                 break;
             }

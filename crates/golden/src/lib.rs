@@ -21,10 +21,10 @@
 //! Scripts lie at `tests/scripts/<topic>/<case>`. In a crate's test:
 //!
 //! ```
-//! # let directory = std::env::temp_dir().join("flotilla-script-doc");
+//! # let directory = std::env::temp_dir().join("flotilla-golden-doc");
 //! # std::fs::create_dir_all(directory.join("sums")).expect("a temporary directory is writable");
 //! # std::fs::write(directory.join("sums/small"), "add 1 2\n----\n3\n").expect("so is a file");
-//! flotilla_script::run(&directory, || {
+//! flotilla_golden::run(&directory, || {
 //!     let mut sum = 0;
 //!     move |command| match command.name.as_str() {
 //!         "add" => {

@@ -1,7 +1,7 @@
 //! An in-memory disk that loses power in the middle of a task, for tests of crash recovery.
 
+use super::MemoryDisk;
 use crate::disk::{Disk, DiskError};
-use crate::memory_disk::MemoryDisk;
 
 /// Fails every operation after the first few, as in a power failure. The earlier operations reach
 /// the underlying disk, where [`MemoryDisk::crash`] decides which of their effects survive.

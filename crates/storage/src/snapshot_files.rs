@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //!
-//! - The snapshot at which a shard's log begins is on the shelf.
+//! - The snapshot at which a shard's log begins is registered.
 //! - A snapshot leaves only when a durable and attested frame names a newer one, and no reader
 //!   holds the snapshot.
-//! - A file is removed once no snapshot on the shelf has chunks in that file.
+//! - A file is removed once no registered snapshot has chunks in that file.
 //! - An older snapshot never replaces a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::snapshot::{SnapshotFile, StoredSnapshot};
 
 /// The durable snapshot files of a lane.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shelf {
+pub(crate) struct SnapshotFiles {
     /// Per shard, in index order: the snapshot at which the log begins, and any newer ones.
     current: BTreeMap<ShardId, Vec<StoredSnapshot>>,
     /// Snapshots that become unneeded once the frame with the paired sequence is attested.
@@ -25,7 +25,7 @@ pub(crate) struct Shelf {
     holds: BTreeMap<String, u32>,
 }
 
-impl Shelf {
+impl SnapshotFiles {
     /// Registers a durable file. Returns the file's name for removal if the file is not needed.
     pub(crate) fn register(&mut self, new: StoredSnapshot, begins_at: Index) -> Option<String> {
         let file = &new.file;
@@ -118,7 +118,7 @@ impl Shelf {
         newest.map(move |stored| size(&stored.file))
     }
 
-    /// The names of all files that have chunks of a snapshot on the shelf.
+    /// The names of all files that have chunks of a registered snapshot.
     fn needed(&self) -> BTreeSet<String> {
         let current = self.current.values().flatten();
         let all = current.chain(self.retired.iter().map(|(_, stored)| stored));

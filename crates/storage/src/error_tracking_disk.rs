@@ -7,20 +7,20 @@
 use crate::disk::{Disk, DiskError, ReadFilter};
 
 /// A disk together with its first read error.
-pub(crate) struct Attentive<'a> {
+pub(crate) struct ErrorTrackingDisk<'a> {
     pub(crate) disk: &'a mut dyn Disk,
-    pub(crate) misread: Option<DiskError>,
+    pub(crate) first_error: Option<DiskError>,
 }
 
-impl ReadFilter for Attentive<'_> {
+impl ReadFilter for ErrorTrackingDisk<'_> {
     fn beneath(&mut self) -> &mut dyn Disk {
         self.disk
     }
 
     fn filtered_read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
         let read = self.disk.read(name, offset, len);
-        if let (Err(error), None) = (&read, &self.misread) {
-            self.misread = Some(error.clone());
+        if let (Err(error), None) = (&read, &self.first_error) {
+            self.first_error = Some(error.clone());
         }
         read
     }

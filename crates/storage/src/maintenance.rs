@@ -1,8 +1,8 @@
-//! Background work for a helper thread: preparing and removing files, reading entries to carry, and
-//! scrubbing cold data.
+//! Background work for a helper thread: preparing and removing files, reading entries to relocate,
+//! and scrubbing cold data.
 
 use crate::disk::{Disk, DiskError};
-use crate::load::CarryLoad;
+use crate::load::RelocationLoad;
 use crate::scrub::Scrub;
 
 /// A task that runs off the event loop: call [`Chore::run`], then [`crate::Log::chore_done`].
@@ -20,8 +20,8 @@ pub enum Chore {
         /// The file name.
         name: String,
     },
-    /// Read live entries of an old segment, to be carried.
-    Load(CarryLoad),
+    /// Read live entries of an old segment, to be relocated.
+    Load(RelocationLoad),
     /// Read cold data to detect corruption.
     Scrub(Scrub),
 }
