@@ -16,17 +16,14 @@ impl PasswordHash {
 
     /// Reads 64 lower-case hexadecimal digits.
     pub fn from_hex(digits: &[u8]) -> Option<Self> {
-        let digits: &[u8; 64] = digits.try_into().ok()?;
         let mut hash = [0; 32];
-        for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
-        Some(Self(hash))
+        hex::decode_to_slice(digits, &mut hash).ok()?;
+        (!digits.iter().any(u8::is_ascii_uppercase)).then_some(Self(hash))
     }
 
     /// The hash as 64 hexadecimal digits.
     pub fn hex(&self) -> String {
-        hex(self.0)
+        hex::encode(self.0)
     }
 }
 
@@ -41,21 +38,6 @@ impl PartialEq for PasswordHash {
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(redacted)")
-    }
-}
-
-/// Encodes bytes as lower-case hexadecimal digits.
-pub(crate) fn hex(bytes: impl IntoIterator<Item = u8>) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let halves = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    halves.map(|half| char::from(DIGITS[usize::from(half)])).collect()
-}
-
-fn digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
     }
 }
 

@@ -5,8 +5,6 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-use crate::password::hex;
-
 /// Hexadecimal digits in one hash.
 const DIGITS: usize = 64;
 
@@ -37,8 +35,8 @@ impl Secrets {
             let hash = hash.chain_update(number.to_le_bytes());
             hash.chain_update(part.to_le_bytes()).finalize()
         };
-        let bytes = (0..digits.div_ceil(DIGITS)).flat_map(part);
-        let mut password = hex(bytes);
+        let mut password: String =
+            (0..digits.div_ceil(DIGITS)).map(part).map(hex::encode).collect();
         password.truncate(digits);
         password
     }

@@ -1,77 +1,58 @@
-//! A latency histogram with logarithmic buckets.
+//! The latencies of a run, in nanoseconds.
 //!
 //! There are 128 buckets between two powers of two, so a reported quantile is at most 0.8 % above
-//! the recorded value, and never below it. Memory use is constant.
+//! the recorded value, and never below it.
 
 use std::time::Duration;
 
-/// The base-2 logarithm of the number of buckets between two powers of two.
-const PRECISION_BITS: u32 = 7;
-const PER_POWER: u64 = 1 << PRECISION_BITS;
-/// Enough for every `u64`.
-const BUCKETS: usize = ((u64::BITS - PRECISION_BITS + 1) << PRECISION_BITS) as usize;
+use flotilla_histogram::LogLinear;
 
-/// The number of requests per latency bucket.
-#[derive(Clone, Debug)]
+/// The number of requests per latency bucket, and the exact maximum.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Histogram {
-    counts: Vec<u64>,
-    count: u64,
+    nanos: LogLinear<7>,
     max_nanos: u64,
-}
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Self { counts: vec![0; BUCKETS], count: 0, max_nanos: 0 }
-    }
 }
 
 impl Histogram {
     /// Records a latency for this number of requests.
     pub(crate) fn record(&mut self, latency: Duration, requests: u64) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        self.counts[bucket(nanos)] += requests;
-        self.count += requests;
+        self.nanos.record(nanos, requests);
         self.max_nanos = self.max_nanos.max(nanos);
     }
 
     /// The number of recorded requests.
     pub(crate) fn count(&self) -> u64 {
-        self.count
+        self.nanos.count()
     }
 
     /// Adds the counts of another histogram.
     pub(crate) fn add(&mut self, other: &Self) {
-        for (count, more) in self.counts.iter_mut().zip(&other.counts) {
-            *count += more;
-        }
-        self.count += other.count;
+        self.nanos.merge(&other.nanos);
         self.max_nanos = self.max_nanos.max(other.max_nanos);
     }
 
     /// Every latency that was seen, in ascending order, with the number of requests that did not
     /// exceed it.
     pub(crate) fn steps(&self) -> impl Iterator<Item = (Duration, u64)> {
-        let mut seen = 0;
-        let filled = self.counts.iter().enumerate().filter(|&(_, &requests)| requests > 0);
-        filled.map(move |(bucket, requests)| {
-            seen += requests;
-            (Duration::from_nanos(highest(bucket).min(self.max_nanos)), seen)
-        })
+        let steps = self.nanos.cumulative();
+        steps.map(|(nanos, seen)| (Duration::from_nanos(nanos.min(self.max_nanos)), seen))
     }
 
     /// The number of requests with a longer latency.
     #[cfg(test)]
     pub(crate) fn count_above(&self, latency: Duration) -> u64 {
         let within = self.steps().take_while(|&(step, _)| step <= latency).last();
-        self.count - within.map_or(0, |(_, seen)| seen)
+        self.count() - within.map_or(0, |(_, seen)| seen)
     }
 
     /// The average.
     pub(crate) fn mean(&self) -> Duration {
-        let sum: f64 = (self.counts.iter().enumerate())
-            .map(|(bucket, &requests)| highest(bucket).min(self.max_nanos) as f64 * requests as f64)
+        let sum: f64 = (self.nanos.buckets())
+            .map(|(nanos, requests)| nanos.min(self.max_nanos) as f64 * requests as f64)
             .sum();
-        Duration::from_nanos((sum / self.count.max(1) as f64) as u64)
+        Duration::from_nanos((sum / self.count().max(1) as f64) as u64)
     }
 
     /// The longest latency.
@@ -81,46 +62,14 @@ impl Histogram {
 
     /// The latency that a share of all requests, from 0 to 1, did not exceed.
     pub(crate) fn quantile(&self, share: f64) -> Duration {
-        let rank = ((share * self.count as f64).ceil() as u64).max(1);
+        let rank = ((share * self.count() as f64).ceil() as u64).max(1);
         self.steps().find(|&(_, seen)| seen >= rank).map_or(self.max(), |(latency, _)| latency)
     }
-}
-
-fn bucket(nanos: u64) -> usize {
-    if nanos < PER_POWER {
-        return nanos as usize;
-    }
-    let shift = nanos.ilog2() - PRECISION_BITS;
-    // The highest bit selects the power of two, and the next bits select the bucket within it.
-    (u64::from(shift) * PER_POWER + (nanos >> shift)) as usize
-}
-
-/// The largest value in a bucket.
-fn highest(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    let shift = (bucket / PER_POWER).saturating_sub(1);
-    let above = bucket - shift * PER_POWER;
-    (above << shift) | ((1 << shift) - 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_number_lies_in_its_bucket_and_near_its_end() {
-        let around = (0..64).flat_map(|power| {
-            let number = 1_u64 << power;
-            [number - 1, number, number + 1, number + number / 3, number + (number - 1)]
-        });
-        for number in around.chain([u64::MAX]) {
-            let at = bucket(number);
-            assert!(at < BUCKETS, "{number}");
-            let end = highest(at);
-            assert!(end >= number && end - number <= number / PER_POWER, "{number} {end}");
-            assert!(at == 0 || highest(at - 1) < number, "{number}");
-        }
-    }
 
     #[test]
     fn quantiles_are_those_of_the_sorted_list() {

@@ -12,11 +12,12 @@ use serde_json::Value;
 
 /// Which crates of ours a crate may need at run time. Arrows point one way: what decides knows
 /// nothing of what touches the world, and nothing knows the simulator.
-const EDGES: [(&str, &[&str]); 16] = [
+const EDGES: [(&str, &[&str]); 17] = [
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
     ("flotilla-golden", &[]),
+    ("flotilla-histogram", &[]),
     ("flotilla-lua", &["flotilla-resp"]),
     ("flotilla-kv", &["flotilla-lua", "flotilla-resp", "flotilla-shard"]),
     ("flotilla-access", &["flotilla-kv"]),
@@ -28,6 +29,7 @@ const EDGES: [(&str, &[&str]); 16] = [
             "flotilla-kv",
             "flotilla-lua",
             "flotilla-access",
+            "flotilla-histogram",
             "flotilla-shard",
             "flotilla-resp",
         ],
@@ -71,7 +73,14 @@ const EDGES: [(&str, &[&str]); 16] = [
     ("flotilla-cli", &["flotilla-resp", "flotilla-server"]),
     (
         "flotilla-bench",
-        &["flotilla-cli", "flotilla-raft", "flotilla-resp", "flotilla-server", "flotilla-shard"],
+        &[
+            "flotilla-cli",
+            "flotilla-histogram",
+            "flotilla-raft",
+            "flotilla-resp",
+            "flotilla-server",
+            "flotilla-shard",
+        ],
     ),
     ("flotilla-explore", &["flotilla-raft"]),
     ("xtask", &["flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-storage"]),
@@ -82,10 +91,11 @@ const PURE: [&str; 8] = ["raft", "resp", "shard", "kv", "access", "storage", "no
 
 /// What pure crates may take from others: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 13] = [
+const PURE_DEPENDENCIES: [&str; 14] = [
     "crc-fast",
     "foldhash",
     "hashbrown",
+    "hex",
     "hmac",
     "lz4_flex",
     "rapidhash",

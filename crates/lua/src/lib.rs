@@ -84,7 +84,5 @@ pub fn sha1(script: &[u8]) -> [u8; 20] {
 
 /// The SHA-1 of a script in hexadecimal, which is the script's name in `EVALSHA`.
 pub fn sha1_hex(script: &[u8]) -> String {
-    let digits = b"0123456789abcdef";
-    let halves = sha1(script).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    halves.map(|half| char::from(digits[usize::from(half)])).collect()
+    hex::encode(sha1(script))
 }

@@ -42,5 +42,7 @@ mod value;
 
 pub use downgrade::downgrade;
 pub use error::ProtocolError;
+#[doc(hidden)]
+pub use number::parse_i64;
 pub use request::{Limits, Request, RequestDecoder};
 pub use value::{MAX_DEPTH, Value, encode_command, parse_value};

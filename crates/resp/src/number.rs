@@ -79,11 +79,30 @@ fn rare_header(buffer: &[u8], start: usize) -> Header {
     }
 }
 
-/// Parses `digits`, which must be an integer in canonical form.
-pub(crate) fn parse_i64(digits: &[u8]) -> Option<i64> {
-    let text = core::str::from_utf8(digits).ok()?;
-    let canonical = matches!(digits, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    text.parse().ok().filter(|_| canonical)
+/// Parses an integer as Redis does: only the shortest decimal form of an `i64` is valid.
+///
+/// A `+`, a leading zero, a space and `-0` are invalid, so texts and numbers map one to one.
+#[doc(hidden)]
+#[inline]
+pub fn parse_i64(text: &[u8]) -> Option<i64> {
+    let (negative, digits) = match text {
+        [b'-', digits @ ..] => (true, digits),
+        digits => (false, digits),
+    };
+    match digits {
+        [b'0'] if !negative => return Some(0),
+        [] | [b'0', ..] => return None,
+        _ => {}
+    }
+    digits.iter().try_fold(0_i64, |number, byte| {
+        let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
+        let tens = number.checked_mul(10)?;
+        if negative {
+            tens.checked_sub(i64::from(digit))
+        } else {
+            tens.checked_add(i64::from(digit))
+        }
+    })
 }
 
 /// Appends `number` in decimal digits.

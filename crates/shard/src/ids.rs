@@ -56,7 +56,7 @@ impl StorageId {
     /// changes.
     pub fn node_name(&self) -> String {
         let digest: [u8; 32] = Sha256::digest(self.0).into();
-        let mut name = hex(&digest);
+        let mut name = hex::encode(digest);
         name.truncate(40);
         name
     }
@@ -75,7 +75,7 @@ macro_rules! in_hex {
     ($name:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&hex(&self.0))
+                f.pad(&hex::encode(self.0))
             }
         }
 
@@ -83,7 +83,7 @@ macro_rules! in_hex {
             type Err = IdError;
 
             fn from_str(text: &str) -> Result<Self, IdError> {
-                from_hex(text).map(Self).ok_or(IdError)
+                hex::FromHex::from_hex(text).map(Self).map_err(|_| IdError)
             }
         }
 
@@ -104,27 +104,6 @@ macro_rules! in_hex {
 
 in_hex!(StorageId);
 in_hex!(ClusterId);
-
-const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
-
-fn hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from(HEX_DIGITS[usize::from(nibble)]);
-    bytes.iter().flat_map(|&byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
-
-fn from_hex(text: &str) -> Option<[u8; 16]> {
-    let digits = text.as_bytes();
-    if digits.len() != 32 {
-        return None;
-    }
-    let value =
-        |digit: u8| HEX_DIGITS.iter().position(|&known| known == digit.to_ascii_lowercase());
-    let mut bytes = [0; 16];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = (value(pair[0])? << 4 | value(pair[1])?) as u8;
-    }
-    Some(bytes)
-}
 
 #[cfg(test)]
 mod tests {

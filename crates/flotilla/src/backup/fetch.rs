@@ -20,6 +20,8 @@ const READ_BYTES: usize = 256 << 10;
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
 /// The size limit of a response's status line and headers.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
+/// The maximum number of headers in a response.
+const HEADERS_MAX: usize = 64;
 
 /// A request for a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -137,14 +139,12 @@ fn read_head(stream: &mut BufReader<Stream>) -> anyhow::Result<String> {
 
 /// Returns the status code and the snapshot's maximum size, which is 0 if the header is missing.
 fn parse_head(head: &str) -> Option<(u16, u64)> {
-    let mut lines = head.split("\r\n");
-    let mut words = lines.next()?.split(' ');
-    let code = words.next()?.starts_with("HTTP/1.").then(|| words.next())??.parse().ok()?;
-    let bytes_at_most = lines.find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case(BYTES_AT_MOST).then(|| value.trim().parse().ok())?
-    });
-    Some((code, bytes_at_most.unwrap_or(0)))
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut headers);
+    response.parse(head.as_bytes()).ok().filter(httparse::Status::is_complete)?;
+    let size = response.headers.iter().find(|it| it.name.eq_ignore_ascii_case(BYTES_AT_MOST));
+    let bytes_at_most = size.and_then(|it| str::from_utf8(it.value).ok()?.parse().ok());
+    Some((response.code?, bytes_at_most.unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -145,17 +145,12 @@ impl Manifest {
 
     /// Stores the payload of `FUNCTION DUMP`.
     pub(crate) fn set_functions(&mut self, payload: &[u8]) {
-        let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-        let digits = payload.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]);
-        self.functions = digits.collect();
+        self.functions = hex::encode(payload);
     }
 
     /// The payload of `FUNCTION DUMP`, if the backup has functions.
     pub(crate) fn functions(&self) -> anyhow::Result<Option<Vec<u8>>> {
-        let pairs = self.functions.as_bytes().chunks(2);
-        let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap_or_default(), 16);
-        let bytes: Result<Vec<u8>, _> = pairs.map(byte).collect();
-        let bytes = bytes.context("the functions are not in hex")?;
+        let bytes = hex::decode(&self.functions).ok().context("the functions are not in hex")?;
         Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 

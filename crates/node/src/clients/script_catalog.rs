@@ -235,11 +235,7 @@ impl ScriptPlanError {
 
 /// Parses the 40 hexadecimal digits of a SHA-1.
 fn sha1_of_digits(digits: &str) -> Option<[u8; 20]> {
-    let mut sha1 = [0; 20];
-    for (at, byte) in sha1.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok()?;
-    }
-    Some(sha1)
+    hex::FromHex::from_hex(digits).ok()
 }
 
 impl Clients {
