@@ -8,7 +8,7 @@ use flotilla_raft::Recovered;
 use flotilla_shard::{FoundingRecord, Layout, MemberState, NodeId, ShardId, StorageId};
 
 use crate::clients::Clients;
-use crate::clients::access::Access;
+use crate::clients::users::Access;
 use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, NodeState, Start};
 use crate::context::Context;

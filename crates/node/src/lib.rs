@@ -71,10 +71,10 @@ pub mod laws {
 }
 
 pub use boot::{Boot, BootError, Durability};
-pub use clients::activity::Traffic;
-pub use clients::command_counts::CommandCount;
 pub use clients::connection as client;
 pub use clients::documents::Freshness;
+pub use clients::stats::activity::Traffic;
+pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
 pub use durations::Durations;
 pub use event::*;

@@ -5,7 +5,7 @@
 //! that it needs, and runs the same code as the event loop would.
 
 use crate::clients::connection::Conversion;
-use crate::clients::cross_shard::ComputationJob;
+use crate::clients::coordinator::ComputationJob;
 use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::shards::offload::TableJob;

@@ -4,15 +4,15 @@ use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::Conversion;
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{FailedRequest, ReplyTo, RequestKind};
+use crate::clients::requests::refusals::is_refusal;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
 impl Clients {
     /// Delivers the reply to a request. Returns whether the caller should pass the request's
-    /// arguments to [`Timing::keep`](crate::clients::timing::Timing::keep).
+    /// arguments to [`Timing::keep`](crate::clients::stats::timing::Timing::keep).
     #[inline(always)]
     pub(crate) fn deliver(
         &mut self,

@@ -14,6 +14,8 @@
 //! found nothing, or after a *probe*: a read of the keys' types, which costs no log entry. If the
 //! probe finds a value of the command's type, a last attempt follows.
 
+pub(crate) mod stream_ends;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::command::{Spec, blocking_timeout, found_nothing};
@@ -24,14 +26,14 @@ use flotilla_shard::{LEVEL_2, NodeId, ShardId, slot_of};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
+use crate::clients::blocking::stream_ends::StreamEnds;
 use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Protocol;
-use crate::clients::cross_shard::WaitingClient;
-use crate::clients::gather::{Gather, Member};
+use crate::clients::coordinator::WaitingClient;
+use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::plan::{Requests, positions_of, whole_request};
-use crate::clients::refusals::is_unreachable;
 use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
-use crate::clients::stream_ends::StreamEnds;
+use crate::clients::requests::refusals::is_unreachable;
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;

@@ -5,10 +5,10 @@ use flotilla_raft::Time;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
-use crate::clients::activity::Activity;
 use crate::clients::callers::Caller;
-use crate::clients::command_counts::CommandCounts;
 use crate::clients::pause::Paused;
+use crate::clients::stats::activity::Activity;
+use crate::clients::stats::command_counts::CommandCounts;
 use crate::context::Context;
 use crate::event::{ConnId, Output};
 use crate::shards::Shards;

@@ -17,6 +17,7 @@
 //! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
 //! it, the client gets an error.
 
+pub(crate) mod catalog;
 mod history;
 mod questions;
 mod setting;
@@ -37,11 +38,11 @@ use flotilla_shard::{LEVEL_2, META, NodeId, ShardId, slot_of};
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
 use crate::clients::connection::Client;
-use crate::clients::cross_shard::WaitingClient;
-use crate::clients::gather::{Gather, Member};
+use crate::clients::coordinator::WaitingClient;
+use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::plan::{NOT_FOUNDED, Request, Requests};
-use crate::clients::refusals::is_refusal;
-use crate::clients::script_catalog::{Preview, ScriptPlanError, documents};
+use crate::clients::requests::refusals::is_refusal;
+use crate::clients::scripts::catalog::{Preview, ScriptPlanError, documents};
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
@@ -344,7 +345,8 @@ impl Clients {
         if gather.begins_with_check() {
             let watcher = job.client.as_ref().filter(|_| !job.watched.is_empty());
             let watcher = watcher.map_or(0, |client| client.watch);
-            let args = super::transaction::watch_command(cx, b"ATTEMPT", watcher, &[]);
+            let args =
+                crate::clients::coordinator::exec::watch_command(cx, b"ATTEMPT", watcher, &[]);
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
         let mut run = Run { sent_at: now.time, ..Run::default() };

@@ -9,10 +9,10 @@ use flotilla_resp::encode;
 use flotilla_shard::{META, NodeId, Placement, ShardId, Slot, SlotMap};
 
 use crate::clients::Clients;
-use crate::clients::command_counts::CommandCount;
 use crate::clients::connection::{
     Change, Client, Reconfigured, Settings, Timing, View, answer_local,
 };
+use crate::clients::stats::command_counts::CommandCount;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;

@@ -8,7 +8,7 @@ use flotilla_resp::encode;
 
 use super::local::{Change, error_about, text};
 use super::{Client, NodeAction, View};
-use crate::clients::timing::{Histogram, Sample, Series, Timing};
+use crate::clients::stats::timing::{Histogram, Sample, Series, Timing};
 
 /// The number of samples per line of a graph.
 const COLUMNS: usize = 80;

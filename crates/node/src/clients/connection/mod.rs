@@ -77,8 +77,8 @@ use crate::{Now, Options, PortKind};
 
 pub use crate::Connected;
 use crate::clients::node_actions::NodeAction;
-pub use crate::clients::timing::Timing;
-use crate::clients::timing::{TimedCommand, line_of, shortened};
+pub use crate::clients::stats::timing::Timing;
+use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
 pub(crate) use config::Reconfigured;
 pub use local::{Change, answer as answer_local};
 pub use settings::Settings;

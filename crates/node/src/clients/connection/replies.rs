@@ -14,7 +14,7 @@ use flotilla_kv::ArgsBuf;
 use flotilla_resp::{downgrade, encode};
 
 use super::Protocol;
-use crate::clients::timing::TimedCommand;
+use crate::clients::stats::timing::TimedCommand;
 
 /// The encoding of a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

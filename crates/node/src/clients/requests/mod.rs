@@ -3,4 +3,5 @@
 pub(crate) mod forward;
 pub(crate) mod queue;
 pub(crate) mod queues;
+pub(crate) mod refusals;
 pub(crate) mod window;

@@ -14,7 +14,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, Slot};
 
 use super::{Client, Connected, Next, Settings, Timing, View, answer_local};
-use crate::clients::command_counts::{CommandCount, CommandCounts};
+use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
 use crate::{
     Durability, NodeStatus, Now, Options, PortKind, Process, ReplicaStatus, ShardStatus, Status,
     Traffic,

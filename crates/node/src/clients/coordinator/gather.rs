@@ -6,7 +6,7 @@ use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
-use crate::clients::refusals::is_refusal;
+use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::ScriptJob;
 
 /// A command that waits for the replies of its parts.

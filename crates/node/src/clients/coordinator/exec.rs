@@ -22,14 +22,14 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
 use crate::clients::connection::{Client, Queued};
-use crate::clients::cross_shard::scan::count_of;
-use crate::clients::cross_shard::{WaitingClient, shards_of};
-use crate::clients::gather::{Gather, Member};
+use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::coordinator::scan::count_of;
+use crate::clients::coordinator::{WaitingClient, shards_of};
 use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
 use crate::clients::pubsub::publication_of;
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::forward::NOT_SERVED;
-use crate::clients::script_catalog::{Preview, documents};
+use crate::clients::requests::refusals::is_refusal;
+use crate::clients::scripts::catalog::{Preview, documents};
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -427,7 +427,7 @@ impl Clients {
 
 impl Context {
     /// The id under which shards know the watch with this number.
-    pub(super) fn watcher(&self, number: u64) -> TransactionId {
+    pub(crate) fn watcher(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
 }
@@ -451,7 +451,7 @@ fn is_publish(spec: &Spec) -> bool {
 }
 
 /// Builds an internal command about the watch with this number.
-pub(super) fn watch_command(cx: &Context, verb: &[u8], watch: u64, keys: &[&[u8]]) -> ArgsBuf {
+pub(crate) fn watch_command(cx: &Context, verb: &[u8], watch: u64, keys: &[&[u8]]) -> ArgsBuf {
     let Origin { node, incarnation, .. } = cx.origin;
     let numbers = [node.into(), incarnation, watch].map(|number: u64| number.to_string());
     let mut words: Vec<&[u8]> = vec![b"FLOTILLA", verb];
@@ -493,18 +493,18 @@ mod tests {
 
     /// Command scripts with Redis's replies; other tests check those replies.
     const SCRIPTS: [&str; 12] = [
-        include_str!("../../../kv/tests/scripts/commands/bitmaps"),
-        include_str!("../../../kv/tests/scripts/commands/dumps"),
-        include_str!("../../../kv/tests/scripts/commands/geo"),
-        include_str!("../../../kv/tests/scripts/commands/lists"),
-        include_str!("../../../kv/tests/scripts/commands/many"),
-        include_str!("../../../kv/tests/scripts/commands/moving"),
-        include_str!("../../../kv/tests/scripts/commands/set"),
-        include_str!("../../../kv/tests/scripts/commands/sets"),
-        include_str!("../../../kv/tests/scripts/commands/sketches"),
-        include_str!("../../../kv/tests/scripts/commands/sorted_sets"),
-        include_str!("../../../kv/tests/scripts/commands/strings"),
-        include_str!("../../../kv/tests/scripts/commands/subsequences"),
+        include_str!("../../../../kv/tests/scripts/commands/bitmaps"),
+        include_str!("../../../../kv/tests/scripts/commands/dumps"),
+        include_str!("../../../../kv/tests/scripts/commands/geo"),
+        include_str!("../../../../kv/tests/scripts/commands/lists"),
+        include_str!("../../../../kv/tests/scripts/commands/many"),
+        include_str!("../../../../kv/tests/scripts/commands/moving"),
+        include_str!("../../../../kv/tests/scripts/commands/set"),
+        include_str!("../../../../kv/tests/scripts/commands/sets"),
+        include_str!("../../../../kv/tests/scripts/commands/sketches"),
+        include_str!("../../../../kv/tests/scripts/commands/sorted_sets"),
+        include_str!("../../../../kv/tests/scripts/commands/strings"),
+        include_str!("../../../../kv/tests/scripts/commands/subsequences"),
     ];
 
     /// Two hosts: one with a single shard and one with three.

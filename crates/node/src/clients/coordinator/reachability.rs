@@ -11,8 +11,8 @@ use flotilla_shard::ShardId;
 use super::SuspendedCommands;
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{ReplyTo, RequestKind, RequestQueue, Submission};
+use crate::clients::requests::refusals::is_refusal;
 use crate::context::Context;
 
 /// Commands that wait for a shard, and the function that begins them again.

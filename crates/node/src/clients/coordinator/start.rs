@@ -9,7 +9,7 @@ use flotilla_kv::command::{Merge, Reach, Spec};
 use super::WaitingClient;
 use crate::clients::Clients;
 use crate::clients::connection::Next;
-use crate::clients::gather::{Gather, Member};
+use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
 use crate::context::Context;
 use crate::event::ConnId;

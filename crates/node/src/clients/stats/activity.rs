@@ -26,9 +26,9 @@ pub struct Traffic {
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     /// Bytes received from clients.
-    pub(super) input_bytes: u64,
+    pub(crate) input_bytes: u64,
     /// Bytes sent to clients.
-    pub(super) output_bytes: u64,
+    pub(crate) output_bytes: u64,
     samples: VecDeque<(Time, Traffic)>,
     sampled_at: Time,
 }

@@ -7,7 +7,7 @@
 //! `UNAVAILABLE`, which no library retries automatically.
 
 use crate::clients::callers::Caller;
-use crate::clients::timing::TimedCommand;
+use crate::clients::stats::timing::TimedCommand;
 
 /// The error codes on which client libraries resend the whole pipeline.
 const RETRYABLE: [&[u8]; 2] = [b"-CLUSTERDOWN ", b"-LOADING "];

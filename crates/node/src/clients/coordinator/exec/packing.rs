@@ -8,7 +8,7 @@ use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use super::may_grow;
 use crate::clients::connection::Queued;
-use crate::clients::gather::Member;
+use crate::clients::coordinator::gather::Member;
 use crate::clients::plan::{Request, Requests};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, User, Users};
 
 use crate::clients::Clients;
-use crate::clients::access::replication::UserReplication;
 use crate::clients::callers::Caller;
 use crate::clients::connection::reason_of;
+use crate::clients::users::replication::UserReplication;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;

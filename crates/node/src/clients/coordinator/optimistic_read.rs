@@ -13,10 +13,10 @@ use flotilla_shard::{ShardId, slot_of};
 use super::WaitingClient;
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
-use crate::clients::gather::Gather;
+use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::Requests;
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::requests::refusals::is_refusal;
 use crate::context::Context;
 
 /// The number of optimistic attempts before the keys are locked.

@@ -13,10 +13,10 @@ use super::WaitingClient;
 use super::computed::RetryState;
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
-use crate::clients::gather::Gather;
+use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::Requests;
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::Answers;
 use crate::context::Context;
 

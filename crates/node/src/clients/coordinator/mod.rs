@@ -11,6 +11,8 @@
 
 mod computed;
 mod element;
+pub(crate) mod exec;
+pub(crate) mod gather;
 mod optimistic_read;
 mod query;
 mod reachability;
@@ -37,10 +39,10 @@ use flotilla_shard::{META, ShardId};
 use crate::clients::Clients;
 use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Client;
-use crate::clients::gather::Gather;
+use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::{Request, Requests};
-use crate::clients::refusals::is_refusal;
 use crate::clients::requests::queue::{RECOVERY, ReplyTo, RequestKind, Submission};
+use crate::clients::requests::refusals::is_refusal;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;

@@ -11,7 +11,7 @@ use flotilla_kv::command::Spec;
 
 use crate::clients::Clients;
 use crate::clients::connection::Client;
-use crate::clients::timing::redacted_args;
+use crate::clients::stats::timing::redacted_args;
 use crate::event::{ConnId, Now};
 
 /// Longer arguments are truncated to this many bytes.
