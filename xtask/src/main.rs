@@ -88,7 +88,7 @@ usage: cargo xtask <verb>
            [--traces]           walk traces of the simulator along it
            [--traces --spoil]   and see it notice spoiled ones
   threads                     where threads of a node meet, in thousands of orders
-  update                      rewrite golden scripts and docs/COMPAT.md with what the code does now
+  update                      regenerate the golden scripts, docs/COMPAT.md and docs/limits.md
   sim-many --minutes N        run the simulator with many seeds for so long
            --seeds A..B         or with every seed from A up to, not including, B
            [--jobs N]           so many at a time [default: one per core]
@@ -201,11 +201,16 @@ fn ci() -> anyhow::Result<()> {
 
 /// Rewrites what tests compare with. What changed is for `git diff` to show and for you to judge.
 fn update() -> anyhow::Result<()> {
-    let mut tests = cargo("test --package flotilla-raft --package flotilla-kv --tests");
-    tests.envs([("UPDATE_SCRIPTS", "1"), ("UPDATE_COMPAT", "1")]);
-    let name = shown(&tests);
-    if !tests.status().with_context(|| format!("can't run {name}"))?.success() {
-        bail!("{name} has failed: what it could rewrite is rewritten");
+    for arguments in [
+        "test --package flotilla-raft --package flotilla-kv --tests",
+        "test --package flotilla --test limits",
+    ] {
+        let mut tests = cargo(arguments);
+        tests.envs([("UPDATE_SCRIPTS", "1"), ("UPDATE_COMPAT", "1"), ("UPDATE_LIMITS", "1")]);
+        let name = shown(&tests);
+        if !tests.status().with_context(|| format!("can't run {name}"))?.success() {
+            bail!("{name} has failed: what it could rewrite is rewritten");
+        }
     }
     Ok(())
 }

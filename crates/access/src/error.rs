@@ -3,7 +3,7 @@
 use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
-use flotilla_kv::permissions::PATTERN_BYTES_MAX;
+use flotilla_kv::limits::ACL_PATTERN_BYTES_MAX;
 
 /// The reason why a rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -39,7 +39,7 @@ pub enum RuleError {
     #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgumentOfSubcommand,
     /// The pattern is so long that matching would be slow.
-    #[error("A pattern has at most {PATTERN_BYTES_MAX} bytes")]
+    #[error("A pattern has at most {ACL_PATTERN_BYTES_MAX} bytes")]
     LongPattern,
 }
 

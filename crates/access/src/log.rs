@@ -2,17 +2,13 @@
 
 use std::collections::VecDeque;
 
-/// The maximum number of entries. The log keeps the newest.
-pub const ENTRIES_MAX: usize = 128;
+use crate::limits::{ENTRIES_MAX, OBJECT_BYTES_MAX};
 
 /// An identical denial within this many milliseconds is merged into the existing entry.
 const SAME_WITHIN_MS: u64 = 60_000;
 
 /// The number of newest entries that are searched for an identical denial.
 const LOOKED_AT: usize = 10;
-
-/// An entry truncates a key or channel name to this many bytes.
-const OBJECT_BYTES_MAX: usize = 1 << 10;
 
 /// The entries of `ACL LOG`, newest first.
 #[derive(Clone, Debug, Default)]

@@ -7,11 +7,9 @@ use flotilla_kv::scripts::Named;
 
 use crate::commands::Unknown;
 use crate::error::{RuleError, RulesError, without_passwords};
+use crate::limits::RULES_BYTES_MAX;
 use crate::password::PasswordHash;
 use crate::selector::{Selector, SelectorDescription};
-
-/// The maximum size of a user's rules as text, in bytes. Every node keeps the rules in memory.
-pub const RULES_BYTES_MAX: usize = 64 << 10;
 
 /// An ACL user. The `Debug` output contains no password.
 #[derive(Clone, Debug, PartialEq)]

@@ -16,10 +16,9 @@ use flotilla_resp::encode;
 use crate::args::{Args, Malformed};
 use crate::execute::{Failure, WriteCall};
 use crate::hashing::{chain, hash_words};
+pub use crate::limits::NAME_BYTES_MAX;
+use crate::limits::{FUNCTIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX};
 use crate::machine::Machine;
-
-/// The longest name, bytes.
-pub const NAME_BYTES_MAX: usize = 1_024;
 
 /// A kind of documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,9 +34,9 @@ pub enum DocumentKind {
 
 /// All kinds, each with its name and the byte limit for its documents, names included.
 const KINDS: [(DocumentKind, &str, usize); 3] = [
-    (DocumentKind::Functions, "functions", 8 << 20),
-    (DocumentKind::Scripts, "scripts", 8 << 20),
-    (DocumentKind::Users, "users", 4 << 20),
+    (DocumentKind::Functions, "functions", FUNCTIONS_BYTES_MAX),
+    (DocumentKind::Scripts, "scripts", SCRIPTS_BYTES_MAX),
+    (DocumentKind::Users, "users", USERS_BYTES_MAX),
 ];
 
 impl DocumentKind {

@@ -25,12 +25,14 @@ mod work;
 pub use crate::commands::generic::whole::cursor;
 pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
+pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
 
 use crate::args::Args;
 use crate::command::{Rejected, Run, Spec, entry_of, find};
 use crate::documents::Documents;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
+use crate::limits::SMALL_WORK_MAX;
 use crate::scope::Scope;
 use crate::values::{
     self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
@@ -40,17 +42,9 @@ use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 use random::Random;
 pub(crate) use work::{
-    BYTES_PER_ELEMENT, SMALL_WORK_MAX, check_lowered_limit, check_work, has_large_limit,
-    record_work, reply_max, take_work, work_max,
+    BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
+    take_work, work_max,
 };
-
-/// The longest string that a command may build up in place, in bytes (P15).
-///
-/// The request parser checks the length of values that arrive whole in a request.
-pub const MAX_VALUE_BYTES: usize = 16 << 20;
-
-/// The longest reply of a multi-key command, in bytes; such a command may name one key many times.
-pub const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// The RESP error that replaces a reply above the limit.
 pub const REPLY_TOO_LONG: &[u8] =

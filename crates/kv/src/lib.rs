@@ -58,6 +58,8 @@ pub mod entry;
 pub mod execute;
 pub mod functions;
 pub mod keyspace;
+#[doc(hidden)]
+pub mod limits;
 pub mod machine;
 pub mod permissions;
 pub mod scope;

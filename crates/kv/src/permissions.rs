@@ -11,7 +11,7 @@ mod pattern;
 
 pub use command_set::CommandSet;
 pub use denied::Denied;
-pub use pattern::{KeyPattern, PATTERN_BYTES_MAX, Pattern};
+pub use pattern::{KeyPattern, Pattern};
 
 use crate::args::Args;
 use crate::command::{KeyUse, Spec};

@@ -26,6 +26,7 @@ mod notes;
 mod run;
 mod setting;
 
+pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
 pub(crate) use cache::ScriptCache;
 pub use call::ScriptCall;
 pub(crate) use call::is_script;
@@ -39,18 +40,3 @@ pub use run::{
 };
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, level_of_call};
-
-/// The instruction limit of a script at feature level 1, and of loading a function library. The
-/// limit takes 60 ms in an empty loop and up to 300 ms with the slowest instructions.
-pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
-
-/// A script with more instructions is long. The limit takes 4 ms in an empty loop, and up to
-/// 100 ms in a script that makes many strings.
-pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
-
-/// A script is also long if one of its commands processes more elements.
-pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
-
-/// The instruction limit of a long script: four to a hundred times the work that Redis does in the
-/// five seconds after which it calls a script busy. An empty loop reaches the limit in 40 s.
-pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;

@@ -31,11 +31,8 @@ use flotilla_resp::encode;
 
 use crate::entry::{ChunkHead, Origin};
 use crate::hashing::{hash_bytes, hash_words};
+pub use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
 use crate::transactions::TransactionId;
-
-/// Maximum bytes of unacknowledged replies per origin and shard; a single command may exceed the
-/// limit on its own.
-pub const UNSETTLED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// A reply up to this length needs no allocation of its own.
 const SHORT_MAX: usize = 22;

@@ -15,10 +15,8 @@
 
 use flotilla_resp::{Value, encode};
 
+use crate::limits::REPLY_DEPTH_MAX;
 use crate::vm::{Fault, Kind, Lua};
-
-/// The maximum nesting depth of tables in a reply.
-const MAX_DEPTH: usize = 128;
 
 /// Pushes the reply of a command.
 pub(crate) fn push_reply(lua: &mut Lua, reply: &Value, is_resp3: bool) -> Result<(), Fault> {
@@ -148,7 +146,9 @@ impl<'a> Replies<'a> {
                 (true, false) => Value::Integer(1),
                 (false, false) => Value::Null,
             },
-            Kind::Table if depth > MAX_DEPTH => Value::Error("ERR reached lua stack limit".into()),
+            Kind::Table if depth > REPLY_DEPTH_MAX => {
+                Value::Error("ERR reached lua stack limit".into())
+            }
             Kind::Table => self.table(depth)?,
             _ => Value::Null,
         };

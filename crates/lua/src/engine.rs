@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::dialect::Dialect;
 use crate::functions::Library;
 use crate::interpreter::Interpreter;
+use crate::limits::{LEVEL_1_MEMORY_BYTES_MAX, MEMORY_BYTES_MAX};
 use crate::vm::Call;
 
 /// The resource limits of one script.
@@ -25,7 +26,11 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { instructions: 100_000_000, memory_bytes: 1 << 30, level_1_memory_bytes: 64 << 20 }
+        Self {
+            instructions: 100_000_000,
+            memory_bytes: MEMORY_BYTES_MAX,
+            level_1_memory_bytes: LEVEL_1_MEMORY_BYTES_MAX,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod decode;
 use std::ffi::CStr;
 
 use crate::dialect::Dialect;
+use crate::limits::JSON_DEPTH_MAX;
 use crate::number;
 use crate::vm::{Answer, Fault, Function, Kind, Lua};
 
@@ -37,9 +38,6 @@ pub(crate) const LEVEL_2_FUNCTIONS: &[(&CStr, Function)] = &[
 
 /// A table is encoded as an array, even an empty one, if this field of its metatable is true.
 const ARRAY_MARK: &str = "__is_cjson_array";
-
-/// The maximum nesting depth, regardless of the settings.
-const MAX_DEPTH: usize = 1500;
 
 /// The `cjson` settings that scripts can change. Switches are numbers: 0 off, 1 on, 2 `null`.
 pub(crate) struct Settings {
@@ -228,7 +226,7 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, depth: usize) -> Result<(), Fault> {
-        if depth > settings(self.lua).encode_depth || depth > MAX_DEPTH {
+        if depth > settings(self.lua).encode_depth || depth > JSON_DEPTH_MAX {
             return Err(Fault::Text(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         self.lua.reserve(4)?;

@@ -57,6 +57,7 @@ mod heap;
 mod input;
 mod interpreter;
 mod json;
+mod limits;
 mod math;
 mod messagepack;
 mod number;

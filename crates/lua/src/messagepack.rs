@@ -4,6 +4,7 @@ use std::ffi::CStr;
 use std::ops::Range;
 
 use crate::input::Input;
+use crate::limits::UNPACK_DEPTH_MAX;
 use crate::vm::{Answer, Fault, Function, Kind, Lua};
 
 /// The functions of this file.
@@ -23,7 +24,6 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
 
 /// Tables that are nested deeper than this are packed as nil.
 const MAX_PACK_DEPTH: usize = 16;
-const MAX_UNPACK_DEPTH: usize = 1500;
 
 fn optional(lua: &Lua, argument: i32) -> Result<f64, Fault> {
     match lua.kind(argument) {
@@ -209,7 +209,7 @@ impl Reader<'_> {
     fn value(&mut self, depth: usize) -> Result<(), Fault> {
         self.lua.charge(10)?;
         self.lua.reserve(4)?;
-        if depth > MAX_UNPACK_DEPTH {
+        if depth > UNPACK_DEPTH_MAX {
             return Err(Fault::Text("stack overflow".to_owned()));
         }
         let kind = self.unsigned(1)? as u8;

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use crate::convert::{line, push_reply, push_tagged};
 use crate::dialect::Dialect;
+use crate::limits::COMMAND_BYTES_MAX;
 use crate::sha1_hex;
 use crate::vm::{Answer, Command, Fault, Function, Kind, Lua};
 use crate::{functions, number};
@@ -114,10 +115,6 @@ fn execute(lua: &mut Lua, is_question: bool) -> Result<Value, Fault> {
     }
     Ok(reply)
 }
-
-/// The maximum total size of a command's arguments. A script can pass one string as thousands of
-/// arguments, and the command copies each.
-const COMMAND_BYTES_MAX: usize = 1 << 30;
 
 /// The base cost of a command, in instructions.
 const COMMAND_WORK: u64 = 100;

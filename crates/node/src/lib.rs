@@ -42,6 +42,7 @@ mod cluster_events;
 mod context;
 mod durations;
 mod event;
+pub mod limits;
 mod link_events;
 mod log_writes;
 mod node;

@@ -1,6 +1,7 @@
 //! The limits and timeouts of a node, with their defaults.
 
 use flotilla_access::{LinkSecrets, PasswordHash};
+use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::{META, ShardId, Site};
 
 /// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
@@ -131,8 +132,8 @@ impl Default for Options {
             max_entry_bytes: 4 << 20,
             max_write_bytes: 2 << 20,
             max_inline_elements: 50_000,
-            max_value_bytes: 16 << 20,
-            max_request_bytes: 64 << 20,
+            max_value_bytes: VALUE_BYTES_MAX,
+            max_request_bytes: REQUEST_BYTES_MAX,
             max_pending_commands: 4_096,
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,

@@ -32,6 +32,8 @@
 extern crate alloc;
 
 pub mod encode;
+#[doc(hidden)]
+pub mod limits;
 
 mod downgrade;
 mod error;

@@ -12,6 +12,7 @@ use core::ops::Range;
 
 use crate::ProtocolError;
 use crate::inline;
+use crate::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::number::{Header, header, short_header};
 
 /// The size limits of requests.
@@ -31,16 +32,16 @@ impl Default for Limits {
     /// Arguments of 16 MiB, requests of 64 MiB and 1,048,576 arguments, lines of 64 KiB.
     fn default() -> Self {
         Self {
-            max_bulk: 16 << 20,
-            max_request_bytes: 64 << 20,
-            max_elements: 1 << 20,
-            max_inline: 64 << 10,
+            max_bulk: VALUE_BYTES_MAX,
+            max_request_bytes: REQUEST_BYTES_MAX,
+            max_elements: ARGUMENTS_MAX,
+            max_inline: INLINE_BYTES_MAX,
         }
     }
 }
 
 /// The hard limit on a request's size, so that positions fit in 32 bits.
-const MAX_REQUEST_BYTES: usize = 1 << 30;
+pub(crate) const MAX_REQUEST_BYTES: usize = 1 << 30;
 
 /// The argument capacity retained between requests.
 const KEPT_ARGS: usize = 64;

@@ -28,6 +28,7 @@ use tokio_rustls::server::TlsStream;
 use crate::backup::{AdminEnd, Refusal};
 use crate::config::ServerError;
 use crate::console::{Level, log_line};
+use crate::limits::HTTP_CONNECTIONS_MAX;
 use crate::metrics;
 use crate::tls::{Session, Tls};
 use crate::watch::{PublishedUsers, SharedState};
@@ -36,8 +37,6 @@ use crate::worker::spawn;
 /// The header with an approximate upper bound on the size of a copy, bytes.
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
 
-/// The most connections served at once; others wait. Each takes a descriptor, which the log needs.
-const CONNECTIONS_MAX: usize = 32;
 /// A client that has not sent a whole request after this time is disconnected.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that reads nothing of the response for this long is disconnected.
@@ -92,7 +91,7 @@ async fn serve(
         .with_state((shared, Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
     let health = health.fallback(needs_certificate);
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await.map_err(std::io::Error::other)?;
         let Ok((socket, _)) = listener.accept().await else {

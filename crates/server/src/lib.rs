@@ -39,6 +39,7 @@ mod disk;
 mod frames;
 mod helper;
 mod lane;
+mod limits;
 mod memory;
 mod metrics;
 mod network;

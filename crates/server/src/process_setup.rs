@@ -6,11 +6,10 @@ use rustix::process::{
 use rustix::thread::{disable_transparent_huge_pages, set_name};
 
 use crate::config::ServerError;
+use crate::limits::CLIENTS_MAX;
 
 /// Descriptors that each node reserves for the log, snapshots, links and the HTTP port.
 const RESERVED_DESCRIPTORS: u64 = 128;
-/// The client limit if the system sets no lower one.
-const MAX_CLIENTS: u64 = 1 << 20;
 
 /// Makes this process exit cleanly, by SIGTERM, when `parent` exits. Checks the parent afterwards,
 /// since it may have exited before the signal was set up.
@@ -49,5 +48,5 @@ pub(crate) fn raise_descriptors(nodes: usize) -> usize {
     };
     let each = allowed.unwrap_or(u64::MAX) / nodes.max(1) as u64;
     let clients = each.saturating_sub(RESERVED_DESCRIPTORS);
-    usize::try_from(clients.clamp(16, MAX_CLIENTS)).expect("a million fits")
+    usize::try_from(clients.clamp(16, CLIENTS_MAX)).expect("a million fits")
 }

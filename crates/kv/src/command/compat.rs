@@ -82,19 +82,8 @@ return `MOVED` |
 | databases | 16 | 1 |
 ";
 
-/// The limits; exceeding one is an error.
-const LIMITS: &str = "\
-| limit | maximum |
-|---|---|
-| size of a value | 16 MiB |
-| size of a request | 64 MiB |
-| size of a reply to `MGET`, `KEYS` or `SCAN` | 64 MiB |
-| arguments per command | 1,048,576 |
-| length of a pattern | 1 KiB |
-| elements that one command processes | 100,000,000 |
-| keys per shard for `KEYS` in a script, or in a transaction that writes | 1,000,000 |
-| old values from writes such as `GETDEL` that a node has yet to fetch from a shard | 64 MiB |
-| unread replies per client, beyond which the connection is closed | 256 MiB |
+/// The pointer to the limits.
+const LIMITS: &str = "[Limits](limits.md) lists the maximum sizes of values, requests and replies.
 ";
 
 /// The Redis commands that Flotilla lacks. A test in `flotilla-access` compares the names with the

@@ -57,7 +57,7 @@ pub(crate) enum Failure {
     ReplyTooLong,
     /// The command would process more than [`super::work_max`] elements.
     TooMuchWork,
-    /// KEYS: the shard has more than [`crate::commands::generic::whole::KEYS_MAX`] keys.
+    /// KEYS: the shard has more than [`crate::limits::LISTED_KEYS_MAX`] keys.
     TooManyKeys,
     /// KEYS, SCAN: the pattern is longer than 1 KiB.
     PatternTooLong,

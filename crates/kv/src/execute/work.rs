@@ -10,13 +10,7 @@ use std::cell::Cell;
 use flotilla_shard::LEVEL_2;
 
 use super::{Failure, MAX_REPLY_BYTES};
-
-/// The maximum number of elements that one command may process. A host runs such a command off its
-/// event loop; the limit only keeps a single command from stopping a shard for minutes.
-pub(crate) const WORK_MAX: usize = 100_000_000;
-
-/// The maximum number of elements per command below feature level [`LEVEL_2`].
-pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
+use crate::limits::{SMALL_WORK_MAX, WORK_MAX};
 
 /// The number of string bytes that count as the same work as one element of a collection.
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;

@@ -12,12 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::slots::TableId;
 use crate::args::Args;
 use crate::hashing::hash_words;
+use crate::limits::{WATCH_LIFETIME_MS, WATCHED_KEYS_MAX};
 use crate::transactions::TransactionId;
-
-/// Maximum number of watched keys in a shard; beyond that, the oldest watch is broken.
-const KEYS_MAX: usize = 100_000;
-/// A watch is dropped after this time, since its client's node may never come back.
-const LIFETIME_MS: u64 = 3_600_000;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +79,7 @@ impl Watches {
         };
         self.keys.entry(key).or_default().insert(watcher);
         self.count += 1;
-        while self.count > KEYS_MAX {
+        while self.count > WATCHED_KEYS_MAX {
             self.evict_oldest();
         }
     }
@@ -164,10 +160,10 @@ impl Watches {
 
     /// Drops the watches that are too old.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        if now_ms < self.oldest_ms.saturating_add(LIFETIME_MS) {
+        if now_ms < self.oldest_ms.saturating_add(WATCH_LIFETIME_MS) {
             return;
         }
-        let is_old = |watch: &Watch| now_ms >= watch.since_ms.saturating_add(LIFETIME_MS);
+        let is_old = |watch: &Watch| now_ms >= watch.since_ms.saturating_add(WATCH_LIFETIME_MS);
         let old = self.watchers.iter().filter(|(_, watch)| is_old(watch));
         for watcher in old.map(|(watcher, _)| *watcher).collect::<Vec<_>>() {
             self.remove(watcher);
@@ -239,18 +235,18 @@ mod tests {
     #[test]
     fn the_oldest_watches_go() {
         let mut watches = Watches::default();
-        for client in 0..=KEYS_MAX as u64 / 2 {
+        for client in 0..=WATCHED_KEYS_MAX as u64 / 2 {
             watches.add(watcher(client), Some((TableId::new(1, 0), client)), client);
         }
-        assert!(watches.count == KEYS_MAX && watches.remove(watcher(0)).is_none());
-        watches.expire(LIFETIME_MS + 9);
+        assert!(watches.count == WATCHED_KEYS_MAX && watches.remove(watcher(0)).is_none());
+        watches.expire(WATCH_LIFETIME_MS + 9);
         assert!(watches.remove(watcher(9)).is_none() && watches.remove(watcher(10)).is_some());
     }
 
     #[test]
     fn a_client_with_too_many_keys_has_a_broken_watch() {
         let mut watches = Watches::default();
-        for hash in 0..=KEYS_MAX as u64 {
+        for hash in 0..=WATCHED_KEYS_MAX as u64 {
             watches.add(watcher(1), Some((TableId::new(1, 0), hash)), 5);
         }
         assert!(watches.remove(watcher(1)).is_none() && watches.is_empty());
@@ -263,7 +259,7 @@ mod tests {
         for (client, since_ms) in [(1, 9), (2, 5)] {
             watches.add(watcher(client), Some((TableId::new(1, 0), client)), since_ms);
         }
-        watches.expire(LIFETIME_MS + 5);
+        watches.expire(WATCH_LIFETIME_MS + 5);
         assert!(watches.remove(watcher(2)).is_none() && watches.remove(watcher(1)).is_some());
     }
 }

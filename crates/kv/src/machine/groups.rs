@@ -16,6 +16,7 @@ use crate::commands::transactions::two_phase::{self, Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
 use crate::execute;
 use crate::keyspace::{Keyspace, Watcher};
+use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, Prepared, ReplayContext, State};
@@ -362,8 +363,6 @@ const BUSY: &[u8] = b"BUSY its keys are locked";
 /// Nodes never send such a request: a node runs the scripts of a cross-shard transaction itself.
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";
 
-/// Maximum bytes of strings that a dry run copies.
-const DRY_RUN_BYTES_MAX: usize = 256 << 20;
 const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
     shard have more than 256 MiB";

@@ -23,11 +23,12 @@ use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
 use crate::execute::{self, Failure, WriteCall};
 use crate::keyspace::Keyspace;
+use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scope::SlotSet;
 use crate::scripts::{
-    INSTRUCTIONS_MAX, Named, SHORT_ELEMENTS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptAccess, ScriptCall,
-    ScriptContext, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply, ScriptSetting, Stop,
-    is_long, is_script, level_of_call, run_script_with,
+    INSTRUCTIONS_MAX, Named, SHORT_INSTRUCTIONS_MAX, ScriptAccess, ScriptCall, ScriptContext,
+    ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply, ScriptSetting, Stop, is_long, is_script,
+    level_of_call, run_script_with,
 };
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, State};

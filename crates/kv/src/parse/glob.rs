@@ -8,10 +8,10 @@
 
 use std::ops::Range;
 
-/// Maximum bytes of a pattern.
-const PATTERN_MAX: usize = 1 << 10;
+use crate::limits::GLOB_BYTES_MAX;
+
 /// Number of 64-bit words for one bit per element of the longest pattern.
-const WORDS_MAX: usize = PATTERN_MAX / 64;
+const WORDS_MAX: usize = GLOB_BYTES_MAX / 64;
 
 /// A compiled pattern.
 ///
@@ -37,7 +37,7 @@ impl Glob {
     /// Compiles a pattern for texts of at most `longest` bytes. `None` if no such text can match,
     /// or if the pattern is longer than 1 KiB.
     pub fn new(pattern: &[u8], longest: usize) -> Option<Self> {
-        if pattern.len() > PATTERN_MAX {
+        if pattern.len() > GLOB_BYTES_MAX {
             return None;
         }
         let words = pattern.len().min(longest).div_ceil(64);
@@ -149,7 +149,7 @@ fn class(pattern: &[u8], mut at: usize) -> ([bool; 256], usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Glob, PATTERN_MAX};
+    use super::{GLOB_BYTES_MAX, Glob};
 
     fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
         let any = Glob::new(pattern, usize::MAX).expect("a short pattern").matches(text);
@@ -207,15 +207,15 @@ mod tests {
     #[test]
     fn no_pattern_takes_long() {
         let text = b"a".repeat(4 << 20);
-        let many_stars = b"*a".repeat(PATTERN_MAX / 2);
-        let long_part = [b"*", &b"a".repeat(PATTERN_MAX - 2)[..], b"b"].concat();
-        let long_class = [b"[", &b"x".repeat(PATTERN_MAX - 3)[..], b"]*"].concat();
+        let many_stars = b"*a".repeat(GLOB_BYTES_MAX / 2);
+        let long_part = [b"*", &b"a".repeat(GLOB_BYTES_MAX - 2)[..], b"b"].concat();
+        let long_class = [b"[", &b"x".repeat(GLOB_BYTES_MAX - 3)[..], b"]*"].concat();
         assert!(glob_matches(&many_stars, &text));
-        assert!(!glob_matches(&many_stars, &text[..PATTERN_MAX / 2 - 1]));
+        assert!(!glob_matches(&many_stars, &text[..GLOB_BYTES_MAX / 2 - 1]));
         assert!(!glob_matches(&long_part, &text));
         assert!(glob_matches(&long_part, &[&text[..], b"b"].concat()));
         assert!(!glob_matches(&long_class, &text));
-        assert!(Glob::new(&[0; PATTERN_MAX + 1], usize::MAX).is_none());
+        assert!(Glob::new(&[0; GLOB_BYTES_MAX + 1], usize::MAX).is_none());
     }
 
     #[test]

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use crate::command::KeyUse;
+use crate::limits::ACL_PATTERN_BYTES_MAX;
 use crate::parse::Glob;
-
-/// The longest pattern of a rule, bytes. A longer one would take long to match.
-pub const PATTERN_BYTES_MAX: usize = 1 << 10;
 
 /// A glob pattern of Redis.
 #[derive(Clone, Debug)]
@@ -29,7 +27,7 @@ enum Form {
 impl Pattern {
     /// Compiles a pattern; `None` if the pattern is too long.
     pub fn new(text: &[u8]) -> Option<Self> {
-        if text.len() > PATTERN_BYTES_MAX {
+        if text.len() > ACL_PATTERN_BYTES_MAX {
             return None;
         }
         let is_special = |byte: &u8| b"*?[\\".contains(byte);

@@ -11,14 +11,15 @@ use flotilla_shard::{LEVEL_2, Slot, slot_of};
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
 use super::{
-    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_ELEMENTS_MAX,
-    SHORT_INSTRUCTIONS_MAX, ScriptCall, ScriptNotes, ScriptSetting,
+    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_INSTRUCTIONS_MAX,
+    ScriptCall, ScriptNotes, ScriptSetting,
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, PartReply, Rejected, Spec, find, resolve, split};
 use crate::commands::generic::sort;
 use crate::execute::{self, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
+use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
 use crate::permissions::Permissions;
 use crate::scope::{Scope, SlotSet};
 
@@ -37,12 +38,8 @@ const LOADING_DISCOUNT: u64 = 32;
 const LOADING_WORK_PER_BYTE: u64 = 16;
 const LOADING_WORK_MAX: u64 = 16 * SHORT_INSTRUCTIONS_MAX;
 
-/// One script adds at most this many bytes to its shard.
-const GROWTH_BYTES_MAX: u64 = 2 << 30;
 const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of data";
 
-/// One script publishes at most this many bytes, which its reply carries to the client's node.
-const PUBLISHED_BYTES_MAX: usize = execute::MAX_REPLY_BYTES;
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
 /// The initial size of the buffer for replies to a script's commands.

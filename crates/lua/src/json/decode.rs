@@ -1,6 +1,7 @@
 //! `cjson.decode`.
 
-use super::{ARRAY_MARK, MAX_DEPTH, settings};
+use super::{ARRAY_MARK, settings};
+use crate::limits::JSON_DEPTH_MAX;
 use crate::vm::{Answer, Fault, Lua};
 
 /// Pushes the value of a JSON text.
@@ -96,7 +97,7 @@ impl Decoder<'_> {
             Token::Null => self.lua.push_null(),
             Token::ObjectBegin | Token::ArrayBegin => {
                 let depth = depth + 1;
-                if depth > self.max_depth || depth > MAX_DEPTH {
+                if depth > self.max_depth || depth > JSON_DEPTH_MAX {
                     let place = found.start + 1;
                     return Err(Fault::Text(format!(
                         "Found too many nested data structures ({depth}) at character {place}"

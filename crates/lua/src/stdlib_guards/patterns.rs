@@ -4,6 +4,7 @@
 //! module first runs the search itself and counts the steps. Lua's own function runs afterwards.
 //! Captures matter only for back references.
 
+use crate::limits::PATTERN_REPEATS_MAX;
 use crate::vm::{Answer, Fault, Lua};
 
 /// A call of at most this many steps goes straight to Lua, and is charged a quarter of its steps.
@@ -11,9 +12,6 @@ const CHEAP_STEPS: f64 = 500.0;
 
 /// The maximum number of captures in a pattern, as in Lua.
 const MAX_CAPTURES: usize = 32;
-
-/// The maximum number of repetitions in a pattern. Each takes stack space, here and in Lua.
-const MAX_REPEATS: usize = 500;
 
 /// Wraps `string.find`, which can also search for plain text.
 pub(crate) fn guard_find(lua: &mut Lua) -> Result<Answer, Fault> {
@@ -36,7 +34,7 @@ pub(crate) fn guard(lua: &mut Lua) -> Result<Answer, Fault> {
     };
     let length = subject.len() as f64 + 1.0;
     let repeats = pattern.iter().filter(|byte| b"*+-?".contains(byte)).count();
-    if repeats > MAX_REPEATS {
+    if repeats > PATTERN_REPEATS_MAX {
         return Err(Fault::Text("pattern too complex".to_owned()));
     }
     let worst = length * length.powi(repeats as i32) + length * pattern.len() as f64 / 16.0;
@@ -104,7 +102,7 @@ impl<'a> Matcher<'a> {
     /// match.
     fn run(&mut self, at: usize, item: usize) -> Result<Option<usize>, Stop> {
         self.depth += 1;
-        if self.depth > MAX_REPEATS + 2 * MAX_CAPTURES {
+        if self.depth > PATTERN_REPEATS_MAX + 2 * MAX_CAPTURES {
             return Err(Stop);
         }
         let end = self.run_items(at, item);

@@ -26,6 +26,7 @@ use flotilla_shard::NodeId;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::event::{ConnId, PortKind};
+use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
     ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Topic, put_channel,
@@ -43,8 +44,6 @@ const ARRIVED_BYTES_MAX: usize = 16 << 20;
 /// The most subscriptions of closed clients that a turn removes, and the most counts that it sends.
 const NAMES_PER_TURN: usize = 4_096;
 
-/// The most subscriptions per client.
-const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
 
 /// A channel or a pattern.

@@ -45,6 +45,7 @@ use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::catalog::{Preview, ScriptPlanError, documents};
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
+use crate::limits::RESTARTS_MAX;
 use crate::shards::Shards;
 use history::{Habits, History, Sending};
 pub(super) use questions::Asker;
@@ -54,8 +55,6 @@ use setting::{NodeKnowledge, growth_error};
 /// After this many restarts, a message to a further channel counts no receivers.
 pub(super) const RESTARTS_FOR_RECEIVERS: u32 = 3;
 
-/// The most restarts of a script.
-pub(super) const RESTARTS_MAX: u32 = 16;
 pub(super) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
     many different commands such as INFO, which only a node can answer; pass their results as \
     arguments\r\n";

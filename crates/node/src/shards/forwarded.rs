@@ -6,6 +6,7 @@ use flotilla_kv::entry::{Chunk, Origin};
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
 use crate::context::Context;
+use crate::limits::FORWARDED_REPLY_BYTES_MAX;
 use crate::shards::Shards;
 use crate::shards::leader::{LeaderRead, refuse};
 use crate::shards::replies::Answer;
@@ -13,9 +14,6 @@ use crate::transport::codec::{
     ConfirmingTerm, LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
 use crate::transport::peers::Peer;
-
-/// The size limit of a reply between nodes, bytes.
-const REPLY_BYTES_MAX: usize = 96 << 20;
 
 /// An encoded batch of writes.
 #[derive(Debug)]
@@ -161,7 +159,7 @@ impl Shards {
         let (term, leader) = self.leaders.get(shard);
         let Some(outbox) = cx.peers.outbox(node) else { return };
         let reply_bytes = |range: &std::ops::Range<usize>| -> &[u8] {
-            if range.len() > REPLY_BYTES_MAX {
+            if range.len() > FORWARDED_REPLY_BYTES_MAX {
                 b"-ERR the reply is too long to be sent between nodes: ask in smaller parts\r\n"
             } else {
                 &bytes[range.clone()]

@@ -10,11 +10,9 @@ use mio::net::TcpStream;
 use super::{CLIENT_CONGESTED_BYTES, Network};
 use crate::connection::{Connection, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
+use crate::limits::CLIENT_UNSENT_BYTES_MAX;
 use crate::ports::begin_to_connect;
 
-/// A client with more unsent bytes than this is closed after its earlier replies and an error. With
-/// twice as many, the client is closed at once.
-const CLIENT_UNSENT_MAX_BYTES: usize = 256 << 20;
 /// Fewer unsent bytes of a link are reported as none: a busy link often has some.
 const LINK_UNSENT_MIN_BYTES: usize = 1 << 20;
 
@@ -88,7 +86,7 @@ impl Network {
             };
         }
         let client = connection.kind != Kind::Peer;
-        if result.is_err() || (client && unsent > 2 * CLIENT_UNSENT_MAX_BYTES) {
+        if result.is_err() || (client && unsent > 2 * CLIENT_UNSENT_BYTES_MAX) {
             self.on_broken(at);
         } else if !connection.has_unsent() && connection.phase == Phase::Flushing {
             connection.shut_down();
@@ -121,7 +119,7 @@ impl Network {
         let Some(connection) = self.connections[at].as_mut() else { return };
         let unsent = connection.outbox.len();
         if connection.kind == Kind::Peer
-            || unsent <= CLIENT_UNSENT_MAX_BYTES
+            || unsent <= CLIENT_UNSENT_BYTES_MAX
             || !connection.is_served()
         {
             return;
@@ -130,7 +128,7 @@ impl Network {
             Level::Warning,
             format_args!(
                 "closing a client that does not read its replies: {unsent} bytes are unsent, \
-                 the limit is {CLIENT_UNSENT_MAX_BYTES}"
+                 the limit is {CLIENT_UNSENT_BYTES_MAX}"
             ),
         );
         connection.overrun = true;

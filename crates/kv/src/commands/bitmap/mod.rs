@@ -14,14 +14,12 @@ use crate::execute::options::Keyword;
 use crate::execute::{
     BYTES_PER_ELEMENT, Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, record_work,
 };
+use crate::limits::SOURCE_BYTES_MAX;
 use crate::parse::until_nul;
 use flotilla_resp::encode;
 
 /// The limit of bit offsets, as in Redis; writes are limited further by [`MAX_VALUE_BYTES`].
 const OFFSETS: u64 = 512 << 23;
-
-/// Maximum total bytes of a `BITOP`'s sources; reading them takes a few tens of milliseconds.
-pub(super) const SOURCES_MAX: usize = 256 << 20;
 
 const NO_BIT: Failure = Failure::Text(b"ERR bit is not an integer or out of range");
 const NO_OFFSET: Failure = Failure::Text(b"ERR bit offset is not an integer or out of range");
@@ -214,7 +212,7 @@ pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     for key in keys() {
         let bytes = call.string(key)?.map_or(0, |found| found.value.len());
         (longest, total) = (longest.max(bytes), total + bytes);
-        if total > SOURCES_MAX {
+        if total > SOURCE_BYTES_MAX {
             return Err(SOURCES_TOO_LONG);
         }
     }

@@ -5,16 +5,13 @@ use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
 use crate::execute::{Failure, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max};
 use crate::keyspace::{DATABASES, KeyPage};
+use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
 use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
-
-/// Maximum number of keys for a `KEYS` that may run on the event loop: in the log outside a script,
-/// or below feature level 2. More would take longer than an election timeout.
-pub(super) const KEYS_MAX: u64 = 1_000_000;
 
 /// `DBSIZE`
 pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -71,7 +68,7 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
     let is_limited =
         (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LEVEL_2;
-    if is_limited && call.keyspace.len() > KEYS_MAX {
+    if is_limited && call.keyspace.len() > LISTED_KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
     check_lowered_limit(call.keyspace.len() as usize)?;

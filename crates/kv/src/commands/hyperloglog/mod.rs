@@ -5,9 +5,9 @@ pub(super) mod table;
 
 mod sketch;
 
-use super::bitmap::SOURCES_MAX;
 use super::string::range::write_part;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::limits::SOURCE_BYTES_MAX;
 use flotilla_resp::encode;
 use sketch::{Corrupted, REGISTERS, Registers, Sketch};
 
@@ -22,7 +22,7 @@ fn corrupted(_: Corrupted) -> Failure {
 const SINGLE_CHANGES_MAX: usize = 64;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
-const KEYS_MAX: usize = SOURCES_MAX / REGISTERS;
+const KEYS_MAX: usize = SOURCE_BYTES_MAX / REGISTERS;
 const TOO_MANY: Failure =
     Failure::Text(b"ERR too many HyperLogLogs for one command: merge fewer at once");
 

@@ -5,16 +5,13 @@ use super::{count_of, no_group};
 use crate::args::Args;
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, SMALL_WORK_MAX, WriteCall, null_array, reply_max,
-    timeout,
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array, reply_max, timeout,
 };
+use crate::limits::DELIVERED_MAX;
 use crate::readiness::Readiness;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
-
-/// Maximum entries that `XREADGROUP` delivers per stream: a delivery costs as much as many reads.
-const DELIVERED_MAX: usize = SMALL_WORK_MAX / 16;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {

@@ -7,10 +7,8 @@
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, ReadCall, check_lowered_limit, record_work, reply_max};
+use crate::limits::LCS_CELLS_MAX;
 use flotilla_resp::encode;
-
-/// Maximum number of table cells, as in Redis, which uses 4 bytes per cell and allows 512 MiB.
-const CELLS_MAX: usize = 512 << 18;
 
 /// The number of cells that count as the work of one element.
 const CELLS_PER_ELEMENT: usize = 1_024;
@@ -44,7 +42,7 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     }
     let one = one.map_or(&[][..], |found| found.value);
     let other = other.map_or(&[][..], |found| found.value);
-    if (one.len() + 1).saturating_mul(other.len() + 1) > CELLS_MAX {
+    if (one.len() + 1).saturating_mul(other.len() + 1) > LCS_CELLS_MAX {
         return Err(TOO_LONG);
     }
     let work = one.len() * other.len() / CELLS_PER_ELEMENT;

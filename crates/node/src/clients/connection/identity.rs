@@ -8,12 +8,10 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Limits, encode};
 
 use super::{Client, PendingSession};
+use crate::limits::{UNAUTHENTICATED_ARGUMENT_BYTES_MAX, UNAUTHENTICATED_ARGUMENTS_MAX};
 
 /// The error for a command that requires authentication.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
-
-/// The most arguments per request, and bytes per argument, for an unauthenticated client.
-const UNAUTHENTICATED_LIMITS: (usize, usize) = (10, 16 << 10);
 
 /// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
@@ -203,7 +201,8 @@ impl Client {
         let limits = if self.session.identity.is_authenticated() {
             self.limits
         } else {
-            let (max_elements, max_bulk) = UNAUTHENTICATED_LIMITS;
+            let (max_elements, max_bulk) =
+                (UNAUTHENTICATED_ARGUMENTS_MAX, UNAUTHENTICATED_ARGUMENT_BYTES_MAX);
             Limits { max_elements, max_bulk, ..self.limits }
         };
         self.decoder.set_limits(limits);

@@ -70,6 +70,7 @@ use flotilla_kv::command::{Spec, resolve};
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
+use flotilla_resp::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX};
 use flotilla_resp::{Limits, RequestDecoder, encode};
 use flotilla_shard::{FEATURE_LEVEL, LEVEL_2, ShardId};
 
@@ -113,12 +114,6 @@ const EXPECTED_MIN_BYTES: usize = 1 << 10;
 /// Replies up to this many bytes are short: a shard's session can store one for every request that
 /// a node may have unacknowledged.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
-
-/// The most arguments in one request.
-pub const ARGUMENTS_MAX: usize = 1 << 20;
-
-/// The most bytes in an inline request.
-pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The slow log shows at most this many commands of a transaction.
 const QUEUED_SHOWN_MAX: usize = 30;

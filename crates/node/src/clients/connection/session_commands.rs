@@ -10,6 +10,7 @@ use flotilla_resp::{encode, encode_command};
 use super::identity::Identity;
 use super::local::{Change, error_about, integer, ok, syntax_error, text};
 use super::{Client, Protocol, Session, View, needs_level};
+use crate::limits::CLIENT_NAME_BYTES_MAX;
 use crate::{Now, PortKind};
 
 /// The version of Redis whose replies the node imitates.
@@ -28,8 +29,6 @@ const BAD_NAME: &[u8] = b"ERR Client names cannot contain spaces, newlines or sp
 const INDEX_OUT_OF_RANGE: &[u8] =
     b"ERR value is out of range, value must between -2147483648 and 2147483647";
 
-/// The most bytes in a client's name or library name; both are kept for the connection's life.
-const NAME_BYTES_MAX: usize = 256;
 const LONG_NAME: &[u8] = b"ERR Client names have at most 256 bytes";
 
 /// `PING [message]`.
@@ -323,7 +322,7 @@ fn set_info(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
         encode::error(out, error_about("ERR ", &option, flaw));
         return None;
     }
-    if value.len() > NAME_BYTES_MAX {
+    if value.len() > CLIENT_NAME_BYTES_MAX {
         encode::error(out, LONG_NAME);
         return None;
     }
@@ -499,7 +498,7 @@ fn check_name(name: &[u8]) -> Result<(), Vec<u8>> {
     if !is_printable(name) {
         return Err(BAD_NAME.to_vec());
     }
-    if name.len() > NAME_BYTES_MAX {
+    if name.len() > CLIENT_NAME_BYTES_MAX {
         return Err(LONG_NAME.to_vec());
     }
     Ok(())

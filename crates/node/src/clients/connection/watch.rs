@@ -4,8 +4,8 @@
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-/// Shards drop a watch after an hour. The node assumes less, because clocks differ.
-const AGE_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
+use crate::limits::WATCH_AGE_MAX_MICROS;
+
 /// A watch's number has its client's id in this many low bits, and a counter above them.
 const CLIENT_BITS: u32 = 40;
 
@@ -62,6 +62,6 @@ impl Watch {
 
     /// Whether the shards may have dropped the watch by now. The keys then count as modified.
     pub(crate) fn is_too_old(&self, now: Time) -> bool {
-        self.keys > 0 && now.since(self.since) > AGE_MAX_MICROS
+        self.keys > 0 && now.since(self.since) > WATCH_AGE_MAX_MICROS
     }
 }

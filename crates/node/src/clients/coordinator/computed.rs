@@ -31,20 +31,17 @@ use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::unreachable_error;
 use crate::clients::plan::{Request, Requests};
 use crate::clients::requests::refusals::is_refusal;
-use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, RESTARTS_MAX, TOO_MANY_QUESTIONS};
+use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 use crate::context::Context;
+use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
 use crate::shards::Shards;
 
-/// The most bytes that one transaction may borrow.
-const BORROWED_BYTES_MAX: usize = 64 << 20;
 const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
     from several shards\r\n";
 
 /// A serialized element takes at least about this many bytes.
 const ELEMENT_BYTES: usize = 5;
 
-/// The most restarts of a script for whole-keyspace queries. `FLUSHALL` asks for each database.
-const QUERIES_MAX: u32 = 32;
 const ALL_KEYS: &[u8] =
     b"-ERR the script was not executed: it swaps databases, which a script can \
     do only if one shard has all keys\r\n";

@@ -22,10 +22,8 @@ pub(crate) use crate::clients::documents::documents;
 use crate::clients::documents::{version_in, version_of};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::limits::SCRIPT_CACHE_BYTES_MAX;
 use crate::shards::Shards;
-
-/// The size of the node's script cache, bytes. The oldest scripts are evicted first.
-const CACHE_BYTES_MAX: usize = 64 << 20;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NO_FUNCTION: &str = "ERR Function not found";
@@ -81,7 +79,7 @@ impl ScriptCatalog {
             self.order.push_back(name);
             self.bytes += text.len();
         }
-        while self.bytes > CACHE_BYTES_MAX
+        while self.bytes > SCRIPT_CACHE_BYTES_MAX
             && self.order.len() > 1
             && let Some(oldest) = self.order.pop_front()
         {

@@ -1,0 +1,153 @@
+//! The limits on commands, scripts and a shard's state (P15).
+//!
+//! Most of these limits decide replies, so all replicas must agree on them: a change needs a new
+//! feature level.
+//!
+//! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
+
+/// Size of a string that a command such as `APPEND` builds.
+///
+/// The command fails and changes nothing. A client must be able to send the string back.
+pub const MAX_VALUE_BYTES: usize = 16 << 20;
+
+/// Size of a reply with many values, such as that of `MGET`, `KEYS` or `SCAN`.
+///
+/// An error replaces a longer reply. A short command may name one long value many times.
+pub const MAX_REPLY_BYTES: usize = 64 << 20;
+
+/// Replies to writes such as `GETDEL` that a node has yet to fetch from a shard.
+///
+/// Further such writes fail and change nothing; a single reply may be longer. Every replica keeps
+/// these replies for retries.
+pub const UNSETTLED_REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// Elements that one command processes.
+///
+/// The command fails and changes nothing. Long commands run off the event loop, but would stop
+/// their shard for minutes.
+pub(crate) const WORK_MAX: usize = 100_000_000;
+
+/// Elements that one command processes below feature level 2.
+///
+/// The command fails and changes nothing, as it does on the older nodes of the cluster.
+pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
+
+/// Keys of a shard for `KEYS` in a transaction that writes, or below feature level 2.
+///
+/// `KEYS` fails. Such a command may run on the event loop, and would take longer than an election
+/// timeout.
+pub(crate) const LISTED_KEYS_MAX: u64 = 1_000_000;
+
+/// Size of a glob pattern.
+///
+/// A longer pattern is an error. Matching takes time in proportion to the pattern.
+pub(crate) const GLOB_BYTES_MAX: usize = 1 << 10;
+
+/// Size of a key or channel pattern in an ACL rule.
+///
+/// The rule is an error. Every command of the user is matched against the pattern.
+pub const ACL_PATTERN_BYTES_MAX: usize = 1 << 10;
+
+/// Total size of the sources of `BITOP`, `PFCOUNT` or `PFMERGE`.
+///
+/// The command fails. Reading this much takes a few tens of milliseconds.
+pub(crate) const SOURCE_BYTES_MAX: usize = 256 << 20;
+
+/// Product of the two strings' lengths in `LCS`.
+///
+/// The command fails, as in Redis, whose table may have 512 MiB at 4 bytes per cell.
+pub(crate) const LCS_CELLS_MAX: usize = 512 << 18;
+
+/// Entries that one `XREADGROUP` delivers from a stream.
+///
+/// The next call delivers the rest. A delivery costs as much as 16 reads.
+pub(crate) const DELIVERED_MAX: usize = 62_500;
+
+/// Strings that a cross-shard transaction changes in one shard.
+///
+/// The transaction fails and changes nothing. The shard copies the strings to compute the replies
+/// before the commit.
+pub(crate) const DRY_RUN_BYTES_MAX: usize = 256 << 20;
+
+/// Watched keys per shard.
+///
+/// The oldest watch breaks, and its `EXEC` returns null. Every replica stores the watches.
+pub(crate) const WATCHED_KEYS_MAX: usize = 100_000;
+
+/// Time for which a shard stores a watch.
+///
+/// The shard drops the watch, since its client's node may never come back.
+pub const WATCH_LIFETIME_MS: u64 = 60 * 60 * 1_000;
+
+/// Lua instructions of a script.
+///
+/// The script fails and changes nothing. An empty loop takes 40 s to get there: four to a hundred
+/// times the work after which Redis calls a script busy.
+pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;
+
+/// Lua instructions of `FUNCTION LOAD`, and of a script below feature level 2.
+///
+/// The command fails. Such code runs on the event loop: for 60 ms in an empty loop, and up to 300
+/// ms with the slowest instructions.
+pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
+
+/// Lua instructions of a script on the event loop.
+///
+/// The script starts again on the job thread. The limit takes 4 ms in an empty loop, and up to 100
+/// ms in a script that makes many strings.
+pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
+
+/// Elements that a command of a script processes on the event loop.
+///
+/// The script starts again on the job thread, so that heartbeats go on.
+pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
+
+/// Data that one script adds to its shard.
+///
+/// The script fails and changes nothing. A node checks its memory limit only between commands.
+pub(crate) const GROWTH_BYTES_MAX: u64 = 2 << 30;
+
+/// Messages that one script publishes.
+///
+/// The script fails and changes nothing. The script's reply carries the messages to the client's
+/// node.
+pub(crate) const PUBLISHED_BYTES_MAX: usize = 64 << 20;
+
+/// All function libraries of a cluster.
+///
+/// The change fails. Every node keeps all libraries in memory.
+pub(crate) const FUNCTIONS_BYTES_MAX: usize = 8 << 20;
+
+/// All scripts from `SCRIPT LOAD` of a cluster.
+///
+/// The change fails. Every node keeps all these scripts in memory.
+pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
+
+/// All users of a cluster, with their rules.
+///
+/// The change fails. Every node keeps all users in memory.
+pub const USERS_BYTES_MAX: usize = 4 << 20;
+
+/// Size of the name of a library or a user.
+///
+/// The change fails. A snapshot stores the name as a key.
+pub const NAME_BYTES_MAX: usize = 1 << 10;
+
+// The longest string fits into a reply, and into the copies of a dry run.
+const _: () = assert!(MAX_VALUE_BYTES < MAX_REPLY_BYTES && MAX_VALUE_BYTES < DRY_RUN_BYTES_MAX);
+
+// A script's messages fit into its reply.
+const _: () = assert!(PUBLISHED_BYTES_MAX <= MAX_REPLY_BYTES);
+
+// A command that is cheap enough for the event loop is allowed at every feature level.
+const _: () = assert!(SHORT_ELEMENTS_MAX <= SMALL_WORK_MAX && SMALL_WORK_MAX < WORK_MAX);
+
+// The deliveries from one stream are allowed at every feature level.
+const _: () = assert!(16 * DELIVERED_MAX <= SMALL_WORK_MAX);
+
+// No script that ran before an upgrade reaches the limit afterwards.
+const _: () =
+    assert!(SHORT_INSTRUCTIONS_MAX < INSTRUCTIONS_MAX && INSTRUCTIONS_MAX < LONG_INSTRUCTIONS_MAX);
+
+// Every pattern of an ACL rule compiles.
+const _: () = assert!(ACL_PATTERN_BYTES_MAX <= GLOB_BYTES_MAX);

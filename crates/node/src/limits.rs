@@ -1,0 +1,79 @@
+//! The limits that the clients of a node can reach.
+//!
+//! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
+
+use flotilla_kv::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES, WATCH_LIFETIME_MS};
+use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+
+use crate::transport::codec::MAX_PACKET;
+
+/// Arguments per command before `AUTH`.
+///
+/// More arguments are a protocol error, as in Redis. A client without a password must not fill a
+/// node's memory.
+pub(crate) const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
+
+/// Size of an argument before `AUTH`.
+///
+/// A longer argument is a protocol error, for the same reason.
+pub(crate) const UNAUTHENTICATED_ARGUMENT_BYTES_MAX: usize = 16 << 10;
+
+/// Size of a client's name, or of its library's name.
+///
+/// A longer name is an error. The node keeps both names as long as the connection lasts.
+pub(crate) const CLIENT_NAME_BYTES_MAX: usize = 256;
+
+/// Subscriptions per client.
+///
+/// A further subscription is an error. Each subscription takes memory outside the keyspace.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 1 << 20;
+
+/// Time from `WATCH` to `EXEC`.
+///
+/// A later `EXEC` returns null. The node gives up a watch before the shards do, because clocks
+/// differ.
+pub(crate) const WATCH_AGE_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
+
+/// Size of any reply that another node computes.
+///
+/// An error replaces a longer reply. A reply travels between nodes in one packet.
+pub const FORWARDED_REPLY_BYTES_MAX: usize = 96 << 20;
+
+/// Values that one command, transaction or script copies from several shards.
+///
+/// The command fails and changes nothing. The client's node holds the copies in memory while the
+/// keys are locked.
+pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
+
+/// Restarts of a script that needs undeclared keys of other shards, or replies of its node.
+///
+/// The script fails and changes nothing. Each restart runs the whole script again.
+pub(crate) const RESTARTS_MAX: u32 = 16;
+
+/// Restarts of a script for commands such as `KEYS` over several shards.
+///
+/// The script fails and changes nothing. Each restart asks all shards.
+pub(crate) const QUERIES_MAX: u32 = 32;
+
+/// Scripts from `EVAL` that a node remembers for `EVALSHA`.
+///
+/// The node evicts the oldest scripts. Some clients send a new script with every call.
+pub(crate) const SCRIPT_CACHE_BYTES_MAX: usize = 64 << 20;
+
+// A client can send back every string that a command has built.
+const _: () = assert!(MAX_VALUE_BYTES <= VALUE_BYTES_MAX);
+
+// A reply of a multi-key command reaches the client from any node.
+const _: () = assert!(MAX_REPLY_BYTES <= FORWARDED_REPLY_BYTES_MAX);
+
+// Every request and every reply fits into a packet.
+const _: () = assert!(REQUEST_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
+
+// A cross-shard command can copy the longest string.
+const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);
+
+// No shard has dropped a watch that the node still trusts.
+const _: () = assert!(WATCH_AGE_MAX_MICROS < WATCH_LIFETIME_MS * 1_000);
+
+// `FLUSHALL` in a script asks for the keys of each database.
+const _: () = assert!(QUERIES_MAX > flotilla_kv::keyspace::DATABASES as u32);
