@@ -277,7 +277,7 @@ impl Node {
             (Control::Lease(message), Some(node)) => {
                 clients.documents.on_message(cx, node, message, now.time);
             }
-            (Control::LongRead(shard), Some(_)) => clients.on_long_read(cx, shard),
+            (Control::LongRead(shard), Some(_)) => clients.requests.on_long_read(cx, shard),
             (_, None) => {}
         }
     }

@@ -195,7 +195,7 @@ impl Node {
         }
         for (shard, origin, answer) in &replies.items {
             if *origin == cx.origin {
-                clients.on_answer(cx, shards, *shard, (answer, &replies.bytes), now);
+                clients.on_answer(cx, shards, *shard, answer, &replies.bytes, now);
             } else if cx.peers.is_present(*origin) {
                 shards.send_answer(cx, *shard, NodeId(origin.node), answer, &replies.bytes);
             }

@@ -8,13 +8,12 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::callers::OpenRequests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::{ReplyTo, commands};
 use crate::node::Node;
 
 /// The interval between two reads of a shard, microseconds.
@@ -63,16 +62,14 @@ impl Node {
         cx.quorum_checks.due = now + CHECK_EVERY;
         let deadline = now + cx.options.request_timeout_ms * 1_000;
         for (shard, _) in cx.members.placements() {
-            let is_pending = cx.quorum_checks.pending.contains_key(&shard);
-            let Some(queue) = clients.queues.get_mut(shard).filter(|_| !is_pending) else {
+            if cx.quorum_checks.pending.contains_key(&shard) {
                 continue;
-            };
-            cx.quorum_checks.pending.insert(shard, now);
-            let (args, reply_to) =
-                (ArgsBuf::from_slices(&[b"DBSIZE"]), ReplyTo::QuorumCheck { shard });
-            let read = Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-            let mut open = OpenRequests::default();
-            queue.submit(RequestKind::Read, read, &mut open, &mut clients.last_seq);
+            }
+            let args = commands::quorum_read();
+            let read = Submission::single(WHOLE_SHARD, args, ReplyTo::QuorumCheck, deadline);
+            if clients.requests.submit_own(shard, RequestKind::Read, read) {
+                cx.quorum_checks.pending.insert(shard, now);
+            }
         }
     }
 }

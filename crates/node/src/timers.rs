@@ -2,7 +2,6 @@
 
 use flotilla_raft::{Input, Time};
 
-use crate::clients::requests::queue::RequestQueue;
 use crate::event::Now;
 use crate::node::Node;
 
@@ -22,7 +21,7 @@ impl Node {
         replicas
             .due
             .min(work)
-            .min(clients.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER))
+            .min(clients.requests.deadline())
             .min(clients.next_second_phase_at())
             .min(clients.next_recovery_at(shards))
             .min(clients.blocked.deadline())

@@ -1,20 +1,146 @@
-//! Delivers the shards' replies to clients, scatter/gather commands and transactions.
+//! Drives the requests to the shards, and routes each reply to its owner.
 
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
+use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Conversion;
-use crate::clients::requests::queue::{FailedRequest, ReplyTo, RequestKind};
+use crate::clients::requests::errors::NOT_SERVED;
+use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
 use crate::context::Context;
-use crate::event::ConnId;
+use crate::event::{ConnId, Now};
 use crate::shards::Shards;
+use crate::shards::replies::Answer;
+use crate::transport::codec::{LinkError, Replies};
 
 impl Clients {
+    /// Sends queued requests to the leaders that are known and connected, starting at `index` of
+    /// the active queues. Stops early if a leader's node has long been silent, and returns that
+    /// link so that the caller reconnects instead of sending more.
+    pub(crate) fn flush_queues(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        index: &mut usize,
+        now: Now,
+    ) -> Option<ConnId> {
+        // Sending completes no request, so one value serves all queues.
+        let mut low_water_mark = None;
+        while let Some(shard) = self.requests.active_at(*index) {
+            *index += 1;
+            let is_disk_full = self.requests.follow_leader(cx, shards, shard, now.time);
+            if is_disk_full {
+                self.fail_writes(cx, shards, shard);
+            }
+            let node = match self.requests.poll(cx, shards, shard, now) {
+                Due::Nothing => continue,
+                Due::Reconnect(link) => return Some(link),
+                Due::Send(node) => node,
+            };
+            let mark = *low_water_mark
+                .get_or_insert_with(|| self.requests.low_water_mark(self.transactions.lowest()));
+            if node == cx.me {
+                self.requests.send_local(cx, shards, shard, mark, now.time);
+            } else {
+                self.requests.send_remote(cx, shards, shard, mark, now.time);
+            }
+        }
+        None
+    }
+
+    /// Handles a packet of replies from a peer.
+    pub(crate) fn on_replies(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        body: &[u8],
+        now: Now,
+    ) -> Result<(), LinkError> {
+        self.release_throttled();
+        for reply in Replies::new(body) {
+            let (shard, answer, bytes) = to_answer(reply?);
+            self.on_answer(cx, shards, shard, &answer, bytes, now);
+        }
+        Ok(())
+    }
+
+    /// Handles a leader's answer to a request of this node. The answer points into `bytes`.
+    #[inline(always)]
+    pub(crate) fn on_answer(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        shard: ShardId,
+        answer: &Answer,
+        bytes: &[u8],
+        now: Now,
+    ) {
+        match answer {
+            Answer::Written { seq, .. } | Answer::NotOwner { seq, .. } => {
+                let Some(write) = self.requests.complete_write(cx, shard, *seq, now.time) else {
+                    return;
+                };
+                let reply = match answer {
+                    Answer::Written { reply, .. } => &bytes[reply.clone()],
+                    _ => NOT_SERVED,
+                };
+                if self.deliver(cx, shards, shard, write.reply_to, write.kind(), reply) {
+                    self.timing.set_example(write.reply_to.conn(), write.args);
+                } else {
+                    cx.pool.put_command(write.args);
+                }
+            }
+            Answer::Read { id, epoch, reply } => {
+                let reply = reply.as_ref().map_or(NOT_SERVED, |range| &bytes[range.clone()]);
+                let completed = self.requests.complete_read(shard, *id, *epoch, reply, now.time);
+                let Some((read, joined)) = completed else { return };
+                for (reply_to, reply) in joined {
+                    self.deliver(cx, shards, shard, reply_to, RequestKind::Read, &reply);
+                }
+                if self.deliver(cx, shards, shard, read.reply_to, RequestKind::Read, reply) {
+                    self.timing.set_example(read.reply_to.conn(), read.args);
+                } else {
+                    cx.pool.put_command(read.args);
+                }
+            }
+            Answer::Fenced { min_incarnation, .. } => {
+                cx.notifications.fenced = Some((shard, *min_incarnation));
+            }
+            Answer::Refused { .. } => {
+                let failures = self.requests.on_refused(cx, shard, answer, now.time);
+                self.fail_all(cx, shards, shard, failures);
+            }
+        }
+    }
+
+    /// Fails the requests that have timed out.
+    pub(crate) fn expire_requests(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        for index in 0.. {
+            let Some(shard) = self.requests.active_at(index) else { return };
+            let failures = self.requests.expire(cx, shards, shard, now.time);
+            self.fail_all(cx, shards, shard, failures);
+        }
+    }
+
+    /// Fails the writes for a leader whose disk is full. The reads among them bypass the log.
+    #[cold]
+    fn fail_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
+        for conn in self.requests.read_without_log(shard) {
+            if let Some(caller) = self.callers.get_mut(conn) {
+                caller.complete(shard, RequestKind::LoggedRead);
+                caller.open.get_or_insert(shard, OpenRequests::default).begin(RequestKind::Read);
+            }
+        }
+        let failures = self.requests.fail_writes(shard);
+        self.fail_all(cx, shards, shard, failures);
+    }
+
     /// Delivers the reply to a request. Returns whether the caller should pass the request's
     /// arguments to [`Timing::keep`](crate::clients::stats::timing::Timing::keep).
     #[inline(always)]
-    pub(crate) fn deliver(
+    fn deliver(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -25,36 +151,34 @@ impl Clients {
     ) -> bool {
         let needs_args = self.answer_client(Some(shard), to, kind, reply);
         if !matches!(to, ReplyTo::Client { .. }) {
-            self.answer_part(cx, shards, to, reply);
+            self.route_reply(cx, shards, shard, to, reply);
         }
         needs_args
     }
 
-    /// Fails requests of a shard, each with the error from `text`. Completes all of them before
-    /// delivering the first error, because a client's next step depends on its other open requests.
-    pub(crate) fn fail_all(
+    /// Delivers the errors of a shard's failed requests. Completes all requests before delivering
+    /// the first error, because a client's next step depends on its other open requests.
+    fn fail_all(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         shard: ShardId,
-        all: Vec<FailedRequest>,
-        text: impl Fn(&FailedRequest) -> String,
+        failures: Vec<Failure>,
     ) {
-        if all.is_empty() {
+        if failures.is_empty() {
             return;
         }
         self.release_throttled();
-        for failed in &all {
-            if let Some(caller) = self.callers.get_mut(failed.reply_to.conn()) {
-                caller.complete(shard, failed.kind);
+        for Failure { request, .. } in &failures {
+            if let Some(caller) = self.callers.get_mut(request.reply_to.conn()) {
+                caller.complete(shard, request.kind);
             }
         }
-        for failed in all {
-            let text = text(&failed);
-            if self.answer_client(None, failed.reply_to, failed.kind, text.as_bytes()) {
-                self.timing.set_example(failed.reply_to.conn(), failed.args);
+        for Failure { request, error } in failures {
+            if self.answer_client(None, request.reply_to, request.kind, error.as_bytes()) {
+                self.timing.set_example(request.reply_to.conn(), request.args);
             }
-            self.answer_part(cx, shards, failed.reply_to, text.as_bytes());
+            self.route_reply(cx, shards, shard, request.reply_to, error.as_bytes());
         }
     }
 
@@ -111,31 +235,52 @@ impl Clients {
         }
     }
 
-    /// Passes a partial reply to its scatter/gather command or transaction, if any.
+    /// Passes a reply to its owner, unless that owner is a client.
     #[inline(never)]
-    fn answer_part(&mut self, cx: &mut Context, shards: &mut Shards, to: ReplyTo, reply: &[u8]) {
-        if let ReplyTo::Transaction { number, shard, part } = to {
-            return self.on_transaction_reply(cx, shards, (number, shard, part), reply);
-        }
-        if let ReplyTo::QuorumCheck { shard } = to {
-            return cx.quorum_checks.on_reply(shard, reply);
-        }
-        if let ReplyTo::Part { conn, gather: id, part } = to
-            && let Some(gather) = self.gathers.get_mut(&id)
-            && {
-                let opened = gather.unwrap_script_reply(reply);
-                gather.answer(part, opened.as_deref().unwrap_or(reply))
+    fn route_reply(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        shard: ShardId,
+        to: ReplyTo,
+        reply: &[u8],
+    ) {
+        match to {
+            ReplyTo::Client { .. } => {}
+            ReplyTo::Part { conn, gather, part } => {
+                self.on_part_reply(cx, shards, conn, gather, part, reply);
             }
-        {
-            if gather.scripts.is_some() {
-                let gather = self.gathers.remove(&id).expect("it was just found");
-                return self.on_scripts_answered(cx, shards, conn, gather);
+            ReplyTo::Coordinator { number, request } => {
+                let reply = ShardReply::parse(reply);
+                self.on_coordinator_reply(cx, shards, number, shard, request, reply);
             }
-            let mut whole = Vec::new();
-            gather.combined(&mut whole);
-            let place = gather.place;
-            self.gathers.remove(&id);
-            self.answer_combined(conn, place, &whole);
+            ReplyTo::Blocked { number, request } => self.blocked.on_reply(number, request, reply),
+            ReplyTo::Documents { number } => _ = self.on_documents_reply(cx, number, reply),
+            ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, reply),
         }
+    }
+
+    /// Stores the reply to a part of a command, and answers the client after the last part.
+    fn on_part_reply(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        id: u64,
+        part: usize,
+        reply: &[u8],
+    ) {
+        let Some(gather) = self.gathers.get_mut(&id) else { return };
+        let opened = gather.unwrap_script_reply(reply);
+        if !gather.answer(part, opened.as_deref().unwrap_or(reply)) {
+            return;
+        }
+        let gather = self.gathers.remove(&id).expect("the gather was just found");
+        if gather.scripts.is_some() {
+            return self.on_scripts_answered(cx, shards, conn, gather);
+        }
+        let mut whole = Vec::new();
+        gather.combined(&mut whole);
+        self.answer_combined(conn, gather.place, &whole);
     }
 }

@@ -27,13 +27,13 @@ use smallvec::SmallVec;
 
 use crate::clients::Clients;
 use crate::clients::blocking::stream_ends::StreamEnds;
-use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Protocol;
 use crate::clients::coordinator::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
-use crate::clients::plan::{Requests, positions_of, whole_request};
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::plan::{RequestList, positions_of, whole_request};
+use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::refusals::is_unreachable;
+use crate::clients::requests::{BlockedRequest, ReplyTo};
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
 use crate::shards::Shards;
@@ -42,10 +42,6 @@ use crate::transport::codec::{BlockedId, WakeupMessage};
 
 /// The reply to a command that `CLIENT UNBLOCK ERROR` interrupts.
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-
-/// The part numbers of an attempt's reply and a probe's replies. Lower numbers belong to `$` ids.
-pub(crate) const ATTEMPT: u32 = 1 << 30;
-const PROBE: u32 = ATTEMPT + 1;
 
 /// The blocked clients.
 #[derive(Debug, Default)]
@@ -113,26 +109,25 @@ impl BlockedClients {
         attempting.is_some()
     }
 
-    /// Stores a shard's reply and returns true if `number` is a blocked client.
-    pub(crate) fn take_shard_reply(&mut self, number: u64, part: u32, reply: &[u8]) -> bool {
-        let Some(blocked_client) = self.all.get_mut(&number) else { return false };
+    /// Stores a shard's reply to a request for the blocked client `number`.
+    pub(crate) fn on_reply(&mut self, number: u64, request: BlockedRequest, reply: &[u8]) {
+        let Some(blocked_client) = self.all.get_mut(&number) else { return };
         let BlockedClient { ends, args, is_attempting, probes, .. } = &mut **blocked_client;
-        match part {
-            ATTEMPT => self.attempt_replies.push((number, reply.to_vec())),
-            PROBE => self.probe_replies.push((number, reply.to_vec())),
+        match request {
+            BlockedRequest::Attempt => self.attempt_replies.push((number, reply.to_vec())),
+            BlockedRequest::Probe => self.probe_replies.push((number, reply.to_vec())),
             // An unresolved `$` ends the wait like a failed probe.
-            _ if reply.starts_with(b"-") && !*is_attempting => {
+            BlockedRequest::StreamEnd(_) if reply.starts_with(b"-") && !*is_attempting => {
                 *probes += 1;
                 self.probe_replies.push((number, reply.to_vec()));
             }
-            _ => {
+            BlockedRequest::StreamEnd(part) => {
                 if let Some(named) = ends.learn(part, reply, args) {
                     *args = named;
                     self.resolved.push(number);
                 }
             }
         }
-        true
     }
 
     /// Forgets the registrations at a node whose link has closed, even if it reconnects at once.
@@ -180,8 +175,7 @@ impl Clients {
             }
             wait => wait.and_then(Result::ok).unwrap_or_default(),
         };
-        self.last_seq += 1;
-        let number = self.last_seq;
+        let number = self.requests.next_number();
         let places = vec![caller.client.defer()];
         caller.blocked_id = Some(number);
         let client = WaitingClient::pause(&mut caller.client, conn, places, spec.is_write());
@@ -302,23 +296,23 @@ impl Clients {
         let client = &blocked_client.client;
         if request.spans_shards {
             let client = client.clone();
-            let requests = Requests::from_iter([request]);
+            let requests = RequestList::from_iter([request]);
             let members = vec![Member::Parts(1, None)];
             let positions = positions_of(&requests);
             let gather = Gather::of_batch(client.places[0], client.is_write, members, positions);
             return self.begin_cross_shard(cx, client, requests, &[], gather);
         }
         let (shard, slot) = (request.shard, request.slot);
-        let Some(queue) = self.queues.get_mut(shard) else { return };
-        let reply_to = ReplyTo::Transaction { number, shard, part: ATTEMPT };
+
+        let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::Attempt };
         let kind = if client.is_write { RequestKind::Write } else { RequestKind::Read };
         let deadline = if client.is_write { Time::NEVER } else { cx.request_deadline() };
         let args = request.into_args();
         let submission = Submission { slot, joined: false, args, reply_to, deadline };
-        queue.submit(kind, submission, &mut OpenRequests::default(), &mut self.last_seq);
+        self.requests.submit_own(shard, kind, submission);
         if kind == RequestKind::Write && cx.level >= LEVEL_2 {
-            queue.note_attempt();
-            self.blocked.unannounced.push((shard, blocked_client.since, self.last_seq));
+            let seq = self.requests.note_attempt(shard);
+            self.blocked.unannounced.push((shard, blocked_client.since, seq));
         }
     }
 
@@ -328,19 +322,14 @@ impl Clients {
         for key in awaited_keys(blocked_client.spec, blocked_client.args.as_args()) {
             let slot = slot_of(key);
             let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) else { continue };
-            let Some(queue) = self.queues.get_mut(shard) else { continue };
+
             let args = ArgsBuf::from_slices(&[b"TYPE", key])
                 .with_context_of(blocked_client.args.as_args());
-            let reply_to = ReplyTo::Transaction { number, shard, part: PROBE };
+            let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::Probe };
             let deadline = cx.request_deadline();
             let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
-            blocked_client.probes += 1;
+            blocked_client.probes +=
+                usize::from(self.requests.submit_own(shard, RequestKind::Read, submission));
         }
         blocked_client.probes > 0
     }

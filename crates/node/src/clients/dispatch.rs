@@ -19,9 +19,9 @@ use crate::clients::coordinator::start::are_cross_shard;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::Decision;
 use crate::clients::documents::reloads::Reload;
-use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
-use crate::clients::requests::window::LONG_BYTES;
+use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
+use crate::clients::requests::ReplyTo;
+use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::scripts::is_script;
 use crate::clients::stats::command_counts::CommandCounts;
 use crate::clients::stats::monitors::Monitors;
@@ -197,12 +197,9 @@ impl Clients {
         is_write: bool,
         requests: &[Request],
     ) -> bool {
-        let (commands, bytes) = (cx.options.max_pending_commands, cx.options.max_pending_bytes);
-        let full = requests.iter().any(|request| {
-            self.queues.get(request.shard).is_some_and(|queue| queue.is_full(commands, bytes))
-        });
         let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
-        let full = full || (bytes >= LONG_BYTES && !self.window.admits(bytes, &self.queues));
+        let full = requests.iter().any(|request| self.requests.is_full(cx, request.shard))
+            || !self.requests.admits(bytes);
         if full {
             self.throttle(conn);
         }
@@ -212,11 +209,9 @@ impl Clients {
         for shard in requests.iter().map(|request| request.shard).filter(|_| is_write) {
             if let Some(open) =
                 caller.open.get_mut(&shard).filter(|open| open.blocks(RequestKind::Write))
-                && let Some(queue) = self.queues.get_mut(shard)
+                && let Some(mut queue) = self.requests.queue(shard)
             {
-                let last_seq = &mut self.last_seq;
-                behind_reads |=
-                    !has_short_replies || !queue.move_reads_to_log(conn, open, last_seq);
+                behind_reads |= !has_short_replies || !queue.move_reads_to_log(conn, open);
             }
         }
         full || behind_reads
@@ -235,7 +230,7 @@ impl Clients {
         cx: &mut Context,
         conn: ConnId,
         spec: &Spec,
-        requests: Requests,
+        requests: RequestList,
         combine: Option<Merge>,
         now: Now,
     ) {
@@ -275,7 +270,7 @@ impl Clients {
         cx: &mut Context,
         conn: ConnId,
         (is_write, may_be_logged): (bool, bool),
-        requests: Requests,
+        requests: RequestList,
         (place, gather): (u64, Option<Gather>),
         now: Now,
     ) {
@@ -294,15 +289,10 @@ impl Clients {
             };
             let Some(caller) = self.callers.get_mut(conn) else { return };
             let open = caller.open.get_or_insert(shard, OpenRequests::default);
-            let Some(queue) = self.queues.get_mut(shard) else { continue };
+            let Some(mut queue) = self.requests.queue(shard) else { continue };
             let joined = shards.get(part + 1) == Some(&shard);
             let submission = Submission { slot, joined, args, reply_to, deadline };
-            queue.submit(
-                open.kind_of(is_write, may_be_logged),
-                submission,
-                open,
-                &mut self.last_seq,
-            );
+            queue.submit(open.kind_of(is_write, may_be_logged), submission, open);
         }
     }
 }
@@ -375,9 +365,9 @@ impl Clients {
             }
             let slot = slot_of(key);
             let bytes = caller.client.args().bytes().len();
-            let must_wait = bytes >= LONG_BYTES && !self.window.admits(bytes, &self.queues);
-            let Some((shard, queue)) =
-                map.owner(slot).and_then(|shard| Some((shard, self.queues.get_mut(shard)?)))
+            let must_wait = !self.requests.admits(bytes);
+            let Some((shard, mut queue)) =
+                map.owner(slot).and_then(|shard| Some((shard, self.requests.queue(shard)?)))
             else {
                 return Some(spec);
             };
@@ -385,8 +375,8 @@ impl Clients {
             let full = must_wait || queue.is_full(commands_max, bytes_max);
             let has_short_replies = caller.client.expects_short_replies();
             let kind = open.kind_of(spec.is_write(), has_short_replies);
-            let may_go = !open.blocks(kind)
-                || (has_short_replies && queue.move_reads_to_log(conn, open, &mut self.last_seq));
+            let may_go =
+                !open.blocks(kind) || (has_short_replies && queue.move_reads_to_log(conn, open));
             if full || !may_go {
                 (caller.parked, caller.stalled) = (Some(spec), true);
                 self.answered.insert(conn);
@@ -398,7 +388,7 @@ impl Clients {
             let args = caller.client.take_args(cx.pool.command());
             let reply_to = ReplyTo::Client { conn, place: caller.client.defer() };
             let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
-            queue.submit(kind, submission, open, &mut self.last_seq);
+            queue.submit(kind, submission, open);
         }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) mod users;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_raft::Time;
-use flotilla_shard::{META, NodeId, ShardId};
+use flotilla_shard::NodeId;
 
 use crate::Process;
 use crate::clients::blocking::BlockedClients;
@@ -41,9 +41,7 @@ use crate::clients::output_buffers::OutputBuffers;
 use crate::clients::pause::Pause;
 use crate::clients::pubsub::Channels;
 use crate::clients::ready_queue::ReadyQueue;
-use crate::clients::requests::queue::RequestQueue;
-use crate::clients::requests::queues::RequestQueues;
-use crate::clients::requests::window::Window;
+use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
 use crate::clients::scripts::catalog::ScriptCatalog;
 use crate::clients::stats::activity::Activity;
@@ -86,10 +84,7 @@ pub(crate) struct Clients {
     pub(crate) last_trimmed: ConnId,
     pub(crate) trimmed_at: Time,
 
-    pub(crate) queues: RequestQueues,
-    /// The number of the last request that went into a log, or of a transaction.
-    pub(crate) last_seq: u64,
-    pub(crate) window: Window,
+    pub(crate) requests: Requests,
     pub(crate) gathers: BTreeMap<u64, Gather>,
     pub(crate) last_gather: u64,
     pub(crate) transactions: Transactions,
@@ -134,9 +129,7 @@ impl Clients {
             first_throttled: ConnId(0),
             last_trimmed: ConnId(0),
             trimmed_at: cx.started.time,
-            queues: RequestQueues::default(),
-            last_seq: 0,
-            window: Window::default(),
+            requests: Requests::default(),
             gathers: BTreeMap::new(),
             last_gather: 0,
             transactions: Transactions::default(),
@@ -158,12 +151,6 @@ impl Clients {
             turn_times: TurnTimes::default(),
             process: Process::default(),
         }
-    }
-
-    /// Creates a request queue for each shard, once the shards are known.
-    pub(crate) fn open_queues(&mut self, cx: &Context) {
-        let queue = |shard: &ShardId| (*shard, RequestQueue::new(cx.options.max_batch_bytes));
-        self.queues = [META].iter().chain(&cx.data_shards).map(queue).collect();
     }
 
     /// Registers a new client connection.
@@ -212,11 +199,7 @@ impl Clients {
 
     /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
-        for queue in self.queues.values_mut() {
-            if queue.target().is_some_and(|(_, target)| target == node) {
-                queue.set_target(None, now);
-            }
-        }
+        self.requests.on_peer_lost(node, now);
         self.blocked.forget_wakeups_at(node);
     }
 

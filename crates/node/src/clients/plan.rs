@@ -15,7 +15,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::Client;
-use crate::clients::requests::forward::NOT_SERVED;
+use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
@@ -32,7 +32,7 @@ pub(crate) struct Request {
 }
 
 /// The requests of one command.
-pub(crate) type Requests = SmallVec<[Request; 1]>;
+pub(crate) type RequestList = SmallVec<[Request; 1]>;
 
 impl Request {
     /// A request for an unsplit command.
@@ -51,9 +51,6 @@ impl Request {
     }
 }
 
-/// The error for a command that arrives before the slot map exists.
-pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
-
 /// The error for a cross-shard command that cannot be split.
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
     them in one: use the same {tag} in all keys\r\n";
@@ -65,7 +62,7 @@ const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shar
 /// The result of planning a command.
 pub(crate) enum Plan {
     /// Requests, and how their replies combine; `None` for a single one.
-    Requests(Requests, Option<Merge>),
+    Requests(RequestList, Option<Merge>),
     /// An immediate reply.
     Reply(Vec<u8>),
 }
@@ -199,8 +196,7 @@ impl<'a> Planner<'a> {
             return Plan::Requests(smallvec![request], None);
         }
         if port_kind == PortKind::Cluster {
-            let refusal = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-            return Plan::Reply(refusal.to_vec());
+            return Plan::Reply(SEVERAL_SLOTS.to_vec());
         }
         let Some(combine) = spec.combine.map(Merge::Combine) else {
             let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
@@ -226,7 +222,7 @@ impl<'a> Planner<'a> {
             let shard = map.owner(part.slot)?;
             Some(Request { shard, slot, args, positions, spans_shards: false })
         };
-        let Some(mut requests) = parts.into_iter().map(request).collect::<Option<Requests>>()
+        let Some(mut requests) = parts.into_iter().map(request).collect::<Option<RequestList>>()
         else {
             return Plan::Reply(NOT_SERVED.to_vec());
         };

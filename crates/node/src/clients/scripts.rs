@@ -40,7 +40,9 @@ use crate::clients::callers::Caller;
 use crate::clients::connection::Client;
 use crate::clients::coordinator::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
-use crate::clients::plan::{NOT_FOUNDED, Request, Requests};
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::commands;
+use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::catalog::{Preview, ScriptPlanError, documents};
 use crate::context::Context;
@@ -92,7 +94,7 @@ pub(crate) struct ScriptJob {
     /// The client, unless the script is pipelined.
     client: Option<WaitingClient>,
     /// The commands as the client sent them.
-    requests: Requests,
+    requests: RequestList,
     /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
     /// This node's replies to the scripts' questions.
@@ -218,8 +220,8 @@ impl Clients {
         &self,
         (cx, shards): (&Context, &Shards),
         user: &User,
-        requests: Requests,
-    ) -> Result<Requests, Vec<u8>> {
+        requests: RequestList,
+    ) -> Result<RequestList, Vec<u8>> {
         let spread = |request: Request| {
             let is_script = resolve(request.args()).is_ok_and(is_script);
             if !is_script {
@@ -290,7 +292,7 @@ impl Clients {
         if !may_pipeline && client.pending() > 0 {
             return Some(spec);
         }
-        let requests = Requests::from_iter([request]);
+        let requests = RequestList::from_iter([request]);
         if requests[0].spans_shards {
             match self.localize_scripts((cx, shards), client.user(), requests) {
                 Ok(requests) => {
@@ -318,7 +320,7 @@ impl Clients {
         cx: &mut Context,
         shards: &Shards,
         conn: ConnId,
-        (client, requests, watched): (Option<WaitingClient>, Requests, Vec<ShardId>),
+        (client, requests, watched): (Option<WaitingClient>, RequestList, Vec<ShardId>),
         gather: Gather,
         now: Now,
     ) {
@@ -340,12 +342,11 @@ impl Clients {
         let Some(user) = self.callers.get(conn).map(|it| Arc::clone(it.client.user())) else {
             return;
         };
-        let (shard, mut asked) = (job.requests[0].shard, Requests::new());
+        let (shard, mut asked) = (job.requests[0].shard, RequestList::new());
         if gather.begins_with_check() {
             let watcher = job.client.as_ref().filter(|_| !job.watched.is_empty());
             let watcher = watcher.map_or(0, |client| client.watch);
-            let args =
-                crate::clients::coordinator::exec::watch_command(cx, b"ATTEMPT", watcher, &[]);
+            let args = commands::attempt(cx.transaction_id(watcher));
             asked.push(Request::whole(shard, WHOLE_SHARD, args));
         }
         let mut run = Run { sent_at: now.time, ..Run::default() };
@@ -500,7 +501,7 @@ impl Clients {
 
     /// Replaces each call whose script was deleted since the job began with a script that returns
     /// the call's error. The other commands of a transaction so still run.
-    fn fail_deleted_scripts(&mut self, shards: &Shards, requests: &mut Requests) {
+    fn fail_deleted_scripts(&mut self, shards: &Shards, requests: &mut RequestList) {
         self.catalog.refresh(documents(shards));
         for request in requests.iter_mut().filter(|it| resolve(it.args()).is_ok_and(is_script)) {
             if let Err(why) = self.catalog.call(documents(shards), request.args()) {

@@ -9,8 +9,8 @@ use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::{BlockedRequest, ReplyTo, commands};
 use crate::context::Context;
 
 /// The `$` ids of a command, resolved or not.
@@ -65,19 +65,12 @@ impl Clients {
         database: u8,
     ) {
         for (end, part) in ends.0.iter().zip(0..) {
-            let Some(queue) = self.queues.get_mut(end.shard) else { continue };
-            let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", b"LASTID", &end.key]);
-            args.set_database(database);
-            let reply_to = ReplyTo::Transaction { number, shard: end.shard, part };
+            let args = commands::last_id(database, &end.key);
+            let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::StreamEnd(part) };
             let slot = slot_of(&end.key).0;
             let submission =
                 Submission { slot, joined: false, args, reply_to, deadline: cx.request_deadline() };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
+            self.requests.submit_own(end.shard, RequestKind::Read, submission);
         }
     }
 }

@@ -16,7 +16,7 @@ use flotilla_kv::{
     Args, ArgsBuf, KeyEvent, Keyspace, Scope, Slot, SlotSet, TransactionId, execute,
 };
 use flotilla_raft::Time;
-use flotilla_resp::{Value, encode, parse_value};
+use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{LEVEL_2, META, SLOTS, ShardId, slot_of};
 
 use super::element::{Move, pops_first_nonempty, with_single_key};
@@ -25,12 +25,11 @@ use super::reachability::Delayed;
 use super::script::{BorrowedKeys, MissingInput};
 use super::second_phase::SecondPhase;
 use super::stream_reads::{GroupRead, is_without_group};
-use super::{Attempt, CONTROL_PART, LOCK_PART, Participant, WaitingClient, internal_command};
+use super::{Attempt, Participant, WaitingClient};
 use crate::clients::Clients;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::coordinator::unreachable_error;
-use crate::clients::plan::{Request, Requests};
-use crate::clients::requests::refusals::is_refusal;
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands, errors};
 use crate::clients::scripts::{Asker, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 use crate::context::Context;
 use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
@@ -55,7 +54,7 @@ pub(super) struct Computation {
     id: TransactionId,
     client: WaitingClient,
     gather: Gather,
-    requests: Requests,
+    requests: RequestList,
     /// Set if the computation is a single command that moves one element.
     moves: Option<Move>,
     /// Whether the computation is a single command that pops from its first non-empty key.
@@ -224,7 +223,7 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: WaitingClient,
-        (requests, watched): (Requests, Vec<ShardId>),
+        (requests, watched): (RequestList, Vec<ShardId>),
         gather: Gather,
         extra_keys: Vec<(u8, Vec<u8>)>,
     ) {
@@ -273,8 +272,7 @@ impl Clients {
         }
         let SuspendedCommands { client, requests, watched, mut gather, retry_state } = commands;
         gather.reset();
-        self.last_seq += 1;
-        let number = self.last_seq;
+        let number = self.requests.next_number();
         let id = TransactionId { node: cx.me.0, incarnation: cx.origin.incarnation, number };
         let (asked, locked) = (0, 0);
         let computation = Computation {
@@ -318,17 +316,18 @@ impl Clients {
         computation.asked = until;
         let (id, primary, deadline) =
             (computation.id, computation.primary, computation.retry_state.deadline);
-        let waits = if computation.retry_state.sequential { "WAIT" } else { "TRY" };
+        let waits = computation.retry_state.sequential;
         for shard in shards {
             let Some(computation) = self.transactions.computing.get(&number) else { return };
             let client =
                 if computation.watched.contains(&shard) { computation.client.watch } else { 0 };
-            let words = [primary.0.to_string(), waits.to_owned(), client.to_string()];
-            let mut commands =
-                vec![(CONTROL_PART, WHOLE_SHARD, internal_command(b"HOLD", id, &words))];
+            let mut commands = vec![(
+                CoordinatorRequest::Lock,
+                WHOLE_SHARD,
+                commands::hold(id, primary, waits, client),
+            )];
             if shard == META {
-                let read = ArgsBuf::from_slices(&[b"FUNCTION", b"STATS"]);
-                commands.push((LOCK_PART, WHOLE_SHARD, read));
+                commands.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));
             }
             for (at, borrowed) in
                 computation.keys.iter().enumerate().filter(|(_, borrowed)| borrowed.shard == shard)
@@ -342,7 +341,10 @@ impl Clients {
                     _ => [&b"DUMP"[..], b"PEXPIRETIME"].map(|verb| vec![verb, &borrowed.key]),
                 };
                 let key_queries = key_queries.map(|words| borrowed.command(&words));
-                let parts = key_queries.into_iter().zip(2 * at as u32..);
+                let parts = key_queries.into_iter().zip([
+                    CoordinatorRequest::KeyValue(at as u32),
+                    CoordinatorRequest::KeyDetail(at as u32),
+                ]);
                 commands.extend(parts.map(|((slot, args), part)| (part, slot, args)));
             }
             self.submit_joined(shard, number, commands, deadline);
@@ -354,14 +356,19 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         shards: &Shards,
-        (number, shard, part): (u64, ShardId, u32),
-        reply: &[u8],
+        number: u64,
+        shard: ShardId,
+        request: CoordinatorRequest,
+        ShardReply { kind, bytes: reply }: ShardReply<'_>,
     ) {
         let Some(computation) = self.transactions.computing.get_mut(&number) else { return };
-        if part != CONTROL_PART {
-            let borrowed = &mut computation.keys[part as usize / 2];
-            let fetched =
-                if part.is_multiple_of(2) { &mut borrowed.value } else { &mut borrowed.expires_at };
+        if let CoordinatorRequest::KeyValue(at) | CoordinatorRequest::KeyDetail(at) = request {
+            let borrowed = &mut computation.keys[at as usize];
+            let fetched = if request == CoordinatorRequest::KeyValue(at) {
+                &mut borrowed.value
+            } else {
+                &mut borrowed.expires_at
+            };
             *fetched = Some(reply.to_vec());
             computation.bytes += reply.len();
             let is_expected = (computation.group_read.is_some() && is_without_group(reply))
@@ -371,20 +378,20 @@ impl Clients {
                 let reply = if has_failed { reply } else { TOO_MUCH };
                 return self.end_computation(cx, number, reply);
             }
-        } else if reply == encode::OK {
+        } else if kind == ReplyKind::Ok {
             computation.locked += 1;
             if computation.locked == computation.asked
                 && computation.asked < computation.shards.len()
             {
                 return self.lock_and_fetch(number);
             }
-        } else if reply.starts_with(b"-BUSY ") {
+        } else if kind == ReplyKind::Busy {
             return self.retry_computation(cx, number);
-        } else if reply.starts_with(b"-UNCERTAIN ") {
-            let reply = unreachable_error(cx, shard);
+        } else if kind == ReplyKind::Uncertain {
+            let reply = errors::not_locked(cx, shard);
             return self.end_computation(cx, number, reply.as_bytes());
         } else {
-            if is_refusal(reply) {
+            if kind == ReplyKind::Refused {
                 computation.refused.push(shard);
             }
             return self.end_computation(cx, number, reply);

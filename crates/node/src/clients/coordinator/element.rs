@@ -4,7 +4,7 @@ use flotilla_kv::command::{FurtherKeys, blocking_timeout, resolve};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 
-use crate::clients::plan::Requests;
+use crate::clients::plan::RequestList;
 
 /// The error for a value of the wrong type.
 const WRONG_KIND: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
@@ -25,7 +25,7 @@ pub(super) enum Move {
 
 impl Move {
     /// Recognizes requests that consist of a single, valid move command.
-    pub(super) fn of(requests: &Requests) -> Option<Self> {
+    pub(super) fn of(requests: &RequestList) -> Option<Self> {
         let [request] = requests.as_slice() else { return None };
         let args = request.args();
         if blocking_timeout(args).is_some_and(|timeout| timeout.is_err()) {
@@ -98,7 +98,7 @@ impl Move {
 }
 
 /// Whether the requests are a single command that pops from its first non-empty key.
-pub(super) fn pops_first_nonempty(requests: &Requests) -> bool {
+pub(super) fn pops_first_nonempty(requests: &RequestList) -> bool {
     const NAMES: [&[u8]; 8] =
         [b"blpop", b"brpop", b"lmpop", b"blmpop", b"bzpopmin", b"bzpopmax", b"zmpop", b"bzmpop"];
     let [request] = requests.as_slice() else { return false };

@@ -13,8 +13,7 @@ mod packing;
 use std::collections::BTreeMap;
 
 use flotilla_kv::command::{Combine, Merge, Reach, Spec};
-use flotilla_kv::entry::{Origin, WHOLE_SHARD};
-use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_resp::encode;
 use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
@@ -25,9 +24,11 @@ use crate::clients::connection::{Client, Queued};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
 use crate::clients::coordinator::{WaitingClient, shards_of};
-use crate::clients::plan::{NOT_FOUNDED, Plan, Planner, Request, Requests, positions_of};
+use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
 use crate::clients::pubsub::publication_of;
-use crate::clients::requests::forward::NOT_SERVED;
+use crate::clients::requests::commands;
+use crate::clients::requests::errors::NOT_FOUNDED;
+use crate::clients::requests::errors::{NOT_SERVED, SEVERAL_SLOTS};
 use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::catalog::{Preview, documents};
 use crate::clients::scripts::is_script;
@@ -45,7 +46,6 @@ const MIXED_KEYSPACE_COMMANDS: &[u8] =
     b"-EXECABORT Transaction discarded because of: a cross-shard \
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";
-const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
 /// The prefix of the error for a transaction that is rejected for lack of space.
@@ -53,7 +53,7 @@ const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
 /// The plan of a transaction.
 struct TransactionPlan {
-    requests: Requests,
+    requests: RequestList,
     /// One member for each command, or for each run of packed commands.
     members: Vec<Member>,
     /// Whether the transaction spans several shards.
@@ -225,7 +225,7 @@ impl Clients {
             return Err(WATCH_FAILED.to_vec());
         }
         let mut planned = TransactionPlan {
-            requests: Requests::new(),
+            requests: RequestList::new(),
             members: Vec::new(),
             is_cross_shard: false,
             is_locking: false,
@@ -320,7 +320,7 @@ impl Clients {
         } else if planned.has_scripts {
             // `submit_with_scripts` adds its own leading check.
         } else if let Some(&shard) = client.watch.shards().first() {
-            let args = watch_command(cx, b"UNTOUCHED", client.watch.number(), &[]);
+            let args = commands::untouched(cx.transaction_id(client.watch.number()));
             planned.requests.insert(0, Request::whole(shard, WHOLE_SHARD, args));
         }
         Ok(planned)
@@ -358,7 +358,12 @@ impl Clients {
     }
 
     /// Plans one request for each shard with a watched key.
-    fn plan_watch(&self, cx: &Context, shards: &Shards, conn: ConnId) -> Result<Requests, Vec<u8>> {
+    fn plan_watch(
+        &self,
+        cx: &Context,
+        shards: &Shards,
+        conn: ConnId,
+    ) -> Result<RequestList, Vec<u8>> {
         let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
         let (client, args) = (&caller.client, caller.client.args());
         let Some(map) = &cx.map else { return Err(NOT_FOUNDED.to_vec()) };
@@ -375,8 +380,8 @@ impl Clients {
         }
         let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
             let continues = cx.level >= LEVEL_2 && client.watch.shards().contains(&shard);
-            let verb: &[u8] = if continues { b"WATCHMORE" } else { b"WATCH" };
-            let args = watch_command(cx, verb, client.watch.number(), &keys).with_context_of(args);
+            let watch = cx.transaction_id(client.watch.number());
+            let args = commands::watch(watch, continues, &keys).with_context_of(args);
             let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
             request.positions = (0..keys.len() as u32).collect();
             request
@@ -388,13 +393,13 @@ impl Clients {
     pub(crate) fn end_watch(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
         let (number, shards) = caller.client.watch.end();
-        self.unwatch(cx, cx.watcher(number), &shards);
+        self.unwatch(cx, cx.transaction_id(number), &shards);
     }
 
     /// Cancels the watches of a client that has disconnected.
     pub(crate) fn forget_watches(&mut self, cx: &mut Context, caller: &mut Caller) {
         let (number, shards) = caller.client.watch.end();
-        self.unwatch(cx, cx.watcher(number), &shards);
+        self.unwatch(cx, cx.transaction_id(number), &shards);
     }
 
     /// Executes a queued node-local command and returns its reply.
@@ -425,13 +430,6 @@ impl Clients {
     }
 }
 
-impl Context {
-    /// The id under which shards know the watch with this number.
-    pub(crate) fn watcher(&self, number: u64) -> TransactionId {
-        TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
-    }
-}
-
 /// Whether a `SCAN` in the client's transaction can ask all shards. The transaction then locks
 /// whole shards, which rules out flushes and commands whose keys may be in several shards.
 fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
@@ -448,16 +446,6 @@ fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
 
 fn is_publish(spec: &Spec) -> bool {
     matches!(spec.name, "publish" | "spublish")
-}
-
-/// Builds an internal command about the watch with this number.
-pub(crate) fn watch_command(cx: &Context, verb: &[u8], watch: u64, keys: &[&[u8]]) -> ArgsBuf {
-    let Origin { node, incarnation, .. } = cx.origin;
-    let numbers = [node.into(), incarnation, watch].map(|number: u64| number.to_string());
-    let mut words: Vec<&[u8]> = vec![b"FLOTILLA", verb];
-    words.extend(numbers.iter().map(String::as_bytes));
-    words.extend(keys);
-    ArgsBuf::from_slices(&words)
 }
 
 /// Rejects a transaction if a command could grow a shard that has no space.

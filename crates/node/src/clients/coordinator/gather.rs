@@ -6,6 +6,7 @@ use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
+use crate::clients::requests::errors::PARTLY_APPLIED;
 use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::ScriptJob;
 
@@ -261,10 +262,6 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
         answer(reply);
     }
 }
-
-/// The reply of a write over several shards of which only some have applied their part.
-const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, because a \
-    shard was unreachable\r\n";
 
 #[cfg(test)]
 mod tests {

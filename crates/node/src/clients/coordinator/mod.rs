@@ -24,7 +24,6 @@ pub(crate) mod start;
 mod stream_reads;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::iter;
 use std::sync::Arc;
 
 use flotilla_access::User;
@@ -33,16 +32,17 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
 use flotilla_kv::{ArgsBuf, KeyEvent, TransactionId};
 use flotilla_raft::Time;
-use flotilla_resp::encode;
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
 use crate::clients::connection::Client;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::plan::{Request, Requests};
-use crate::clients::requests::queue::{RECOVERY, ReplyTo, RequestKind, Submission};
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{
+    CoordinatorRequest, ReplyKind, ReplyTo, ShardReply, commands, errors,
+};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -56,15 +56,6 @@ use reachability::Delayed;
 use scan::Scan;
 use second_phase::SecondPhase;
 use stream_reads::split_xread;
-
-/// The part number of a shard's reply to `HOLD` or `RUN` itself, as opposed to a command.
-const CONTROL_PART: u32 = u32::MAX;
-/// The part number of a reply in the second phase.
-const DECISION_PART: u32 = u32::MAX - 1;
-/// The part number of a command that only makes its transaction lock a whole shard.
-const LOCK_PART: u32 = u32::MAX - 3;
-/// The transaction number of a request whose reply is ignored.
-const NO_NUMBER: u64 = 0;
 
 /// The transactions that this node coordinates, or finishes for other nodes.
 #[derive(Debug, Default)]
@@ -111,7 +102,7 @@ struct Attempt {
     is_committed: bool,
     /// For the write-back of a computation, whose keys are already locked: the original commands
     /// and their replies. Empty replies mean that the shards will supply them.
-    computed: Option<(Requests, Vec<Vec<u8>>)>,
+    computed: Option<(RequestList, Vec<Vec<u8>>)>,
     /// Whether the computation is a pop from a key that had a value when it was locked.
     expects_element: bool,
     /// Messages of scripts, published on commit.
@@ -220,7 +211,7 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: WaitingClient,
-        mut requests: Requests,
+        mut requests: RequestList,
         watched: &[ShardId],
         mut gather: Gather,
     ) {
@@ -279,8 +270,7 @@ impl Clients {
 
     /// Begins an attempt under a new transaction number.
     fn attempt(&mut self, cx: &mut Context, mut attempt: Attempt) {
-        self.last_seq += 1;
-        let number = self.last_seq;
+        let number = self.requests.next_number();
         attempt.id.number = number;
         (attempt.asked, attempt.answered, attempt.refused) = (0, 0, Vec::new());
         attempt.gather.reset();
@@ -322,27 +312,25 @@ impl Clients {
         let (primary, is_primary) = (attempt.primary(), at == attempt.secondaries());
         let part = &attempt.shards[at];
         let client = if part.is_watched { attempt.client.watch } else { 0 };
-        let mut commands = Vec::with_capacity(part.commands.len() + 1);
-        if is_primary {
-            let secondaries = attempt.shards[..at].iter().map(|part| u64::from(part.shard.0));
-            let numbers = iter::once(client).chain(secondaries);
-            let words: Vec<String> = numbers.map(|number| number.to_string()).collect();
-            commands.push((
-                CONTROL_PART,
+        let first = if is_primary {
+            let secondaries: Vec<_> = attempt.shards[..at].iter().map(|part| part.shard).collect();
+            (
+                CoordinatorRequest::Commit,
                 WHOLE_SHARD,
-                internal_command(b"RUN", attempt.id, &words),
-            ));
+                commands::run(attempt.id, client, &secondaries),
+            )
         } else {
-            let waits = if waits { "WAIT" } else { "TRY" };
-            let words = [primary.0.to_string(), waits.to_owned(), client.to_string()];
-            commands.push((
-                CONTROL_PART,
+            (
+                CoordinatorRequest::Lock,
                 WHOLE_SHARD,
-                internal_command(b"HOLD", attempt.id, &words),
-            ));
-        }
+                commands::hold(attempt.id, primary, waits, client),
+            )
+        };
+        let mut commands = vec![first];
         let own = part.commands.iter();
-        commands.extend(own.map(|(part, slot, args)| (*part as u32, *slot, args.clone())));
+        commands.extend(own.map(|(part, slot, args)| {
+            (CoordinatorRequest::Command(*part as u32), *slot, args.clone())
+        }));
         // A blocked client must learn the primary's outcome, or a popped element could be lost.
         let is_blocked =
             self.callers.get(attempt.client.conn).is_some_and(|it| it.blocked_id.is_some());
@@ -355,88 +343,86 @@ impl Clients {
         &mut self,
         shard: ShardId,
         number: u64,
-        commands: Vec<(u32, u16, ArgsBuf)>,
+        commands: Vec<(CoordinatorRequest, u16, ArgsBuf)>,
         deadline: Time,
     ) {
-        let Some(queue) = self.queues.get_mut(shard) else { return };
-        let count = commands.len();
-        for (at, (part, slot, args)) in commands.into_iter().enumerate() {
-            let reply_to = ReplyTo::Transaction { number, shard, part };
-            let submission = Submission { slot, joined: at + 1 < count, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Write,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
-        }
+        let addressed =
+            |(request, slot, args)| (slot, args, ReplyTo::Coordinator { number, request });
+        let commands = commands.into_iter().map(addressed);
+        self.requests.submit_joined(shard, RequestKind::Write, commands, deadline);
     }
 
-    /// Dispatches a shard's reply to the transaction or internal request `number`.
-    pub(crate) fn on_transaction_reply(
+    /// Handles a shard's reply to a request of the coordinator's work `number`.
+    pub(crate) fn on_coordinator_reply(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
-        (number, shard, part): (u64, ShardId, u32),
-        reply: &[u8],
+        number: u64,
+        shard: ShardId,
+        request: CoordinatorRequest,
+        reply: ShardReply<'_>,
     ) {
-        if part == LOCK_PART
-            || self.blocked.take_shard_reply(number, part, reply)
-            || (shard == META && self.on_documents_reply(cx, number, reply))
-        {
-            return;
-        }
-        if matches!(part, DECISION_PART | RECOVERY) {
-            return self.on_second_phase_reply(cx, number, shard, reply);
-        }
-        if let Some(delayed) = self.transactions.delayed.remove(&number) {
-            return self.end_delay(cx, delayed, reply);
-        }
-        if self.transactions.optimistic_read.contains_key(&number) {
-            return self.on_read_reply(cx, number, part, reply);
-        }
-        if self.transactions.scan.contains_key(&number) {
-            return self.on_scan_reply(cx, shards, number, reply);
-        }
-        if self.transactions.queries.contains_key(&number) {
-            return self.on_query_reply(cx, number, part, reply);
-        }
-        if self.transactions.computing.contains_key(&number) {
-            return self.on_fetch_reply(cx, shards, (number, shard, part), reply);
-        }
-        let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
-        if part != CONTROL_PART {
-            attempt.gather.answer(part as usize, reply);
-            return self.conclude(cx, number);
-        }
-        let is_primary = shard == attempt.primary();
-        if reply == encode::OK {
-            if !is_primary {
-                return self.on_prepared(cx, number);
+        use CoordinatorRequest as Request;
+        match request {
+            Request::Ignored => {}
+            Request::Decision | Request::Recovery => {
+                self.on_second_phase_reply(cx, number, shard, reply)
             }
-            attempt.is_committed = true;
-            return self.conclude(cx, number);
+            Request::Reachability => {
+                if let Some(delayed) = self.transactions.delayed.remove(&number) {
+                    self.end_delay(cx, delayed, reply.bytes);
+                }
+            }
+            Request::Read(_) | Request::Mark(_) => {
+                self.on_read_reply(cx, number, request, reply.bytes)
+            }
+            Request::ScanPage => self.on_scan_reply(cx, shards, number, reply.bytes),
+            Request::Query(part) => self.on_query_reply(cx, number, part, reply.bytes),
+            Request::Lock if self.transactions.open.contains_key(&number) => {
+                self.on_vote(cx, number, shard, reply)
+            }
+            Request::Commit => self.on_vote(cx, number, shard, reply),
+            Request::Lock | Request::KeyValue(_) | Request::KeyDetail(_) => {
+                self.on_fetch_reply(cx, shards, number, shard, request, reply);
+            }
+            Request::Command(part) => {
+                if let Some(attempt) = self.transactions.open.get_mut(&number) {
+                    attempt.gather.answer(part as usize, reply.bytes);
+                    self.conclude(cx, number);
+                }
+            }
         }
-        if reply.starts_with(b"-UNCERTAIN ") && is_primary {
+    }
+
+    /// Handles a shard's reply to `HOLD` or `RUN`.
+    fn on_vote(&mut self, cx: &mut Context, number: u64, shard: ShardId, reply: ShardReply<'_>) {
+        let Some(attempt) = self.transactions.open.get_mut(&number) else { return };
+        let is_primary = shard == attempt.primary();
+        match reply.kind {
+            ReplyKind::Ok if is_primary => {
+                attempt.is_committed = true;
+                self.conclude(cx, number);
+            }
+            ReplyKind::Ok => self.on_prepared(cx, number),
             // The outcome is unknown; the second phase queries the primary.
-            return self.end_attempt(cx, number, None, &[reply.to_vec()]);
+            ReplyKind::Uncertain if is_primary => {
+                self.end_attempt(cx, number, None, &[reply.bytes.to_vec()])
+            }
+            ReplyKind::Uncertain => self.abort_on_timeout(cx, number, shard),
+            ReplyKind::Busy | ReplyKind::Aborted => self.retry_attempt(cx, number),
+            kind => {
+                // The shards of a computation hold locks since they lent their values.
+                if kind == ReplyKind::Refused && attempt.computed.is_none() {
+                    attempt.refused.push(shard);
+                }
+                self.end_attempt(cx, number, Some(false), &[reply.bytes.to_vec()]);
+            }
         }
-        if reply.starts_with(b"-BUSY ") || reply.starts_with(b"-ABORTED ") {
-            return self.retry_attempt(cx, number);
-        }
-        if reply.starts_with(b"-UNCERTAIN ") {
-            return self.abort_on_timeout(cx, number, shard);
-        }
-        // The shards of a computation hold locks since they lent their values.
-        if is_refusal(reply) && attempt.computed.is_none() {
-            attempt.refused.push(shard);
-        }
-        self.end_attempt(cx, number, Some(false), &[reply.to_vec()]);
     }
 
     /// Aborts a transaction because `shard` has not locked its keys in time.
     fn abort_on_timeout(&mut self, cx: &mut Context, number: u64, shard: ShardId) {
-        let reply = unreachable_error(cx, shard);
+        let reply = errors::not_locked(cx, shard);
         self.end_attempt(cx, number, Some(false), &[reply.into_bytes()]);
     }
 
@@ -502,8 +488,8 @@ impl Clients {
     pub(crate) fn unwatch(&mut self, cx: &mut Context, client: TransactionId, shards: &[ShardId]) {
         for shard in shards {
             let unwatch =
-                vec![(CONTROL_PART, WHOLE_SHARD, internal_command(b"UNWATCH", client, &[]))];
-            self.submit_joined(*shard, NO_NUMBER, unwatch, cx.request_deadline());
+                vec![(CoordinatorRequest::Ignored, WHOLE_SHARD, commands::unwatch(client))];
+            self.submit_joined(*shard, 0, unwatch, cx.request_deadline());
         }
     }
 
@@ -517,7 +503,7 @@ impl Clients {
         replies: &[impl AsRef<[u8]>],
     ) {
         let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
-        self.unwatch(cx, cx.watcher(watch), watched);
+        self.unwatch(cx, cx.transaction_id(watch), watched);
         self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
         let Some(caller) = self.callers.get_mut(conn) else { return };
         if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
@@ -556,21 +542,4 @@ impl Clients {
         let second_phase = SecondPhase::new(attempt.id, attempt.primary(), outcome, shards);
         self.begin_second_phase(cx, number, second_phase);
     }
-}
-
-/// The error for a shard that has not locked its keys in time.
-pub(crate) fn unreachable_error(cx: &Context, shard: ShardId) -> String {
-    let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;
-    format!(
-        "-CLUSTERDOWN within {seconds} s shard {shard} was out of reach, or others had locked \
-         the keys; nothing was done\r\n"
-    )
-}
-
-/// Builds an internal command about a transaction or a client's watches.
-fn internal_command(verb: &[u8], id: TransactionId, words: &[String]) -> ArgsBuf {
-    let name = [id.node.into(), id.incarnation, id.number].map(|number: u64| number.to_string());
-    let mut all: Vec<&[u8]> = vec![b"FLOTILLA", verb];
-    all.extend(name.iter().chain(words).map(String::as_bytes));
-    ArgsBuf::from_slices(&all)
 }

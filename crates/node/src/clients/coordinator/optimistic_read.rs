@@ -12,24 +12,22 @@ use flotilla_shard::{ShardId, slot_of};
 
 use super::WaitingClient;
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::plan::Requests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::plan::RequestList;
+use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{CoordinatorRequest, ReplyTo, commands};
 use crate::context::Context;
 
 /// The number of optimistic attempts before the keys are locked.
 const ATTEMPTS_MAX: u32 = 3;
-/// Part numbers from here on belong to marks, not to commands.
-const FIRST_MARK: u32 = 1 << 30;
 
 /// A read over several shards.
 #[derive(Debug)]
 pub(super) struct OptimisticRead {
     client: WaitingClient,
     gather: Gather,
-    requests: Requests,
+    requests: RequestList,
     marks: Vec<Mark>,
     /// The number of marks still unanswered in this round.
     missing: usize,
@@ -50,18 +48,18 @@ struct Mark {
     last_reply: Option<Vec<u8>>,
 }
 
-/// A request: shard, part number, slot and arguments.
-type ShardRead = (ShardId, u32, u16, ArgsBuf);
+/// A request: shard, purpose, slot and arguments.
+type ShardRead = (ShardId, CoordinatorRequest, u16, ArgsBuf);
 
 impl OptimisticRead {
     fn mark_requests(&self) -> impl Iterator<Item = ShardRead> {
-        let marks = self.marks.iter().zip(FIRST_MARK..);
+        let marks = self.marks.iter().zip((0..).map(CoordinatorRequest::Mark));
         marks.map(|(mark, part)| (mark.shard, part, mark.slot, mark.args.clone()))
     }
 }
 
 /// Builds one mark for each shard and database.
-fn marks_of(requests: &Requests) -> Vec<Mark> {
+fn marks_of(requests: &RequestList) -> Vec<Mark> {
     let mut marks: Vec<Mark> = Vec::new();
     for request in requests {
         let (shard, args) = (request.shard, request.args());
@@ -74,8 +72,7 @@ fn marks_of(requests: &Requests) -> Vec<Mark> {
                 mark.args.push(key);
                 continue;
             }
-            let mut about = ArgsBuf::from_slices(&[b"FLOTILLA", b"MARK", key]);
-            about.set_database(args.database());
+            let about = commands::mark(args.database(), key);
             marks.push(Mark { shard, slot: slot_of(key).0, args: about, last_reply: None });
         }
     }
@@ -88,7 +85,7 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: WaitingClient,
-        requests: Requests,
+        requests: RequestList,
         gather: Gather,
     ) {
         let marks = marks_of(&requests);
@@ -115,37 +112,36 @@ impl Clients {
         }
         read.gather.reset();
         (read.missing, read.is_validating) = (read.marks.len(), false);
-        let requests = read.requests.iter().zip(0..);
+        let requests = read.requests.iter().zip((0..).map(CoordinatorRequest::Read));
         let reads = requests.map(|(request, part)| {
             (request.shard, part, request.slot, ArgsBuf::from(request.args()))
         });
         let mut reads: Vec<ShardRead> = reads.chain(read.mark_requests()).collect();
         // Group the parts by shard, so that each shard serves them from one state.
         reads.sort_by_key(|(shard, ..)| *shard);
-        self.last_seq += 1;
-        let (number, deadline) = (self.last_seq, read.deadline);
+        let (number, deadline) = (self.requests.next_number(), read.deadline);
         self.transactions.optimistic_read.insert(number, read);
         self.submit_reads(number, reads, deadline);
     }
 
     fn submit_reads(&mut self, number: u64, reads: Vec<ShardRead>, deadline: Time) {
         let shards: Vec<ShardId> = reads.iter().map(|(shard, ..)| *shard).collect();
-        for (at, (shard, part, slot, args)) in reads.into_iter().enumerate() {
-            let Some(queue) = self.queues.get_mut(shard) else { continue };
+        for (at, (shard, request, slot, args)) in reads.into_iter().enumerate() {
             let joined = shards.get(at + 1) == Some(&shard);
-            let reply_to = ReplyTo::Transaction { number, shard, part };
+            let reply_to = ReplyTo::Coordinator { number, request };
             let submission = Submission { slot, joined, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
+            self.requests.submit_own(shard, RequestKind::Read, submission);
         }
     }
 
     /// Handles a shard's reply to a read or a mark query.
-    pub(super) fn on_read_reply(&mut self, cx: &mut Context, number: u64, part: u32, reply: &[u8]) {
+    pub(super) fn on_read_reply(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        request: CoordinatorRequest,
+        reply: &[u8],
+    ) {
         let Some(read) = self.transactions.optimistic_read.get_mut(&number) else { return };
         if is_refusal(reply) {
             let client = read.client.clone();
@@ -153,14 +149,15 @@ impl Clients {
             return self.answer_waiting(cx, &client, &[], &[reply.to_vec()]);
         }
         let mut has_changed = false;
-        match part.checked_sub(FIRST_MARK) {
-            None => _ = read.gather.answer(part as usize, reply),
-            Some(at) => {
+        match request {
+            CoordinatorRequest::Read(part) => _ = read.gather.answer(part as usize, reply),
+            CoordinatorRequest::Mark(at) => {
                 let last_reply = &mut read.marks[at as usize].last_reply;
                 has_changed = read.is_validating && last_reply.as_deref() != Some(reply);
                 *last_reply = Some(reply.to_vec());
                 read.missing -= 1;
             }
+            _ => {}
         }
         if !has_changed && (read.missing > 0 || !read.gather.is_complete()) {
             return;

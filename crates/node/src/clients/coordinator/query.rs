@@ -12,11 +12,11 @@ use flotilla_shard::ShardId;
 use super::WaitingClient;
 use super::computed::RetryState;
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::plan::Requests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::plan::RequestList;
+use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{CoordinatorRequest, ReplyTo};
 use crate::clients::scripts::Answers;
 use crate::context::Context;
 
@@ -34,7 +34,7 @@ pub(super) struct KeyspaceQuery {
 #[derive(Debug)]
 pub(in crate::clients) struct SuspendedCommands {
     pub(super) client: WaitingClient,
-    pub(super) requests: Requests,
+    pub(super) requests: RequestList,
     pub(super) watched: Vec<ShardId>,
     pub(super) gather: Gather,
     pub(super) retry_state: RetryState,
@@ -58,20 +58,14 @@ impl Clients {
         let shards = cx.data_shards.clone();
         query.replies = vec![None; shards.len()];
         query.commands = Some(commands);
-        self.last_seq += 1;
-        let (number, deadline) = (self.last_seq, cx.request_deadline());
+        let (number, deadline) = (self.requests.next_number(), cx.request_deadline());
         for (shard, part) in shards.into_iter().zip(0..) {
-            let Some(queue) = self.queues.get_mut(shard) else { continue };
-            let reply_to = ReplyTo::Transaction { number, shard, part };
+            let reply_to =
+                ReplyTo::Coordinator { number, request: CoordinatorRequest::Query(part) };
             let args = query.args.clone();
             let submission =
                 Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
+            self.requests.submit_own(shard, RequestKind::Read, submission);
         }
         self.transactions.queries.insert(number, query);
     }

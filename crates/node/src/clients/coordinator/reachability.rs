@@ -4,15 +4,14 @@
 //! clients that need only those shards. The coordinator first waits, without locks, for the reply
 //! to a read of the unreachable shard.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
 use super::SuspendedCommands;
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, RequestQueue, Submission};
+use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{CoordinatorRequest, ReplyTo, commands};
 use crate::context::Context;
 
 /// Commands that wait for a shard, and the function that begins them again.
@@ -25,19 +24,17 @@ pub(super) struct Delayed {
 impl Clients {
     /// One of these shards whose leader was out of reach at the last request.
     pub(super) fn unreachable_among(&self, shards: &[ShardId]) -> Option<ShardId> {
-        let is_lost = |shard: &ShardId| self.queues.get(*shard).is_some_and(RequestQueue::is_lost);
+        let is_lost = |shard: &ShardId| self.requests.is_lost(*shard);
         shards.iter().copied().find(is_lost)
     }
 
     /// Begins the commands once `shard` has answered a read.
     pub(super) fn delay(&mut self, shard: ShardId, delayed: Delayed) {
-        self.last_seq += 1;
-        let (number, deadline) = (self.last_seq, delayed.commands.retry_state.deadline);
-        let Some(queue) = self.queues.get_mut(shard) else { return };
-        let (args, reply_to) =
-            (ArgsBuf::from_slices(&[b"DBSIZE"]), ReplyTo::Transaction { number, shard, part: 0 });
-        let read = Submission { slot: WHOLE_SHARD, joined: false, args, reply_to, deadline };
-        queue.submit(RequestKind::Read, read, &mut OpenRequests::default(), &mut self.last_seq);
+        let (number, deadline) =
+            (self.requests.next_number(), delayed.commands.retry_state.deadline);
+        let reply_to = ReplyTo::Coordinator { number, request: CoordinatorRequest::Reachability };
+        let read = Submission::single(WHOLE_SHARD, commands::quorum_read(), reply_to, deadline);
+        self.requests.submit_own(shard, RequestKind::Read, read);
         self.transactions.delayed.insert(number, delayed);
     }
 

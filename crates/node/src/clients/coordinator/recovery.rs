@@ -66,8 +66,8 @@ impl Clients {
                     SecondPhase::new(id, shard, Some(true), shards)
                 }
             };
-            self.last_seq += 1;
-            self.begin_second_phase(cx, self.last_seq, second_phase);
+            let number = self.requests.next_number();
+            self.begin_second_phase(cx, number, second_phase);
         }
     }
 

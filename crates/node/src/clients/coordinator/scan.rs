@@ -14,9 +14,9 @@ use flotilla_shard::{LEVEL_2, ShardId};
 
 use super::WaitingClient;
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::plan::{Plan, Planner, Requests};
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::plan::{Plan, Planner, RequestList};
+use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::{CoordinatorRequest, ReplyTo};
 use crate::context::Context;
 use crate::event::{ConnId, PortKind};
 use crate::shards::Shards;
@@ -98,7 +98,7 @@ impl Clients {
         cx: &mut Context,
         conn: ConnId,
         spec: &'static Spec,
-        requests: Requests,
+        requests: RequestList,
     ) -> bool {
         let Some(caller) = self.callers.get_mut(conn) else { return true };
         if caller.client.pending() > 0 {
@@ -123,24 +123,18 @@ impl Clients {
         true
     }
 
-    fn begin_scan_round(&mut self, cx: &mut Context, mut scan: Scan, requests: Requests) {
+    fn begin_scan_round(&mut self, cx: &mut Context, mut scan: Scan, requests: RequestList) {
         scan.rounds += 1;
         scan.asked = requests.iter().map(|request| request.shard).collect();
-        self.last_seq += 1;
-        let (number, deadline) = (self.last_seq, cx.request_deadline());
+        let (number, deadline) = (self.requests.next_number(), cx.request_deadline());
         self.transactions.scan.insert(number, scan);
         for request in requests {
             let (shard, slot) = (request.shard, request.slot);
-            let Some(queue) = self.queues.get_mut(shard) else { continue };
-            let reply_to = ReplyTo::Transaction { number, shard, part: 0 };
+
+            let reply_to = ReplyTo::Coordinator { number, request: CoordinatorRequest::ScanPage };
             let submission =
                 Submission { slot, joined: false, args: request.into_args(), reply_to, deadline };
-            queue.submit(
-                RequestKind::Read,
-                submission,
-                &mut OpenRequests::default(),
-                &mut self.last_seq,
-            );
+            self.requests.submit_own(shard, RequestKind::Read, submission);
         }
     }
 

@@ -5,9 +5,8 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use super::{DECISION_PART, internal_command};
 use crate::clients::Clients;
-use crate::clients::requests::queue::RECOVERY;
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
 use crate::context::Context;
 use crate::event::Now;
 
@@ -94,10 +93,16 @@ impl Clients {
             return;
         }
         second_phase.asked.clone_from(&shards);
-        let outcome = if second_phase.outcome == Some(true) { "COMMIT" } else { "ABORT" };
-        let words = if verb == b"FINISH" { vec![outcome.to_owned()] } else { Vec::new() };
-        let args = internal_command(verb, second_phase.id, &words);
-        let part = if second_phase.is_for_participant() { RECOVERY } else { DECISION_PART };
+        let args = match verb {
+            b"RESOLVE" => commands::resolve(second_phase.id),
+            b"FINISH" => commands::finish(second_phase.id, second_phase.outcome == Some(true)),
+            _ => commands::close(second_phase.id),
+        };
+        let part = if second_phase.is_for_participant() {
+            CoordinatorRequest::Recovery
+        } else {
+            CoordinatorRequest::Decision
+        };
         for shard in shards {
             let command = vec![(part, WHOLE_SHARD, args.clone())];
             self.submit_joined(shard, number, command, deadline);
@@ -110,13 +115,13 @@ impl Clients {
         cx: &mut Context,
         number: u64,
         shard: ShardId,
-        reply: &[u8],
+        reply: ShardReply<'_>,
     ) {
         let now = cx.last_now.time;
         let Some(second_phase) = self.transactions.second_phase.get_mut(&number) else { return };
         let Some(at) = second_phase.asked.iter().position(|asked| *asked == shard) else { return };
         second_phase.asked.swap_remove(at);
-        if reply.first() == Some(&b'-') {
+        if reply.is_error() {
             second_phase.next_at = now + PAUSE_MICROS;
             let is_aborted = second_phase.outcome == Some(false);
             if is_aborted && self.transactions.second_phase.len() > PENDING_MAX {
@@ -125,7 +130,7 @@ impl Clients {
             return;
         }
         match second_phase.outcome {
-            None => second_phase.outcome = Some(reply == b":1\r\n"),
+            None => second_phase.outcome = Some(reply.kind == ReplyKind::Integer(1)),
             Some(_) if !second_phase.shards.is_empty() => {
                 second_phase.shards.retain(|it| *it != shard);
             }
@@ -163,7 +168,6 @@ impl Clients {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::CONTROL_PART;
     use super::*;
     use crate::event::Event;
     use crate::single_node::{CLIENT, Host};
@@ -184,7 +188,14 @@ mod tests {
         let (&number, attempt) = clients.transactions.open.first_key_value().expect("not empty");
         let primary = attempt.primary();
         let refusal = b"-CLUSTERDOWN no leader\r\n";
-        clients.on_transaction_reply(cx, shards, (number, primary, CONTROL_PART), refusal);
+        clients.on_coordinator_reply(
+            cx,
+            shards,
+            number,
+            primary,
+            CoordinatorRequest::Commit,
+            ShardReply::parse(refusal),
+        );
         assert!(clients.transactions.second_phase[&number].shards.contains(&primary));
     }
 

@@ -10,7 +10,7 @@ use super::WaitingClient;
 use crate::clients::Clients;
 use crate::clients::connection::Next;
 use crate::clients::coordinator::gather::{Gather, Member};
-use crate::clients::plan::{Plan, Planner, Request, Requests, positions_of};
+use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 64 << 10;
 
 /// A batch of pipelined commands.
 struct Batch {
-    requests: Requests,
+    requests: RequestList,
     /// One member for each command.
     members: Vec<Member>,
     places: Vec<u64>,
@@ -52,7 +52,7 @@ impl Clients {
         shards: &mut Shards,
         conn: ConnId,
         spec: &'static Spec,
-        requests: Requests,
+        requests: RequestList,
         combine: Option<Merge>,
     ) -> Option<&'static Spec> {
         let caller = self.callers.get_mut(conn)?;

@@ -8,10 +8,10 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{StreamRead, StreamReads, stream_reads};
 use flotilla_shard::{SlotMap, slot_of};
 
-use crate::clients::plan::{Request, Requests};
+use crate::clients::plan::{Request, RequestList};
 
 /// Splits requests that consist of a single cross-shard `XREAD` into one request per stream.
-pub(super) fn split_xread(requests: &Requests, map: &SlotMap) -> Option<Requests> {
+pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<RequestList> {
     let reads = split(requests).filter(|reads| reads.group.is_none())?;
     let request = |read: StreamRead| {
         let slot = slot_of(&read.key);
@@ -20,7 +20,7 @@ pub(super) fn split_xread(requests: &Requests, map: &SlotMap) -> Option<Requests
     reads.each.into_iter().map(request).collect()
 }
 
-fn split(requests: &Requests) -> Option<StreamReads> {
+fn split(requests: &RequestList) -> Option<StreamReads> {
     let [request] = requests.as_slice() else { return None };
     request.spans_shards.then(|| stream_reads(request.args()))?
 }
@@ -34,7 +34,7 @@ pub(super) struct GroupRead {
 
 impl GroupRead {
     /// Recognizes requests that consist of a single cross-shard `XREADGROUP`.
-    pub(super) fn of(requests: &Requests) -> Option<Self> {
+    pub(super) fn of(requests: &RequestList) -> Option<Self> {
         let StreamReads { group, each } = split(requests)?;
         Some(Self { group: group?, each })
     }

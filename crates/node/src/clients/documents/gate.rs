@@ -11,7 +11,7 @@ use super::{DocumentState, Freshness};
 use crate::clients::Clients;
 use crate::clients::callers::Caller;
 use crate::clients::dispatch::needs_cluster;
-use crate::clients::plan::NOT_FOUNDED;
+use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::context::Context;
 use crate::event::ConnId;
 

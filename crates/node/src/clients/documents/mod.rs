@@ -22,8 +22,8 @@ use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId};
 
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::requests::queue::{ReplyTo, RequestKind, Submission};
+use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::{ReplyTo, commands};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::ConnId;
@@ -275,20 +275,15 @@ impl Clients {
 
     /// Asks meta's leader for the version of the documents. Returns the request's number.
     pub(crate) fn read_version(&mut self, cx: &Context) -> u64 {
-        let args = ArgsBuf::from_slices(&[b"FLOTILLA", b"VERSIONS"]);
-        self.send_to_meta(cx, RequestKind::Read, args)
+        self.send_to_meta(cx, RequestKind::Read, commands::versions())
     }
 
     /// Sends a request of the node itself to meta. Returns the number that comes with the reply.
     pub(crate) fn send_to_meta(&mut self, cx: &Context, kind: RequestKind, args: ArgsBuf) -> u64 {
-        self.last_seq += 1;
-        let number = self.last_seq;
-        if let Some(queue) = self.queues.get_mut(META) {
-            let reply_to = ReplyTo::Transaction { number, shard: META, part: 0 };
-            let (slot, deadline) = (WHOLE_SHARD, cx.request_deadline());
-            let submission = Submission { slot, joined: false, args, reply_to, deadline };
-            queue.submit(kind, submission, &mut OpenRequests::default(), &mut self.last_seq);
-        }
+        let number = self.requests.next_number();
+        let reply_to = ReplyTo::Documents { number };
+        let submission = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        self.requests.submit_own(META, kind, submission);
         number
     }
 

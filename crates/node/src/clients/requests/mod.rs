@@ -1,7 +1,177 @@
-//! Forwards requests to the leaders of their shards and receives the replies.
+//! This node's requests to the shards: queues them, forwards them to the leaders, and matches the
+//! replies (P7, P8).
+//!
+//! Every request ends exactly once, with the shard's reply or with an error of this node. The
+//! request's [`ReplyTo`] names the owner of that reply.
 
-pub(crate) mod forward;
+pub(crate) mod commands;
+mod completion;
+pub(crate) mod errors;
+mod forward;
 pub(crate) mod queue;
-pub(crate) mod queues;
+mod queues;
 pub(crate) mod refusals;
-pub(crate) mod window;
+mod reply_to;
+mod shard_reply;
+mod window;
+
+use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_raft::Time;
+use flotilla_shard::{META, NodeId, ShardId};
+
+use crate::clients::callers::OpenRequests;
+use crate::context::Context;
+use crate::event::ConnId;
+
+pub(crate) use completion::{Failure, to_answer};
+pub(crate) use forward::Due;
+use queue::{RequestKind, RequestQueue, Submission};
+use queues::RequestQueues;
+pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo};
+pub(crate) use shard_reply::{ReplyKind, ShardReply};
+use window::{LONG_BYTES, Window};
+
+/// This node's pending requests to all shards.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    queues: RequestQueues,
+    window: Window,
+    /// The last number given to a request for a log, or to other work such as a transaction. One
+    /// sequence serves both, so that one low-water mark covers both.
+    last_seq: u64,
+}
+
+/// A shard's queue, borrowed for a client's requests.
+pub(crate) struct ClientQueue<'a> {
+    queue: &'a mut RequestQueue,
+    last_seq: &'a mut u64,
+}
+
+impl Requests {
+    /// Creates a queue for each shard, once the shards are known.
+    pub(crate) fn open_queues(&mut self, cx: &Context) {
+        let queue = |shard: &ShardId| (*shard, RequestQueue::new(cx.options.max_batch_bytes));
+        self.queues = [META].iter().chain(&cx.data_shards).map(queue).collect();
+    }
+
+    /// Takes a new number for a transaction or other work that sends requests.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        self.last_seq += 1;
+        self.last_seq
+    }
+
+    /// Borrows a shard's queue for a client's requests.
+    #[inline]
+    pub(crate) fn queue(&mut self, shard: ShardId) -> Option<ClientQueue<'_>> {
+        Some(ClientQueue { queue: self.queues.get_mut(shard)?, last_seq: &mut self.last_seq })
+    }
+
+    /// Queues a request of the node itself. Returns false if the shard has no queue.
+    pub(crate) fn submit_own(
+        &mut self,
+        shard: ShardId,
+        kind: RequestKind,
+        submission: Submission,
+    ) -> bool {
+        let Some(mut queue) = self.queue(shard) else { return false };
+        queue.submit(kind, submission, &mut OpenRequests::default());
+        true
+    }
+
+    /// Queues commands of the node itself, which the shard executes atomically. Each command comes
+    /// with its slot and the destination of its reply.
+    pub(crate) fn submit_joined(
+        &mut self,
+        shard: ShardId,
+        kind: RequestKind,
+        commands: impl IntoIterator<Item = (u16, ArgsBuf, ReplyTo)>,
+        deadline: Time,
+    ) {
+        let mut commands = commands.into_iter().peekable();
+        while let Some((slot, args, reply_to)) = commands.next() {
+            let joined = commands.peek().is_some();
+            self.submit_own(shard, kind, Submission { slot, joined, args, reply_to, deadline });
+        }
+    }
+
+    /// Records that the last write is the attempt of a blocked client. Returns that write's seq.
+    pub(crate) fn note_attempt(&mut self, shard: ShardId) -> u64 {
+        if let Some(queue) = self.queues.get_mut(shard) {
+            queue.note_attempt();
+        }
+        self.last_seq
+    }
+
+    /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
+        for queue in self.queues.values_mut() {
+            if queue.target().is_some_and(|(_, target)| target == node) {
+                queue.set_target(None, now);
+            }
+        }
+    }
+
+    /// Whether flow control admits commands of this many bytes.
+    #[inline]
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        bytes < LONG_BYTES || self.window.admits(bytes, &self.queues)
+    }
+
+    /// Whether a shard's queue has reached a limit, so that clients must wait.
+    pub(crate) fn is_full(&self, cx: &Context, shard: ShardId) -> bool {
+        let (commands, bytes) = (cx.options.max_pending_commands, cx.options.max_pending_bytes);
+        self.queues.get(shard).is_some_and(|queue| queue.is_full(commands, bytes))
+    }
+
+    /// Whether a shard's leader was out of reach at the last request.
+    pub(crate) fn is_lost(&self, shard: ShardId) -> bool {
+        self.queues.get(shard).is_some_and(RequestQueue::is_lost)
+    }
+
+    /// The time of the next request timeout or resend.
+    pub(crate) fn deadline(&self) -> Time {
+        self.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER)
+    }
+
+    /// The last number that a request or other work has taken.
+    #[cfg(test)]
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.last_seq
+    }
+
+    /// Panics unless every queue with a pending request is active.
+    pub(crate) fn check(&self) {
+        self.queues.check();
+    }
+}
+
+impl ClientQueue<'_> {
+    /// Queues a request and counts it in `open`, the client's open requests in this shard.
+    #[inline(always)]
+    pub(crate) fn submit(
+        &mut self,
+        kind: RequestKind,
+        submission: Submission,
+        open: &mut OpenRequests,
+    ) {
+        self.queue.submit(kind, submission, open, self.last_seq);
+    }
+
+    /// See [`RequestQueue::move_reads_to_log`].
+    pub(crate) fn move_reads_to_log(&mut self, conn: ConnId, open: &mut OpenRequests) -> bool {
+        self.queue.move_reads_to_log(conn, open, self.last_seq)
+    }
+
+    /// Whether the pending requests have reached a limit, so that clients must wait.
+    #[inline]
+    pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
+        self.queue.is_full(commands, bytes)
+    }
+}
+
+impl Context {
+    /// The id under which shards know this node's transaction or watch with this number.
+    pub(crate) fn transaction_id(&self, number: u64) -> TransactionId {
+        TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
+    }
+}

@@ -21,13 +21,12 @@ use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
 use crate::clients::callers::OpenRequests;
+use crate::clients::requests::ReplyTo;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;
 use crate::shards::forwarded::EncodedBatch;
 
-pub(crate) use requests::{
-    FailedRequest, RECOVERY, Read, ReadToSend, ReplyTo, RequestKind, Submission, Write,
-};
+pub(crate) use requests::{FailedRequest, Read, ReadToSend, RequestKind, Submission, Write};
 
 /// The queue resends its requests after this long without a reply, microseconds.
 const RESEND_MICROS: u64 = 1_000_000;
@@ -358,7 +357,7 @@ impl RequestQueue {
         self.on_answer(now);
         let at = self.gap.end;
         let write = &mut self.writes[at];
-        let is_transaction = matches!(write.reply_to, ReplyTo::Transaction { .. });
+        let is_transaction = matches!(write.reply_to, ReplyTo::Coordinator { .. });
         if write.joined && is_transaction && (1..self.sent).contains(&at) {
             let write = Write { args: std::mem::take(&mut write.args), ..*write };
             self.gap.end += 1;

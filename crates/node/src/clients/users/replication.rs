@@ -15,7 +15,7 @@ use crate::clients::Clients;
 use crate::clients::coordinator::WaitingClient;
 use crate::clients::dispatch::LEAVING;
 use crate::clients::documents::documents;
-use crate::clients::plan::NOT_FOUNDED;
+use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::clients::requests::queue::RequestKind;
 use crate::clients::scripts::waiting;
 use crate::cluster::Cluster;

@@ -9,7 +9,7 @@ use flotilla_shard::{ShardId, SlotMap, slot_of};
 use super::may_grow;
 use crate::clients::connection::Queued;
 use crate::clients::coordinator::gather::Member;
-use crate::clients::plan::{Request, Requests};
+use crate::clients::plan::{Request, RequestList};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
@@ -36,7 +36,7 @@ pub(super) fn plan_run(
     run: &[Queued],
     map: &SlotMap,
     shards: &Shards,
-) -> Result<(Requests, Member), Vec<u8>> {
+) -> Result<(RequestList, Member), Vec<u8>> {
     let is_write = run.iter().any(|queued| queued.spec.is_write());
     let (mut packs, mut parts) = (Vec::new(), Vec::with_capacity(run.len()));
     let mut part_of: SmallMap<ShardId, u16> = SmallMap::default();
@@ -93,9 +93,9 @@ mod tests {
             for lines in [&writes, &reads, &renames] {
                 let expected =
                     format!("*{}\r\n{}", lines.lines().count(), executed(&mut single, lines));
-                let before = packed.node.clients.last_seq;
+                let before = packed.node.clients.requests.last_seq();
                 assert_eq!(executed(&mut packed, &format!("MULTI\n{lines}EXEC\n")), expected);
-                let requests = packed.node.clients.last_seq - before;
+                let requests = packed.node.clients.requests.last_seq() - before;
                 assert!(requests < 30 || *lines == renames, "{requests} requests");
             }
         }

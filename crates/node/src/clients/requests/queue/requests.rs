@@ -2,70 +2,8 @@
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_raft::Time;
-use flotilla_shard::ShardId;
 
-use crate::clients::blocking::ATTEMPT;
-use crate::event::ConnId;
-
-/// The part number of a request with which a leader ends a transaction for its own shard.
-pub(crate) const RECOVERY: u32 = u32::MAX - 2;
-
-/// The destination of a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReplyTo {
-    /// A reserved place in a client's reply queue.
-    Client {
-        /// The client's connection.
-        conn: ConnId,
-        /// The place in the reply queue.
-        place: u64,
-    },
-    /// One part of a command that spans several slots or shards.
-    Part {
-        /// The client's connection.
-        conn: ConnId,
-        /// The id of the command's scatter/gather state.
-        gather: u64,
-        /// The index of the part.
-        part: usize,
-    },
-    /// A cross-shard transaction.
-    Transaction {
-        /// The transaction's number on this node.
-        number: u64,
-        /// The shard that replies.
-        shard: ShardId,
-        /// The index of the part within that shard.
-        part: u32,
-    },
-    /// This node's check of a shard's quorum.
-    QuorumCheck {
-        /// The shard that replies.
-        shard: ShardId,
-    },
-}
-
-impl ReplyTo {
-    /// A 7-bit hash of the client or transaction. When a request has to wait, the shard uses the
-    /// hash to keep that client's requests in order. Several clients share each value.
-    #[inline]
-    pub(crate) fn sender(self) -> u8 {
-        let number = match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } => conn.0,
-            Self::Transaction { number, .. } => number,
-            Self::QuorumCheck { .. } => 0,
-        };
-        number as u8 & 0x7f
-    }
-
-    /// The client's connection, or `ConnId::NOBODY` for this node's own requests.
-    pub(crate) fn conn(self) -> ConnId {
-        match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } => conn,
-            Self::Transaction { .. } | Self::QuorumCheck { .. } => ConnId::NOBODY,
-        }
-    }
-}
+use crate::clients::requests::{BlockedRequest, CoordinatorRequest, ReplyTo};
 
 /// The execution path of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,14 +55,14 @@ impl Write {
 
     /// Whether the request releases locks, and so is sent even if the leader's disk is full.
     pub(super) fn is_urgent(&self) -> bool {
-        matches!(self.reply_to, ReplyTo::Transaction { part: RECOVERY, .. })
+        matches!(self.reply_to, ReplyTo::Coordinator { request: CoordinatorRequest::Recovery, .. })
     }
 
     /// Whether the request is the attempt of a blocked client. An attempt is a batch of its own, so
     /// that the leader can put the attempt first (P17).
     #[inline]
     pub(super) fn is_attempt(&self) -> bool {
-        matches!(self.reply_to, ReplyTo::Transaction { part: ATTEMPT, .. })
+        matches!(self.reply_to, ReplyTo::Blocked { request: BlockedRequest::Attempt, .. })
     }
 
     /// Returns the request's execution path.
@@ -179,6 +117,13 @@ pub(crate) struct Submission {
     pub(crate) reply_to: ReplyTo,
     /// When the request times out.
     pub(crate) deadline: Time,
+}
+
+impl Submission {
+    /// A request that is not joined to the next.
+    pub(crate) fn single(slot: u16, args: ArgsBuf, reply_to: ReplyTo, deadline: Time) -> Self {
+        Self { slot, joined: false, args, reply_to, deadline }
+    }
 }
 
 /// A read as it is sent.

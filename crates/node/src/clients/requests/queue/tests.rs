@@ -1,6 +1,7 @@
 //! Unit tests of a request queue.
 
 use super::*;
+use crate::clients::requests::CoordinatorRequest;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::Chunk;
 
@@ -60,8 +61,8 @@ fn started() -> RequestQueue {
     queue
 }
 
-fn of_transaction(part: u32) -> ReplyTo {
-    ReplyTo::Transaction { number: 1, shard: flotilla_shard::ShardId(1), part }
+fn of_transaction(request: CoordinatorRequest) -> ReplyTo {
+    ReplyTo::Coordinator { number: 1, request }
 }
 
 #[test]
@@ -69,7 +70,14 @@ fn parts_of_a_transaction_complete_once_behind_writes_that_wait() {
     for answered in 3..=6 {
         let mut queue = started();
         for seq in 3..=6 {
-            push(&mut queue, seq, RequestKind::Write, seq < 6, &[b"INCR", b"k"], of_transaction(0));
+            push(
+                &mut queue,
+                seq,
+                RequestKind::Write,
+                seq < 6,
+                &[b"INCR", b"k"],
+                of_transaction(CoordinatorRequest::Command(0)),
+            );
         }
         write(&mut queue, 7, false);
         assert_eq!(sent(&mut queue, 0), Some((1, None, vec![3, 4, 5, 6, 7])));
@@ -94,7 +102,7 @@ fn a_write_that_releases_locks_does_not_wait_for_disk_space() {
         RequestKind::Write,
         false,
         &[b"FLOTILLA", b"FINISH"],
-        of_transaction(RECOVERY),
+        of_transaction(CoordinatorRequest::Recovery),
     );
     assert_eq!(waiting(queue.fail_unapplied(Time::NEVER)), [to(1), to(2)]);
     assert_eq!(queue.deadline(), Time(10));

@@ -1,0 +1,110 @@
+//! Builds the commands that a node itself sends to shards. Logs store most of these commands, so
+//! their bytes never change.
+//!
+//! | `FLOTILLA …` | arguments | asks the shard to |
+//! |---|---|---|
+//! | `HOLD` | transaction, primary, `WAIT` or `TRY`, watch | lock the joined commands' keys |
+//! | `RUN` | transaction, watch, secondaries | execute the joined commands, and commit |
+//! | `RESOLVE` | transaction | report a commit, or else record an abort |
+//! | `FINISH` | transaction, `COMMIT` or `ABORT` | apply the decision, and unlock |
+//! | `CLOSE` | transaction | forget the decision |
+//! | `WATCH`, `WATCHMORE` | watch, keys | begin or extend a watch |
+//! | `UNWATCH` | watch | end a watch |
+//! | `UNTOUCHED` | watch | skip the joined commands if the watch is broken |
+//! | `ATTEMPT` | watch | do the same, and undo the commands if a script must restart |
+//! | `MARK` | keys | report when the keys last changed |
+//! | `LASTID` | key | report the end of a stream |
+//! | `VERSIONS` | | report the versions of the cluster's documents |
+//!
+//! A transaction, or a watch in first position, is three numbers: node, incarnation and number.
+
+use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_shard::ShardId;
+
+/// Builds `HOLD`. If the keys are locked, the shard queues the request if `waits`, and otherwise
+/// replies `BUSY`. `watch` is the number of a watch to check, or 0.
+pub(crate) fn hold(id: TransactionId, primary: ShardId, waits: bool, watch: u64) -> ArgsBuf {
+    let waits = if waits { "WAIT" } else { "TRY" };
+    with_id("HOLD", id, &[&primary.0.to_string(), waits, &watch.to_string()])
+}
+
+/// Builds `RUN`. `watch` is the number of a watch to check, or 0.
+pub(crate) fn run(id: TransactionId, watch: u64, secondaries: &[ShardId]) -> ArgsBuf {
+    let mut words = vec![watch.to_string()];
+    words.extend(secondaries.iter().map(|shard| shard.0.to_string()));
+    with_id("RUN", id, &words)
+}
+
+/// Builds `RESOLVE`.
+pub(crate) fn resolve(id: TransactionId) -> ArgsBuf {
+    with_id::<&str>("RESOLVE", id, &[])
+}
+
+/// Builds `FINISH`.
+pub(crate) fn finish(id: TransactionId, is_committed: bool) -> ArgsBuf {
+    with_id("FINISH", id, &[if is_committed { "COMMIT" } else { "ABORT" }])
+}
+
+/// Builds `CLOSE`.
+pub(crate) fn close(id: TransactionId) -> ArgsBuf {
+    with_id::<&str>("CLOSE", id, &[])
+}
+
+/// Builds `WATCH`, or `WATCHMORE` if the shard must know the watch already.
+pub(crate) fn watch(watch: TransactionId, continues: bool, keys: &[&[u8]]) -> ArgsBuf {
+    with_id(if continues { "WATCHMORE" } else { "WATCH" }, watch, keys)
+}
+
+/// Builds `UNWATCH`.
+pub(crate) fn unwatch(watch: TransactionId) -> ArgsBuf {
+    with_id::<&str>("UNWATCH", watch, &[])
+}
+
+/// Builds `UNTOUCHED`.
+pub(crate) fn untouched(watch: TransactionId) -> ArgsBuf {
+    with_id::<&str>("UNTOUCHED", watch, &[])
+}
+
+/// Builds `ATTEMPT`. A watch with the number 0 is never broken.
+pub(crate) fn attempt(watch: TransactionId) -> ArgsBuf {
+    with_id::<&str>("ATTEMPT", watch, &[])
+}
+
+/// Builds `MARK` for a first key.
+pub(crate) fn mark(database: u8, key: &[u8]) -> ArgsBuf {
+    with_key(b"MARK", database, key)
+}
+
+/// Builds `LASTID`.
+pub(crate) fn last_id(database: u8, key: &[u8]) -> ArgsBuf {
+    with_key(b"LASTID", database, key)
+}
+
+/// Builds `VERSIONS`.
+pub(crate) fn versions() -> ArgsBuf {
+    ArgsBuf::from_slices(&[b"FLOTILLA", b"VERSIONS"])
+}
+
+/// Builds a cheap read, whose reply proves that the shard has a leader with a quorum.
+pub(crate) fn quorum_read() -> ArgsBuf {
+    ArgsBuf::from_slices(&[b"DBSIZE"])
+}
+
+/// Builds a read without keys, which makes its transaction lock the whole meta shard.
+pub(crate) fn lock_meta() -> ArgsBuf {
+    ArgsBuf::from_slices(&[b"FUNCTION", b"STATS"])
+}
+
+fn with_id<W: AsRef<[u8]>>(verb: &str, id: TransactionId, words: &[W]) -> ArgsBuf {
+    let id = [id.node.into(), id.incarnation, id.number].map(|number: u64| number.to_string());
+    let mut all: Vec<&[u8]> = vec![b"FLOTILLA", verb.as_bytes()];
+    all.extend(id.iter().map(String::as_bytes));
+    all.extend(words.iter().map(AsRef::as_ref));
+    ArgsBuf::from_slices(&all)
+}
+
+fn with_key(verb: &[u8], database: u8, key: &[u8]) -> ArgsBuf {
+    let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", verb, key]);
+    args.set_database(database);
+    args
+}

@@ -1,0 +1,66 @@
+//! The error replies for requests that a shard has not answered, or that no shard can take.
+//!
+//! The error code says whether the command may have been applied ([`super::refusals`]).
+
+use flotilla_shard::ShardId;
+
+use crate::context::Context;
+
+/// The error for a command that arrives before the slot map exists.
+pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
+
+/// The error for a slot that the addressed shard does not own. This cannot happen while the slot
+/// map is fixed, and a retry is safe.
+pub(crate) const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";
+
+/// The error for a command or transaction over several slots on the cluster port.
+pub(crate) const SEVERAL_SLOTS: &[u8] =
+    b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+
+/// The reply of a write over several shards of which only some have applied their part.
+pub(crate) const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, \
+    because a shard was unreachable\r\n";
+
+/// The error for a request to a leader that loads its data.
+pub(super) fn loading(shard: ShardId) -> String {
+    format!("-LOADING shard {shard} is loading its data; the command was not applied\r\n")
+}
+
+/// The error for a write to a leader whose disk is full.
+pub(super) fn disk_full(shard: ShardId) -> String {
+    format!(
+        "-MISCONF the disk of the node that leads shard {shard} is full: the command was not \
+         applied, and can be tried again when there is room\r\n"
+    )
+}
+
+/// The error for a write that has timed out after it was sent.
+pub(super) fn uncertain(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-UNCERTAIN shard {shard} has not answered within {seconds} s: the write may or may not \
+         have been applied\r\n"
+    )
+}
+
+/// The error for a request that has timed out without an effect.
+pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-CLUSTERDOWN shard {shard} has had no leader within reach for {seconds} s; the command \
+         was not applied\r\n"
+    )
+}
+
+/// The error for a transaction whose keys a shard has not locked in time.
+pub(crate) fn not_locked(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-CLUSTERDOWN within {seconds} s shard {shard} was out of reach, or others had locked the \
+         keys; nothing was done\r\n"
+    )
+}
+
+fn timeout_seconds(cx: &Context) -> f64 {
+    cx.options.request_timeout_ms as f64 / 1_000.0
+}

@@ -1,0 +1,87 @@
+//! The destination of a request's reply. Each variant has one owner.
+
+use crate::event::ConnId;
+
+/// The owner of a request, and the purpose for which that owner has sent the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyTo {
+    /// A reserved place in a client's reply queue.
+    Client { conn: ConnId, place: u64 },
+    /// The part with this index of a client's command over several slots or shards.
+    Part { conn: ConnId, gather: u64, part: usize },
+    /// The coordinator's work with this number.
+    Coordinator { number: u64, request: CoordinatorRequest },
+    /// The blocked client with this number.
+    Blocked { number: u64, request: BlockedRequest },
+    /// The request with this number about users, functions or scripts.
+    Documents { number: u64 },
+    /// This node's check of the shard's quorum.
+    QuorumCheck,
+}
+
+/// A request of the coordinator (P16).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CoordinatorRequest {
+    /// `HOLD`: the shard locks the keys of the commands that follow.
+    Lock,
+    /// `RUN`: the primary executes the commands that follow, and so commits.
+    Commit,
+    /// The transaction's command with this index.
+    Command(u32),
+    /// The first query about the borrowed key with this index, such as `DUMP`.
+    KeyValue(u32),
+    /// The second query about the borrowed key with this index, such as `PEXPIRETIME`.
+    KeyDetail(u32),
+    /// A request of the second phase.
+    Decision,
+    /// A request of the second phase, with which a leader ends a transaction in its own shard.
+    Recovery,
+    /// A read that finds out whether the shard is within reach.
+    Reachability,
+    /// The command with this index of an optimistic read.
+    Read(u32),
+    /// The mark with this index of an optimistic read.
+    Mark(u32),
+    /// A shard's share of a `SCAN` page.
+    ScanPage,
+    /// A script's whole-keyspace query, sent to the data shard with this index.
+    Query(u32),
+    /// A request whose reply nobody needs.
+    Ignored,
+}
+
+/// A request for a blocked client (P17).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BlockedRequest {
+    /// The blocking command itself.
+    Attempt,
+    /// A read of the type of an awaited key.
+    Probe,
+    /// A read of the `$` stream id with this index.
+    StreamEnd(u32),
+}
+
+impl ReplyTo {
+    /// A 7-bit hash of the client or transaction. When a request has to wait, the shard uses the
+    /// hash to keep that client's requests in order. Several clients share each value.
+    #[inline]
+    pub(crate) fn sender(self) -> u8 {
+        let number = match self {
+            Self::Client { conn, .. } | Self::Part { conn, .. } => conn.0,
+            Self::Coordinator { number, .. }
+            | Self::Blocked { number, .. }
+            | Self::Documents { number } => number,
+            Self::QuorumCheck => 0,
+        };
+        number as u8 & 0x7f
+    }
+
+    /// The client's connection, or `ConnId::NOBODY` for this node's own requests.
+    #[inline]
+    pub(crate) fn conn(self) -> ConnId {
+        match self {
+            Self::Client { conn, .. } | Self::Part { conn, .. } => conn,
+            _ => ConnId::NOBODY,
+        }
+    }
+}
