@@ -9,12 +9,12 @@
 //! and [`Combine::replies`] merges the replies.
 //!
 //! ```
-//! use flotilla_kv::command::{self, Combine, Reach};
+//! use flotilla_kv::command::{self, Combine};
 //! use flotilla_kv::{ArgsBuf, Slot};
 //!
 //! let request = ArgsBuf::from_slices(&[b"DEL", b"foo", b"bar", b"{foo}x"]);
 //! let spec = command::resolve(request.as_args()).expect("a known command, and enough arguments");
-//! assert_eq!((spec.reach, spec.combine), (Reach::Write, Some(Combine::Sum)));
+//! assert_eq!((spec.is_write(), spec.combine), (true, Some(Combine::Sum)));
 //! assert_eq!(spec.one_slot(request.as_args()), Ok(None));
 //!
 //! let parts = command::split(spec, request.as_args()).expect("the command has keys");
@@ -23,27 +23,45 @@
 //! ```
 //!
 //! Invariants, each with a test: names are unique and lower case; a keyed command is a read or a
-//! write and has a function; a node-local command has no function; flags agree with the reach.
+//! write and has a function; a node-local command has no function; flags agree with the route.
 
 mod access;
 mod blocking;
 mod combine;
-mod compat;
+mod compat_page;
 mod describe;
+mod events;
+#[doc(hidden)]
+mod flags;
 mod keys;
+#[doc(hidden)]
+mod local;
 mod resolve;
+#[doc(hidden)]
+mod route;
 mod split;
 mod stream_reads;
 mod table;
 
+pub use crate::compat::Reach;
 pub use crate::parse::until_nul;
 pub use access::{ChannelUse, KeyUse};
 pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_args_replaced};
 pub use combine::{Combine, Merge, PartReply};
-pub use compat::compat_markdown;
+pub use compat_page::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
+pub(crate) use events::{Event, Events};
+#[doc(hidden)]
+pub use flags::{Family, Flag};
 pub use keys::KeysError;
+#[doc(hidden)]
+pub use local::{
+    AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
+    LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
+};
 pub use resolve::{Rejected, resolve};
+#[doc(hidden)]
+pub use route::{Role, Route, ScriptSource, SubscriptionKind};
 pub use split::{Part, split};
 pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 
@@ -52,6 +70,7 @@ use flotilla_shard::FEATURE_LEVEL;
 use crate::args::Args;
 use crate::commands::packs::PACKS;
 use crate::execute::{ReadFn, WriteFn};
+use crate::values::Value;
 
 /// The latest command table version that this binary knows. Every log entry names its version, so
 /// that replicas with different binaries can't diverge (P12).
@@ -75,8 +94,17 @@ pub struct Spec {
     pub name: &'static str,
     /// Number of arguments with the name; `-n` means at least `n`.
     pub arity: i32,
-    /// Redis's flags, such as `write`, `denyoom` and `fast`.
-    pub flags: &'static [&'static str],
+    /// The command's path from the client's node to its reply.
+    #[doc(hidden)]
+    pub route: Route,
+    /// The command's special treatment, if a shard executes the command.
+    #[doc(hidden)]
+    pub role: Role,
+    /// The command's family.
+    #[doc(hidden)]
+    pub family: Family,
+    /// The command's flags, in the order in which Redis lists them.
+    pub(crate) flag_list: &'static [Flag],
     /// Argument number of the first key, 0 if the command has no key.
     pub first_key: i32,
     /// Argument number of the last key; negative counts from the end (-1 is the last argument).
@@ -89,25 +117,21 @@ pub struct Spec {
     pub key_flags: &'static [&'static str],
     /// The flags of the keys after the first, if the command accesses them differently.
     pub other_key_flags: &'static [&'static str],
+    /// Computes the flags of the first key, if they depend on the arguments.
+    pub(crate) key_flags_by_options: Option<KeyFlagsFn>,
     /// Redis's access control categories.
     pub acl_categories: &'static [&'static str],
     /// Hints for cluster clients, such as `request_policy:multi_shard`.
     pub tips: &'static [&'static str],
-    /// The command's routing: the node or the shards that execute the command.
-    pub reach: Reach,
     /// The rule for merging the replies of the parts. Without a rule, a multi-key command needs
     /// all its keys in one slot.
     pub combine: Option<Combine>,
-    /// Overrides the rule in `reach`, where no [`Combine`] fits.
-    pub(crate) merge: Option<Merge>,
     /// One sentence that describes the command.
     pub summary: &'static str,
     /// The arguments, in the notation of the Redis manual.
     pub syntax: &'static str,
     /// The Redis version that introduced the command; empty for our own commands.
     pub since: &'static str,
-    /// Redis's command group, such as `string`, `sorted-set` or `server`.
-    pub group: &'static str,
     /// The cluster feature level that introduced the command.
     pub level: u8,
     /// Computes the feature level from the arguments, if some options were introduced later.
@@ -116,6 +140,10 @@ pub struct Spec {
     pub complexity: &'static str,
     /// What the work of one call is proportional to.
     pub cost: Cost,
+    /// Estimates the work of a command that is cheap except with certain arguments.
+    pub(crate) work_by_options: Option<WorkFn>,
+    /// The keyspace events of a write.
+    pub(crate) events: Events,
     /// Whether the reply to these arguments can be as long as a value. Without this function, that
     /// holds for reads and for pops.
     pub(crate) has_long_reply: Option<fn(Args<'_>) -> bool>,
@@ -134,6 +162,12 @@ pub struct Spec {
     pub(crate) argument_error: Option<ArgumentErrorFn>,
     /// The function that executes the command on a replica.
     pub(crate) run: Run,
+    /// Redis's flags, such as `write`, `denyoom` and `fast`.
+    pub flags: &'static [&'static str],
+    /// The command's routing: the node or the shards that execute the command.
+    pub reach: Reach,
+    /// Redis's command group, such as `string`, `sorted-set` or `server`.
+    pub group: &'static str,
 }
 
 /// What the work of a command is proportional to, at most (P15).
@@ -187,25 +221,14 @@ pub(crate) enum Timeout {
 /// Returns the feature level that a command requires with these arguments.
 pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 
+/// Returns the flags of a command's first key, as in [`Spec::key_flags`].
+pub(crate) type KeyFlagsFn = fn(Args<'_>) -> &'static [&'static str];
+
+/// Returns the number of elements that a command processes in the value of its key.
+pub(crate) type WorkFn = fn(Args<'_>, Value<'_>) -> Option<usize>;
+
 /// Returns the error text for arguments that are invalid whatever the data.
 pub(crate) type ArgumentErrorFn = fn(Args<'_>) -> Option<Vec<u8>>;
-
-/// The routing of a command: the node or the shards that execute the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// On the node alone, without a shard's log or read index.
-    Node,
-    /// A read of keys, or of shard 0 ([`Spec::is_of_meta`]).
-    Read,
-    /// A write of keys, or of shard 0.
-    Write,
-    /// A read of every shard as a whole. [`Spec::merge_of_shards`] may override the rule.
-    EveryShardRead(Combine),
-    /// A write of every shard as a whole.
-    EveryShardWrite(Combine),
-    /// A read of the one shard that owns the cursor's slot.
-    Scan,
-}
 
 /// The function with which a replica executes a command, if any.
 #[derive(Clone, Copy, Debug)]
@@ -225,26 +248,44 @@ impl Spec {
     }
 
     /// Whether the command goes through the log.
-    pub fn is_write(&self) -> bool {
-        matches!(self.reach, Reach::Write | Reach::EveryShardWrite(_))
+    #[inline]
+    pub const fn is_write(&self) -> bool {
+        matches!(self.run, Run::Write(_))
     }
 
     /// Whether the command reads or writes the cluster-wide state in shard 0.
     pub fn is_of_meta(&self) -> bool {
-        matches!(self.reach, Reach::Read | Reach::Write) && !self.has_keys()
+        matches!(self.route, Route::Meta)
     }
 
     /// The rule for merging the replies of all shards; `None` if the command does not go to all.
     pub fn merge_of_shards(&self) -> Option<Merge> {
-        let (Reach::EveryShardRead(combine) | Reach::EveryShardWrite(combine)) = self.reach else {
-            return None;
-        };
-        Some(self.merge.unwrap_or(Merge::Combine(combine)))
+        if let Route::EveryShard(merge) = self.route { Some(merge) } else { None }
     }
 
-    /// Whether the node answers the command without any shard.
+    /// Whether the client's node handles the command, so that no shard sees the command itself.
+    #[inline]
     pub fn is_of_node(&self) -> bool {
-        self.reach == Reach::Node
+        matches!(self.run, Run::Node)
+    }
+
+    /// Whether the command is a subcommand of `FLOTILLA`, which Redis lacks.
+    #[doc(hidden)]
+    pub fn is_own(&self) -> bool {
+        self.name.starts_with("flotilla|")
+    }
+
+    /// Whether the command has this flag.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flag_list.contains(&flag)
+    }
+
+    /// The container of a subcommand: `client` for `client|id`.
+    #[doc(hidden)]
+    pub fn container(&self) -> Option<&'static Spec> {
+        find(self.name.split_once('|')?.0.as_bytes())
     }
 
     /// Whether the command has key arguments.
@@ -257,11 +298,6 @@ impl Spec {
     #[inline]
     pub fn has_one_key(&self) -> bool {
         (self.first_key, self.last_key) == (1, 1) && self.further_keys == FurtherKeys::None
-    }
-
-    /// Whether Redis's flag of this name is set, e.g. `denyoom`.
-    pub fn has_flag(&self, flag: &str) -> bool {
-        self.flags.contains(&flag)
     }
 
     /// The part of the name after the container's: `id` of `client|id`.

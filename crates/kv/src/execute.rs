@@ -180,8 +180,7 @@ pub(crate) fn may_have_long_reply(args: Args<'_>) -> bool {
     let Some(spec) = args.name().and_then(find) else { return false };
     let by_default = || {
         // A command that reads and removes data replies with that data.
-        let pops = ["access", "delete"].iter().all(|flag| spec.key_flags.contains(flag));
-        pops || matches!(spec.run, Run::Read(_))
+        spec.pops() || matches!(spec.run, Run::Read(_))
     };
     spec.has_long_reply.map_or_else(by_default, |has_long_reply| has_long_reply(args))
 }

@@ -68,6 +68,7 @@ pub mod session;
 pub mod snapshot;
 
 mod commands;
+mod compat;
 mod expiring;
 mod hashing;
 mod parse;

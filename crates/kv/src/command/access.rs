@@ -3,7 +3,7 @@
 //! Most commands always access their keys in the same way, as the table states. For `SET` and
 //! `BITFIELD`, whose keys are marked `variable_flags`, the options decide.
 
-use super::Spec;
+use super::{Route, Spec, SubscriptionKind};
 use crate::args::Args;
 
 /// A request's access to one of its keys. A request that checks only the key's existence or type
@@ -48,10 +48,9 @@ impl Spec {
         &self,
         args: Args<'a>,
     ) -> impl Iterator<Item = ChannelUse<'a>> + use<'a> {
-        let (count, is_pattern) = match self.name {
-            "publish" | "spublish" => (1, false),
-            "subscribe" | "ssubscribe" => (usize::MAX, false),
-            "psubscribe" => (usize::MAX, true),
+        let (count, is_pattern) = match self.route {
+            Route::Publish(_) => (1, false),
+            Route::Subscribe(kind) => (usize::MAX, kind == SubscriptionKind::Pattern),
             _ => (0, false),
         };
         let named = args.iter().enumerate().skip(1).take(count);
@@ -60,15 +59,15 @@ impl Spec {
 
     /// Redis's flags for a request's key at this argument number.
     pub(super) fn flags_of_key(&self, args: Args<'_>, at: usize) -> &'static [&'static str] {
-        match self.name {
-            _ if at != self.first_key as usize && !self.other_key_flags.is_empty() => {
-                self.other_key_flags
-            }
-            "set" if !args.iter().skip(3).any(reads_former_value) => &["OW", "update"],
-            "bitfield" if only_gets(args) => &["RO", "access"],
-            "set" | "bitfield" => &["RW", "access", "update"],
-            _ => self.key_flags,
+        if at != self.first_key as usize && !self.other_key_flags.is_empty() {
+            return self.other_key_flags;
         }
+        self.key_flags_by_options.map_or(self.key_flags, |flags_of| flags_of(args))
+    }
+
+    /// Whether the command both reads and removes data.
+    pub(crate) fn pops(&self) -> bool {
+        ["access", "delete"].iter().all(|flag| self.key_flags.contains(flag))
     }
 }
 
@@ -76,30 +75,6 @@ impl Spec {
 fn key_use_of(flags: &[&str]) -> KeyUse {
     let changes = |flag: &&str| matches!(*flag, "insert" | "update" | "delete");
     KeyUse { reads: flags.contains(&"access"), writes: flags.iter().any(changes) }
-}
-
-/// Whether the reply of a `SET` with this option reveals anything about the old value.
-fn reads_former_value(option: &[u8]) -> bool {
-    let options = ["get", "ifeq", "ifne", "ifdeq", "ifdne"];
-    options.iter().any(|known| option.eq_ignore_ascii_case(known.as_bytes()))
-}
-
-/// Whether a `BITFIELD` has only `GET` operations. A malformed request counts as a write.
-fn only_gets(args: Args<'_>) -> bool {
-    let mut words = args.iter().skip(2);
-    while let Some(word) = words.next() {
-        let operands = if word.eq_ignore_ascii_case(b"get") {
-            2
-        } else if word.eq_ignore_ascii_case(b"overflow") {
-            1
-        } else {
-            return false;
-        };
-        if words.nth(operands - 1).is_none() {
-            return false;
-        }
-    }
-    true
 }
 
 #[cfg(test)]

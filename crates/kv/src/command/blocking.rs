@@ -3,7 +3,7 @@
 //! On a shard, a blocking command is a single attempt that never waits. The client's node repeats
 //! the attempt while [`found_nothing`] holds for the reply, until [`blocking_timeout`] has passed.
 
-use super::{Spec, Timeout, entry_of};
+use super::{Flag, Role, Spec, Timeout, entry_of};
 use crate::args::{Args, ArgsBuf};
 use crate::commands::stream::reading::XreadArgs;
 use crate::execute::{Failure, timeout};
@@ -26,7 +26,7 @@ pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
 /// Whether a reply shows that a blocking command found no data. The command has then changed
 /// nothing, except that `XREADGROUP` records when the consumer was last seen.
 pub fn found_nothing(spec: &Spec, reply: &[u8]) -> bool {
-    spec.has_flag("blocking") && matches!(reply, b"_\r\n" | b"*-1\r\n")
+    spec.has(Flag::Blocking) && matches!(reply, b"_\r\n" | b"*-1\r\n")
 }
 
 /// An id in a request that stands for the current end of a stream.
@@ -43,7 +43,7 @@ pub struct StreamEnd<'a> {
 /// Repeated attempts must use explicit ids: with `$`, an attempt would skip the entries that
 /// arrived since the previous attempt.
 pub fn stream_ends(args: Args<'_>) -> Vec<StreamEnd<'_>> {
-    let is_read = entry_of(args).is_some_and(|spec| spec.name == "xread");
+    let is_read = entry_of(args).is_some_and(|spec| spec.role == Role::StreamRead);
     let parsed = XreadArgs::parse(args).ok().filter(|_| is_read);
     let streams = parsed.into_iter().flat_map(XreadArgs::streams);
     let at_end = streams.filter(|(.., id)| *id == b"$");

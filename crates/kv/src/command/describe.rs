@@ -2,7 +2,7 @@
 //!
 //! Replies are RESP3, with the maps and sets that Redis 7 returns; RESP2 clients get flat arrays.
 
-use super::{FurtherKeys, Rejected, Spec, all, entry_of, find, resolve};
+use super::{CommandVerb, FurtherKeys, Local, Rejected, Route, Spec, all, entry_of, find, resolve};
 use crate::args::{Args, ArgsBuf};
 use crate::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use crate::parse::Glob;
@@ -25,15 +25,20 @@ fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
         Ok(spec) => spec,
         Err(rejected) => return rejected.write_to(out),
     };
-    match spec.name {
-        "command" => every_info(out),
-        "command|count" => encode::integer(out, all().count() as i64),
-        "command|docs" => docs(args, end, out),
-        "command|getkeys" => get_keys(args, false, out),
-        "command|getkeysandflags" => get_keys(args, true, out),
-        "command|help" => help_reply(find(b"command").expect("COMMAND is in the table"), out),
-        "command|info" if args.len() == 2 => every_info(out),
-        "command|info" => {
+    let verb = match (spec.route, spec.container()) {
+        (Route::Local(Local::Command(verb)), _) => verb,
+        (_, Some(container)) if matches!(container.route, Route::Local(Local::Command(_))) => {
+            return help_reply(container, out);
+        }
+        _ => return Rejected::UnknownCommand(args).write_to(out),
+    };
+    match verb {
+        CommandVerb::Count => encode::integer(out, all().count() as i64),
+        CommandVerb::Docs => docs(args, end, out),
+        CommandVerb::GetKeys => get_keys(args, false, out),
+        CommandVerb::GetKeysAndFlags => get_keys(args, true, out),
+        CommandVerb::Info if args.len() <= 2 => every_info(out),
+        CommandVerb::Info => {
             encode::array_header(out, args.len() - 2);
             for name in args.iter().skip(2) {
                 if out.len() > end {
@@ -45,8 +50,7 @@ fn describe(args: Args<'_>, end: usize, out: &mut Vec<u8>) {
                 }
             }
         }
-        "command|list" => list(args, out),
-        _ => Rejected::UnknownCommand(args).write_to(out),
+        CommandVerb::List => list(args, out),
     }
 }
 
@@ -83,7 +87,8 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     encode::array_header(out, 10);
     encode::bulk(out, spec.name);
     encode::integer(out, i64::from(spec.arity));
-    set_of_words(spec.flags, out);
+    encode::set_header(out, spec.flag_list.len());
+    spec.flag_list.iter().for_each(|flag| encode::simple(out, flag.name()));
     encode::integer(out, i64::from(spec.first_key));
     encode::integer(out, i64::from(spec.last_key));
     encode::integer(out, i64::from(spec.key_step));
@@ -217,7 +222,7 @@ fn documented(specs: &[&Spec], end: usize, out: &mut Vec<u8>) {
         let fields = [
             ("summary", spec.summary),
             ("since", spec.since),
-            ("group", spec.group),
+            ("group", spec.family.name()),
             ("complexity", spec.complexity),
         ];
         let known = fields.iter().filter(|(_, text)| !text.is_empty());

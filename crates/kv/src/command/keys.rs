@@ -1,6 +1,6 @@
 //! Finds the key arguments of a request.
 
-use super::{FurtherKeys, Spec};
+use super::{FurtherKeys, Role, Spec};
 use crate::args::Args;
 use crate::commands::stream::reading::XreadArgs;
 use crate::parse::parse_i64;
@@ -64,7 +64,7 @@ impl Spec {
 
     /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns.
     pub fn reads_pattern_keys(&self, args: Args<'_>) -> bool {
-        matches!(self.name, "sort" | "sort_ro") && names_patterns(args)
+        self.role == Role::Sort && names_patterns(args)
     }
 
     /// The argument number of the last key in a request of `argc` arguments.

@@ -3,7 +3,7 @@
 //! The texts are Redis's, byte for byte, since client libraries and test suites compare them.
 
 use super::table::SET;
-use super::{Spec, find};
+use super::{Route, Spec, find};
 use crate::args::Args;
 use crate::parse::until_nul;
 use flotilla_resp::encode;
@@ -69,7 +69,7 @@ impl Rejected<'_> {
             }
             Self::WrongArity(spec) => {
                 // A malformed `EXEC` also discards its transaction.
-                let is_exec = spec.name == "exec";
+                let is_exec = spec.route == Route::Exec;
                 let code = if is_exec { EXEC_REFUSED } else { "ERR" };
                 text.extend_from_slice(code.as_bytes());
                 text.extend_from_slice(b" wrong number of arguments for '");

@@ -2,7 +2,7 @@
 //!
 //! [`Merge::Streams`](super::Merge::Streams) joins the replies.
 
-use super::entry_of;
+use super::{Role, entry_of};
 use crate::args::{Args, ArgsBuf};
 use crate::commands::stream::reading::XreadArgs;
 
@@ -32,7 +32,7 @@ pub struct StreamRead {
 /// Splits a request by stream. Returns `None` for other commands, for invalid options, and if the
 /// parts would repeat more than 16 MiB of options.
 pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
-    entry_of(args).filter(|spec| matches!(spec.name, "xread" | "xreadgroup"))?;
+    entry_of(args).filter(|spec| matches!(spec.role, Role::StreamRead | Role::GroupRead))?;
     let parsed = XreadArgs::parse(args).ok()?;
     let (first_key, count) = parsed.keys();
     let options: Vec<&[u8]> = args.iter().take(first_key).collect();

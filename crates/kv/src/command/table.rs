@@ -1,19 +1,20 @@
 //! The table of all families' commands, and the index that finds a command by name.
 
-use super::Spec;
-use crate::commands::{GROUPS, NODE};
+use super::{Role, Spec};
+use crate::commands::{FAMILIES, NODE};
+use crate::compat::{FlagNames, flag_names, with_released_fields};
 use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The number of commands, and of subcommands; subcommands are numbered after all commands.
 const COUNTS: (usize, usize) = {
-    let (mut group, mut counts) = (0, (0, 0));
-    while group < GROUPS.len() {
+    let (mut family, mut counts) = (0, (0, 0));
+    while family < FAMILIES.len() {
         let mut at = 0;
-        while at < GROUPS[group].len() {
-            counts = (counts.0 + 1, counts.1 + GROUPS[group][at].subcommands.len());
+        while at < FAMILIES[family].len() {
+            counts = (counts.0 + 1, counts.1 + FAMILIES[family][at].subcommands.len());
             at += 1;
         }
-        group += 1;
+        family += 1;
     }
     counts
 };
@@ -21,41 +22,59 @@ const COUNTS: (usize, usize) = {
 /// The total number of commands and subcommands.
 pub(super) const COMMAND_COUNT: usize = COUNTS.0 + COUNTS.1;
 
-/// Every command of every group, with its number.
-pub(super) static COMMANDS: [Spec; COUNTS.0] = {
-    let mut commands = [NODE; COUNTS.0];
-    let (mut group, mut number, mut subcommands) = (0, 0, 0);
-    while group < GROUPS.len() {
-        let mut at = 0;
-        while at < GROUPS[group].len() {
-            let count = GROUPS[group][at].subcommands.len();
-            commands[number] = Spec { number: number as u16, ..GROUPS[group][at] };
-            commands[number].subcommands = SUBCOMMANDS.split_at(subcommands).1.split_at(count).0;
-            (at, number, subcommands) = (at + 1, number + 1, subcommands + count);
+/// The rows in the order of their numbers: all commands, then all subcommands.
+static ROWS: [&Spec; COMMAND_COUNT] = {
+    let mut rows = [&NODE; COMMAND_COUNT];
+    let (mut family, mut number, mut sub_number) = (0, 0, COUNTS.0);
+    while family < FAMILIES.len() {
+        let mut rest = FAMILIES[family];
+        while let [row, later @ ..] = rest {
+            (rows[number], number, rest) = (row, number + 1, later);
+            let mut subcommands = row.subcommands;
+            while let [sub, later @ ..] = subcommands {
+                (rows[sub_number], sub_number, subcommands) = (sub, sub_number + 1, later);
+            }
         }
-        group += 1;
+        family += 1;
+    }
+    rows
+};
+
+/// The names of each row's flags.
+static FLAG_NAMES: [FlagNames; COMMAND_COUNT] = {
+    let (mut names, mut number) = ([flag_names(&[]); COMMAND_COUNT], 0);
+    while number < COMMAND_COUNT {
+        names[number] = flag_names(ROWS[number].flag_list);
+        number += 1;
+    }
+    names
+};
+
+/// The row of this number, with its derived fields.
+const fn completed(number: usize) -> Spec {
+    Spec { number: number as u16, ..with_released_fields(ROWS[number], &FLAG_NAMES[number]) }
+}
+
+/// Every command of every family.
+pub(super) static COMMANDS: [Spec; COUNTS.0] = {
+    let (mut commands, mut number) = ([NODE; COUNTS.0], 0);
+    let mut rest = SUBCOMMANDS.as_slice();
+    while number < COUNTS.0 {
+        let (subcommands, later) = rest.split_at(ROWS[number].subcommands.len());
+        commands[number] = Spec { subcommands, ..completed(number) };
+        (number, rest) = (number + 1, later);
     }
     commands
 };
 
 /// The subcommands of all commands, in the same order.
 static SUBCOMMANDS: [Spec; COUNTS.1] = {
-    let mut commands = [NODE; COUNTS.1];
-    let (mut group, mut number) = (0, 0);
-    while group < GROUPS.len() {
-        let mut at = 0;
-        while at < GROUPS[group].len() {
-            let mut subcommand = 0;
-            while subcommand < GROUPS[group][at].subcommands.len() {
-                let spec = &GROUPS[group][at].subcommands[subcommand];
-                commands[number] = Spec { number: (COUNTS.0 + number) as u16, ..*spec };
-                (subcommand, number) = (subcommand + 1, number + 1);
-            }
-            at += 1;
-        }
-        group += 1;
+    let (mut subcommands, mut at) = ([NODE; COUNTS.1], 0);
+    while at < COUNTS.1 {
+        subcommands[at] = completed(COUNTS.0 + at);
+        at += 1;
     }
-    commands
+    subcommands
 };
 
 /// The entry of a top-level command by its name in any case.
@@ -79,7 +98,7 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
 /// The entry of `SET`, the most frequent request, which needs no lookup.
 pub(super) static SET: &Spec = {
     let mut at = 0;
-    while !matches!(COMMANDS[at].name.as_bytes(), b"set") {
+    while !matches!(COMMANDS[at].role, Role::Set) {
         at += 1;
     }
     &COMMANDS[at]

@@ -1,30 +1,30 @@
 //! The commands of users and their permissions.
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{AclVerb, Family, Flag, Local, Route, Spec};
 
 /// An `ACL` subcommand that reports on the client itself or on commands.
 const ACL: Spec = Spec {
     arity: 2,
-    flags: &["noscript", "loading", "stale"],
+    flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     acl_categories: &["@slow"],
     since: "6.0.0",
-    group: "server",
+    family: Family::Server,
     ..NODE
 };
 
 const ACL_ADMIN: Spec = Spec {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     acl_categories: &["@admin", "@slow", "@dangerous"],
     complexity: "O(N) in the number of users",
     ..ACL
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[Spec {
     name: "acl",
     arity: -2,
-    flags: &[],
+    flag_list: &[],
     summary: "Manages ACL users and their permissions.",
     syntax: "subcommand [argument ...]",
     complexity: "Depends on the subcommand",
@@ -39,6 +39,7 @@ const ACL_COMMANDS: &[Spec] = &[
         summary: "Lists the ACL categories, or the commands in one category.",
         syntax: "[category]",
         complexity: "O(N) in the number of commands",
+        route: Route::Local(Local::Acl(AclVerb::Cat)),
         ..ACL
     },
     Spec {
@@ -48,6 +49,7 @@ const ACL_COMMANDS: &[Spec] = &[
         syntax: "username [username ...]",
         difference: "Not allowed inside `MULTI`.",
         level: 1,
+        route: Route::Local(Local::Acl(AclVerb::DelUser)),
         ..ACL_ADMIN
     },
     Spec {
@@ -57,6 +59,7 @@ const ACL_COMMANDS: &[Spec] = &[
         syntax: "username command [argument ...]",
         since: "7.0.0",
         complexity: "O(1)",
+        route: Route::Local(Local::Acl(AclVerb::DryRun)),
         ..ACL_ADMIN
     },
     Spec {
@@ -64,6 +67,7 @@ const ACL_COMMANDS: &[Spec] = &[
         arity: -2,
         summary: "Generates a secure random password in hexadecimal.",
         syntax: "[bits]",
+        route: Route::Local(Local::Acl(AclVerb::GenPass)),
         ..ACL
     },
     Spec {
@@ -74,23 +78,27 @@ const ACL_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of its rules",
         difference: "Command rules are listed as given and in their original order, as in Redis \
                      7.2.",
+        route: Route::Local(Local::Acl(AclVerb::GetUser)),
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|help",
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         summary: "Lists the subcommands.",
+        route: Route::Local(Local::Help),
         ..ACL
     },
     Spec {
         name: "acl|list",
         summary: "Lists all users with their ACL rules, one per line.",
+        route: Route::Local(Local::Acl(AclVerb::List)),
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|load",
         summary: "Loads users from an ACL file.",
         difference: "Always returns an error, because Flotilla has no ACL file.",
+        route: Route::Local(Local::Acl(AclVerb::Load)),
         ..ACL_ADMIN
     },
     Spec {
@@ -101,12 +109,14 @@ const ACL_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of entries",
         difference: "Covers only the connected node. The log keeps the last 128 entries and \
                      truncates keys to 1 KiB.",
+        route: Route::Local(Local::Acl(AclVerb::Log)),
         ..ACL_ADMIN
     },
     Spec {
         name: "acl|save",
         summary: "Saves users to an ACL file.",
         difference: "Always returns an error, because Flotilla has no ACL file.",
+        route: Route::Local(Local::Acl(AclVerb::Save)),
         ..ACL_ADMIN
     },
     Spec {
@@ -121,8 +131,19 @@ const ACL_COMMANDS: &[Spec] = &[
                      include passwords. A rule for a command that only Redis has, such as \
                      `-shutdown`, is stored but has no effect.",
         level: 1,
+        route: Route::Local(Local::Acl(AclVerb::SetUser)),
         ..ACL_ADMIN
     },
-    Spec { name: "acl|users", summary: "Lists the names of all users.", ..ACL_ADMIN },
-    Spec { name: "acl|whoami", summary: "Returns the name of the connection's user.", ..ACL },
+    Spec {
+        name: "acl|users",
+        summary: "Lists the names of all users.",
+        route: Route::Local(Local::Acl(AclVerb::Users)),
+        ..ACL_ADMIN
+    },
+    Spec {
+        name: "acl|whoami",
+        summary: "Returns the name of the connection's user.",
+        route: Route::Local(Local::Acl(AclVerb::WhoAmI)),
+        ..ACL
+    },
 ];

@@ -1,36 +1,42 @@
 //! The commands of Redis Cluster, answered by the node from its copy of the slot map.
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{ClusterVerb, Family, Flag, Local, Route, Spec};
 
-const CLUSTER: Spec =
-    Spec { arity: 2, flags: &["stale"], acl_categories: &["@slow"], group: "cluster", ..NODE };
+const CLUSTER: Spec = Spec {
+    arity: 2,
+    flag_list: &[Flag::Stale],
+    acl_categories: &["@slow"],
+    family: Family::Cluster,
+    ..NODE
+};
 
 /// A command that sets a connection's mode.
 const MODE: Spec = Spec {
-    flags: &["loading", "stale", "fast"],
+    flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
     acl_categories: &["@fast", "@connection"],
     since: "3.0.0",
-    group: "cluster",
+    family: Family::Cluster,
     ..NODE
 };
 
 const PER_NODE: &str = "O(N) in the number of nodes";
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "asking",
-        flags: &["fast"],
+        flag_list: &[Flag::Fast],
         summary: "Marks the next command as following an ASK redirection.",
         difference: "Has no effect: hash slots never move between shards, so Flotilla never \
                      replies with `ASK`.",
+        route: Route::Local(Local::Asking),
         ..MODE
     },
     Spec {
         name: "cluster",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         summary: "Reports nodes and hash slots in the format of Redis Cluster.",
         syntax: "subcommand [argument ...]",
         since: "3.0.0",
@@ -44,9 +50,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "readonly",
         summary: "Allows the connection to read from replicas.",
         difference: "Reads stay linearizable, because the replica checks with the leader first.",
+        route: Route::Local(Local::ReadOnly),
         ..MODE
     },
-    Spec { name: "readwrite", summary: "Cancels READONLY.", ..MODE },
+    Spec {
+        name: "readwrite",
+        summary: "Cancels READONLY.",
+        route: Route::Local(Local::ReadWrite),
+        ..MODE
+    },
 ];
 
 const CLUSTER_COMMANDS: &[Spec] = &[
@@ -58,13 +70,15 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         since: "3.0.0",
         difference: "Counts the keys in this node's replica, which may lag. Returns 0 if the node \
                      has no replica of the slot's shard.",
+        route: Route::Local(Local::Cluster(ClusterVerb::CountKeysInSlot)),
         ..CLUSTER
     },
     Spec {
         name: "cluster|help",
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         summary: "Lists the subcommands.",
         since: "5.0.0",
+        route: Route::Local(Local::Help),
         ..CLUSTER
     },
     Spec {
@@ -74,6 +88,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         summary: "Describes the state of the cluster.",
         since: "3.0.0",
+        route: Route::Local(Local::Cluster(ClusterVerb::Info)),
         ..CLUSTER
     },
     Spec {
@@ -83,6 +98,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         syntax: "key",
         since: "3.0.0",
         complexity: "O(N) in the length of the key",
+        route: Route::Local(Local::Cluster(ClusterVerb::KeySlot)),
         ..CLUSTER
     },
     Spec {
@@ -91,9 +107,16 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Describes the links to the other nodes.",
         since: "7.0.0",
         complexity: PER_NODE,
+        route: Route::Local(Local::Cluster(ClusterVerb::Links)),
         ..CLUSTER
     },
-    Spec { name: "cluster|myid", summary: "Returns this node's ID.", since: "3.0.0", ..CLUSTER },
+    Spec {
+        name: "cluster|myid",
+        summary: "Returns this node's ID.",
+        since: "3.0.0",
+        route: Route::Local(Local::Cluster(ClusterVerb::MyId)),
+        ..CLUSTER
+    },
     Spec {
         name: "cluster|myshardid",
         tips: &["nondeterministic_output"],
@@ -101,6 +124,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         since: "7.2.0",
         difference: "A node may hold replicas of several shards; the reply identifies the first \
                      shard that the node leads.",
+        route: Route::Local(Local::Cluster(ClusterVerb::MyShardId)),
         ..CLUSTER
     },
     Spec {
@@ -111,17 +135,19 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         complexity: PER_NODE,
         difference: "Every node that leads a shard is listed as a master. On the plain port, the \
                      reply is the same as from a standalone Redis.",
+        route: Route::Local(Local::Cluster(ClusterVerb::Nodes)),
         ..CLUSTER
     },
     Spec {
         name: "cluster|replicas",
         arity: 3,
-        flags: &["admin", "stale"],
+        flag_list: &[Flag::Admin, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         tips: &["nondeterministic_output"],
         summary: "Describes the replicas of a master.",
         syntax: "node-id",
         since: "5.0.0",
+        route: Route::Local(Local::Cluster(ClusterVerb::Replicas)),
         ..CLUSTER
     },
     Spec {
@@ -130,6 +156,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Describes the shards with their hash slots and nodes.",
         since: "7.0.0",
         complexity: PER_NODE,
+        route: Route::Local(Local::Cluster(ClusterVerb::Shards)),
         ..CLUSTER
     },
     Spec {
@@ -141,6 +168,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         difference: "Lists each node's cluster port, or its plain port if the node has no cluster \
                      port. On the plain port, rueidis gets the error that a standalone Redis \
                      returns.",
+        route: Route::Local(Local::Cluster(ClusterVerb::Slots)),
         ..CLUSTER
     },
 ];

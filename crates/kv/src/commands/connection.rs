@@ -1,31 +1,38 @@
 //! The commands of a client's connection, answered by the node.
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{ClientVerb, Family, Flag, Local, Route, Spec};
 
 /// A command that may run while data is loading, and in any connection state.
 const ALWAYS: Spec = Spec {
-    flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"],
+    flag_list: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::NoAuth,
+        Flag::AllowBusy,
+    ],
     acl_categories: &["@fast", "@connection"],
-    group: "connection",
+    family: Family::Connection,
     ..NODE
 };
 
 const CLIENT: Spec = Spec {
     arity: 2,
-    flags: &["noscript", "loading", "stale"],
+    flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     acl_categories: &["@slow", "@connection"],
-    group: "connection",
+    family: Family::Connection,
     ..NODE
 };
 
 const CLIENT_ADMIN: Spec = Spec {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     acl_categories: &["@admin", "@slow", "@dangerous", "@connection"],
     ..CLIENT
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "auth",
@@ -33,6 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Authenticates the connection.",
         syntax: "[username] password",
         since: "1.0.0",
+        route: Route::Local(Local::Auth),
         ..ALWAYS
     },
     Spec {
@@ -42,7 +50,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Inspects and configures client connections.",
         syntax: "subcommand [argument ...]",
         since: "2.4.0",
-        group: "connection",
+        family: Family::Connection,
         complexity: "Depends on the subcommand",
         subcommands: CLIENT_COMMANDS,
         ..NODE
@@ -50,10 +58,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "echo",
         arity: 2,
-        flags: &["loading", "stale", "fast"],
+        flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         summary: "Returns its argument.",
         syntax: "message",
         since: "1.0.0",
+        route: Route::Local(Local::Echo),
         ..ALWAYS
     },
     Spec {
@@ -62,16 +71,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Selects the protocol version and returns server information.",
         syntax: "[protover [AUTH username password] [SETNAME clientname]]",
         since: "6.0.0",
+        route: Route::Local(Local::Hello),
         ..ALWAYS
     },
     Spec {
         name: "ping",
         arity: -1,
-        flags: &["fast"],
+        flag_list: &[Flag::Fast],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         summary: "Returns PONG, or the argument if there is one.",
         syntax: "[message]",
         since: "1.0.0",
+        route: Route::Local(Local::Ping),
         ..ALWAYS
     },
     Spec {
@@ -79,22 +90,25 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -1,
         summary: "Closes the connection after sending all pending replies.",
         since: "1.0.0",
+        route: Route::Local(Local::Quit),
         ..ALWAYS
     },
     Spec {
         name: "reset",
         summary: "Restores the connection's initial state.",
         since: "6.2.0",
+        route: Route::Local(Local::Reset),
         ..ALWAYS
     },
     Spec {
         name: "select",
         arity: 2,
-        flags: &["loading", "stale", "fast"],
+        flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         summary: "Switches the connection to another database.",
         syntax: "index",
         since: "1.0.0",
         difference: "The cluster port has only database 0.",
+        route: Route::Local(Local::Select),
         ..ALWAYS
     },
 ];
@@ -107,25 +121,29 @@ const CLIENT_COMMANDS: &[Spec] = &[
         syntax: "YES | NO",
         since: "6.0.0",
         difference: "Client-side caching is not supported; see `CLIENT TRACKING`.",
+        route: Route::Local(Local::Client(ClientVerb::Caching)),
         ..CLIENT
     },
     Spec {
         name: "client|getname",
         summary: "Returns the connection's name.",
         since: "2.6.9",
+        route: Route::Local(Local::Client(ClientVerb::GetName)),
         ..CLIENT
     },
     Spec {
         name: "client|getredir",
         summary: "Returns the ID of the client that receives invalidation messages: always -1.",
         since: "6.0.0",
+        route: Route::Local(Local::Client(ClientVerb::GetRedir)),
         ..CLIENT
     },
     Spec {
         name: "client|help",
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         summary: "Lists the subcommands.",
         since: "5.0.0",
+        route: Route::Local(Local::Help),
         ..CLIENT
     },
     Spec {
@@ -133,6 +151,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Returns the connection's ID.",
         since: "5.0.0",
         difference: "IDs are unique and increasing within one node, but not across the cluster.",
+        route: Route::Local(Local::Client(ClientVerb::Id)),
         ..CLIENT
     },
     Spec {
@@ -141,6 +160,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Describes the connection.",
         since: "6.2.0",
         difference: "Returns only the fields that apply to Flotilla.",
+        route: Route::Local(Local::Client(ClientVerb::Info)),
         ..CLIENT
     },
     Spec {
@@ -152,6 +172,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
         difference: "Closes only connections to the same node.",
+        route: Route::Local(Local::Client(ClientVerb::Kill)),
         ..CLIENT_ADMIN
     },
     Spec {
@@ -163,6 +184,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
         difference: "Returns only the fields that apply to Flotilla.",
+        route: Route::Local(Local::Client(ClientVerb::List)),
         ..CLIENT_ADMIN
     },
     Spec {
@@ -173,6 +195,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "7.0.0",
         difference: "Has no effect: a connection is never closed because other connections need \
                      memory.",
+        route: Route::Local(Local::Client(ClientVerb::NoEvict)),
         ..CLIENT_ADMIN
     },
     Spec {
@@ -183,6 +206,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "7.2.0",
         difference: "Has no effect: the client's commands still count as accesses for `OBJECT \
                      IDLETIME`.",
+        route: Route::Local(Local::Client(ClientVerb::NoTouch)),
         ..CLIENT
     },
     Spec {
@@ -193,6 +217,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "3.0.0",
         difference: "Pauses only clients of the same node. `CLIENT UNPAUSE` is never delayed, and \
                      keys still expire during the pause.",
+        route: Route::Local(Local::Client(ClientVerb::Pause)),
         ..CLIENT_ADMIN
     },
     Spec {
@@ -201,6 +226,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Turns replies on or off, or skips the reply to the next command.",
         syntax: "ON | OFF | SKIP",
         since: "3.2.0",
+        route: Route::Local(Local::Client(ClientVerb::Reply)),
         ..CLIENT
     },
     Spec {
@@ -210,6 +236,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         syntax: "LIB-NAME libname | LIB-VER libver",
         since: "7.2.0",
         difference: "The value is limited to 256 bytes.",
+        route: Route::Local(Local::Client(ClientVerb::SetInfo)),
         ..CLIENT
     },
     Spec {
@@ -219,6 +246,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         syntax: "connection-name",
         since: "2.6.9",
         difference: "The value is limited to 256 bytes.",
+        route: Route::Local(Local::Client(ClientVerb::SetName)),
         ..CLIENT
     },
     Spec {
@@ -229,12 +257,14 @@ const CLIENT_COMMANDS: &[Spec] = &[
         since: "6.0.0",
         difference: "Client-side caching is not supported, so `ON` returns an error: any node can \
                      modify a key, and no node sees every modification.",
+        route: Route::Local(Local::Client(ClientVerb::Tracking)),
         ..CLIENT
     },
     Spec {
         name: "client|trackinginfo",
         summary: "Returns the connection's client-side caching state: always off.",
         since: "6.2.0",
+        route: Route::Local(Local::Client(ClientVerb::TrackingInfo)),
         ..CLIENT
     },
     Spec {
@@ -244,6 +274,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         syntax: "client-id [TIMEOUT | ERROR]",
         since: "5.0.0",
         difference: "Unblocks only clients of the same node.",
+        route: Route::Local(Local::Client(ClientVerb::Unblock)),
         ..CLIENT_ADMIN
     },
     Spec {
@@ -251,6 +282,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Ends `CLIENT PAUSE`.",
         since: "6.2.0",
         difference: "Affects only the connected node.",
+        route: Route::Local(Local::Client(ClientVerb::Unpause)),
         ..CLIENT_ADMIN
     },
 ];

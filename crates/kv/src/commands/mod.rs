@@ -30,10 +30,15 @@ mod server;
 mod set;
 mod sorted_set;
 
-use crate::command::{Combine, Cost, FurtherKeys, Reach, Run, Spec, Timeout};
+use crate::args::Args;
+use crate::command::{
+    Combine, Cost, Events, Family, Flag, FurtherKeys, Local, Reach, Role, Route, Run, Spec, Timeout,
+};
+use crate::parse::parse_i64;
+use crate::values::Value;
 
-/// The groups, in the order of the documentation.
-pub(crate) static GROUPS: [&[Spec]; 18] = [
+/// The rows of each family, in the order of the documentation.
+pub(crate) static FAMILIES: [&[Spec]; 18] = [
     string::table::COMMANDS,
     bitmap::table::COMMANDS,
     hyperloglog::table::COMMANDS,
@@ -59,7 +64,12 @@ pub(crate) const NODE: Spec = Spec {
     number: 0,
     name: "",
     arity: 1,
-    flags: &[],
+    flag_list: &[],
+    route: Route::Local(Local::Container),
+    role: Role::Plain,
+    events: Events::None,
+    work_by_options: None,
+    key_flags_by_options: None,
     first_key: 0,
     last_key: 0,
     key_step: 0,
@@ -68,13 +78,11 @@ pub(crate) const NODE: Spec = Spec {
     other_key_flags: &[],
     acl_categories: &[],
     tips: &[],
-    reach: Reach::Node,
     combine: None,
-    merge: None,
     summary: "",
     syntax: "",
     since: "",
-    group: "",
+    family: Family::Server,
     level: 0,
     options_level: None,
     complexity: "O(1)",
@@ -86,29 +94,28 @@ pub(crate) const NODE: Spec = Spec {
     subcommands: &[],
     argument_error: None,
     run: Run::Node,
+    // The table derives these fields.
+    flags: &[],
+    group: "",
+    reach: Reach::Node,
 };
 
 /// A read of the key that is the first argument.
 const READ: Spec = Spec {
     arity: 2,
-    flags: &["readonly", "fast"],
+    flag_list: &[Flag::ReadOnly, Flag::Fast],
     first_key: 1,
     last_key: 1,
     key_step: 1,
     key_flags: &["RO", "access"],
-    reach: Reach::Read,
     syntax: "key",
+    route: Route::Keyed,
     ..NODE
 };
 
 /// A write of the key that is the first argument.
-const WRITE: Spec = Spec {
-    arity: 2,
-    flags: &["write", "fast"],
-    key_flags: &["RW", "update"],
-    reach: Reach::Write,
-    ..READ
-};
+const WRITE: Spec =
+    Spec { arity: 2, flag_list: &[Flag::Write, Flag::Fast], key_flags: &["RW", "update"], ..READ };
 
 /// A read of the keys in all arguments, split by slot.
 const READ_MANY: Spec = Spec {
@@ -123,4 +130,16 @@ const READ_MANY: Spec = Spec {
 
 /// A write of the keys in all arguments, split by slot.
 const WRITE_MANY: Spec =
-    Spec { flags: &["write"], key_flags: &["RM", "delete"], reach: Reach::Write, ..READ_MANY };
+    Spec { flag_list: &[Flag::Write], key_flags: &["RM", "delete"], ..READ_MANY };
+
+/// Whether an argument from this index on is this word, in any case.
+fn has_word(args: Args<'_>, from: usize, word: &str) -> bool {
+    args.iter().skip(from).any(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// The work of a command that returns a page of a collection: at most its largest count.
+fn page_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
+    let Value::Large(large) = value else { return None };
+    let count = args.iter().skip(3).filter_map(parse_i64).max()?;
+    Some(large.len().min(usize::try_from(count).ok()?))
+}

@@ -1,20 +1,20 @@
 //! The commands with which tools and operators monitor a node.
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{DebugVerb, Family, Flag, LatencyVerb, Local, Route, SlowLogVerb, Spec};
 
 const ADMIN: Spec = Spec {
     arity: 2,
-    flags: &["admin", "loading", "stale"],
+    flag_list: &[Flag::Admin, Flag::Loading, Flag::Stale],
     acl_categories: &["@admin", "@slow", "@dangerous"],
-    group: "server",
+    family: Family::Server,
     ..NODE
 };
 
 const SLOW_LOG: Spec = Spec { since: "2.2.12", ..ADMIN };
 
 const LATENCY: Spec = Spec {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
     since: "2.8.13",
     ..ADMIN
@@ -22,10 +22,10 @@ const LATENCY: Spec = Spec {
 
 const HELP: Spec = Spec {
     arity: 2,
-    flags: &["loading", "stale"],
+    flag_list: &[Flag::Loading, Flag::Stale],
     acl_categories: &["@slow"],
     summary: "Lists the subcommands.",
-    group: "server",
+    family: Family::Server,
     ..NODE
 };
 
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "debug",
         arity: -2,
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         summary: "Produces replies for testing client libraries.",
         syntax: "subcommand [argument ...]",
         since: "1.0.0",
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "latency",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         acl_categories: &["@slow"],
         summary: "Inspects latency spikes and command latencies.",
         syntax: "subcommand [argument ...]",
@@ -57,29 +57,31 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lolwut",
         arity: -1,
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         acl_categories: &["@read", "@fast"],
         summary: "Draws some ships and prints the version.",
         syntax: "[VERSION version] [ships]",
         since: "5.0.0",
         difference: "The picture differs from Redis's.",
+        route: Route::Local(Local::Lolwut),
         ..ADMIN
     },
     Spec {
         name: "monitor",
         arity: 1,
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         summary: "Streams each command to this connection as the command starts.",
         since: "1.0.0",
         difference: "Shows only the commands of this node's clients, with timestamps in whole \
                      milliseconds. Arguments are truncated to 4 KiB. A script's commands appear \
                      when the script ends, up to the first 64 KiB.",
+        route: Route::Local(Local::Monitor),
         ..ADMIN
     },
     Spec {
         name: "slowlog",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         acl_categories: &["@slow"],
         summary: "Inspects the slow log.",
         syntax: "subcommand [argument ...]",
@@ -89,22 +91,28 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
 ];
 
-const DEBUG: Spec =
-    Spec { arity: 3, flags: &["admin", "noscript", "loading", "stale"], since: "1.0.0", ..ADMIN };
+const DEBUG: Spec = Spec {
+    arity: 3,
+    flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+    since: "1.0.0",
+    ..ADMIN
+};
 
 const DEBUG_COMMANDS: &[Spec] = &[
     Spec {
         name: "debug|error",
         summary: "Replies with the given error.",
         syntax: "message",
+        route: Route::Local(Local::Debug(DebugVerb::Error)),
         ..DEBUG
     },
-    Spec { name: "debug|help", since: "1.0.0", ..HELP },
+    Spec { name: "debug|help", since: "1.0.0", route: Route::Local(Local::Help), ..HELP },
     Spec {
         name: "debug|protocol",
         summary: "Replies with a sample value of the given RESP type.",
         syntax: "STRING | INTEGER | DOUBLE | BIGNUM | NULL | ARRAY | SET | MAP | ATTRIB | PUSH | \
                  VERBATIM | TRUE | FALSE",
+        route: Route::Local(Local::Debug(DebugVerb::Protocol)),
         ..DEBUG
     },
 ];
@@ -113,6 +121,7 @@ const LATENCY_COMMANDS: &[Spec] = &[
     Spec {
         name: "latency|doctor",
         summary: "Summarizes the recorded latency spikes and suggests what to check.",
+        route: Route::Local(Local::Latency(LatencyVerb::Doctor)),
         ..LATENCY
     },
     Spec {
@@ -120,9 +129,10 @@ const LATENCY_COMMANDS: &[Spec] = &[
         arity: 3,
         summary: "Draws a graph of one event's latency spikes.",
         syntax: "event",
+        route: Route::Local(Local::Latency(LatencyVerb::Graph)),
         ..LATENCY
     },
-    Spec { name: "latency|help", since: "2.8.13", ..HELP },
+    Spec { name: "latency|help", since: "2.8.13", route: Route::Local(Local::Help), ..HELP },
     Spec {
         name: "latency|histogram",
         arity: -2,
@@ -133,6 +143,7 @@ const LATENCY_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of commands",
         difference: "Latency runs from a command's arrival at this node to its reply, as in \
                      `SLOWLOG GET`.",
+        route: Route::Local(Local::Latency(LatencyVerb::Histogram)),
         ..LATENCY
     },
     Spec {
@@ -143,12 +154,14 @@ const LATENCY_COMMANDS: &[Spec] = &[
         difference: "The events `command` and `fast-command` measure client latency, as in \
                      `SLOWLOG GET`. The event `turn` measures one iteration of the node's event \
                      loop, during which all of the node's clients wait.",
+        route: Route::Local(Local::Latency(LatencyVerb::History)),
         ..LATENCY
     },
     Spec {
         name: "latency|latest",
         summary: "Returns the most recent latency spike of each event.",
         difference: "Reports the same events as `LATENCY HISTORY`.",
+        route: Route::Local(Local::Latency(LatencyVerb::Latest)),
         ..LATENCY
     },
     Spec {
@@ -157,6 +170,7 @@ const LATENCY_COMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         summary: "Clears the latency spikes of the given events, or of all events.",
         syntax: "[event [event ...]]",
+        route: Route::Local(Local::Latency(LatencyVerb::Reset)),
         ..LATENCY
     },
 ];
@@ -174,19 +188,22 @@ const SLOW_LOG_COMMANDS: &[Spec] = &[
                      replication and the node's work for other clients. If commands with the same \
                      name arrive together and are answered together, only one is logged. A \
                      transaction is one entry. Blocking commands such as `BLPOP` are not logged.",
+        route: Route::Local(Local::SlowLog(SlowLogVerb::Get)),
         ..SLOW_LOG
     },
-    Spec { name: "slowlog|help", since: "6.2.0", ..HELP },
+    Spec { name: "slowlog|help", since: "6.2.0", route: Route::Local(Local::Help), ..HELP },
     Spec {
         name: "slowlog|len",
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         summary: "Counts the entries in the slow log.",
+        route: Route::Local(Local::SlowLog(SlowLogVerb::Len)),
         ..SLOW_LOG
     },
     Spec {
         name: "slowlog|reset",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         summary: "Clears the slow log.",
+        route: Route::Local(Local::SlowLog(SlowLogVerb::Reset)),
         ..SLOW_LOG
     },
 ];

@@ -1,10 +1,11 @@
-//! The entries of packs ([`crate::execute::pack`]). They are in no group, so neither a client nor a
+//! The entries of packs ([`crate::execute::pack`]). They are in no family, so neither a client nor a
 //! script can name them.
 
 use flotilla_shard::LEVEL_2;
 
 use super::NODE;
-use crate::command::{Cost, Reach, Run, Spec};
+use crate::command::{Cost, Run, Spec};
+use crate::compat::with_released_fields;
 use crate::execute::pack;
 
 const PACK: Spec = Spec {
@@ -19,6 +20,12 @@ const PACK: Spec = Spec {
 };
 
 pub(crate) static PACKS: [Spec; 2] = [
-    Spec { name: "flotilla|pack", reach: Reach::Write, run: Run::Write(pack::write), ..PACK },
-    Spec { name: "flotilla|pack_ro", reach: Reach::Read, run: Run::Read(pack::read), ..PACK },
+    with_released_fields(
+        &Spec { name: "flotilla|pack", run: Run::Write(pack::write), ..PACK },
+        &[],
+    ),
+    with_released_fields(
+        &Spec { name: "flotilla|pack_ro", run: Run::Read(pack::read), ..PACK },
+        &[],
+    ),
 ];

@@ -1,7 +1,7 @@
 //! The pub/sub commands, answered by the nodes.
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{Family, Flag, Local, PubSubVerb, Route, Spec, SubscriptionKind};
 
 const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications for the whole \
     cluster; `keymiss` is never sent. While the setting is empty, all notifications are sent as \
@@ -11,9 +11,9 @@ const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications
     its node leads.";
 
 const PUBSUB: Spec = Spec {
-    flags: &["pubsub", "noscript", "loading", "stale"],
+    flag_list: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],
     acl_categories: &["@pubsub", "@slow"],
-    group: "pubsub",
+    family: Family::PubSub,
     level: 1,
     ..NODE
 };
@@ -23,15 +23,16 @@ const LEAVE: Spec = Spec { arity: -1, ..LISTEN };
 
 const PUBLISH: Spec = Spec {
     arity: 3,
-    flags: &["pubsub", "loading", "stale", "fast"],
+    flag_list: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast],
     acl_categories: &["@pubsub", "@fast"],
     complexity: "O(N) for N clients that listen",
     ..PUBSUB
 };
 
-const STATE: Spec = Spec { arity: -2, flags: &["pubsub", "loading", "stale"], ..PUBSUB };
+const STATE: Spec =
+    Spec { arity: -2, flag_list: &[Flag::PubSub, Flag::Loading, Flag::Stale], ..PUBSUB };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "psubscribe",
@@ -39,6 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "pattern [pattern ...]",
         since: "2.0.0",
         difference: EVENTS,
+        route: Route::Subscribe(SubscriptionKind::Pattern),
         ..LISTEN
     },
     Spec {
@@ -47,12 +49,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "channel message",
         since: "2.0.0",
         difference: "Returns the number of subscribers on all nodes, as far as this node knows.",
+        route: Route::Publish(SubscriptionKind::Channel),
         ..PUBLISH
     },
     Spec {
         name: "pubsub",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         acl_categories: &["@slow"],
         summary: "Inspects Pub/Sub channels and subscriptions.",
         since: "2.8.0",
@@ -65,6 +68,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Unsubscribes from the given patterns, or from all patterns.",
         syntax: "[pattern [pattern ...]]",
         since: "2.0.0",
+        route: Route::Unsubscribe(SubscriptionKind::Pattern),
         ..LEAVE
     },
     Spec {
@@ -73,6 +77,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "shardchannel message",
         since: "7.0.0",
         difference: "Any node accepts the command, as with `PUBLISH`.",
+        route: Route::Publish(SubscriptionKind::ShardChannel),
         ..PUBLISH
     },
     Spec {
@@ -81,6 +86,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "shardchannel [shardchannel ...]",
         since: "7.0.0",
         difference: "Works on any node, for channels in any hash slot.",
+        route: Route::Subscribe(SubscriptionKind::ShardChannel),
         ..LISTEN
     },
     Spec {
@@ -89,6 +95,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "channel [channel ...]",
         since: "2.0.0",
         difference: EVENTS,
+        route: Route::Subscribe(SubscriptionKind::Channel),
         ..LISTEN
     },
     Spec {
@@ -96,6 +103,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Unsubscribes from the given shard channels, or from all shard channels.",
         syntax: "[shardchannel [shardchannel ...]]",
         since: "7.0.0",
+        route: Route::Unsubscribe(SubscriptionKind::ShardChannel),
         ..LEAVE
     },
     Spec {
@@ -103,6 +111,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Unsubscribes from the given channels, or from all channels.",
         syntax: "[channel [channel ...]]",
         since: "2.0.0",
+        route: Route::Unsubscribe(SubscriptionKind::Channel),
         ..LEAVE
     },
 ];
@@ -113,15 +122,17 @@ const STATE_COMMANDS: &[Spec] = &[
         summary: "Lists the channels that have subscribers.",
         syntax: "[pattern]",
         since: "2.8.0",
+        route: Route::Local(Local::PubSub(PubSubVerb::Channels)),
         ..STATE
     },
     Spec {
         name: "pubsub|help",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow"],
         summary: "Lists the subcommands.",
         since: "6.2.0",
+        route: Route::Local(Local::Help),
         ..PUBSUB
     },
     Spec {
@@ -129,6 +140,7 @@ const STATE_COMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Counts the patterns that have subscribers.",
         since: "2.8.0",
+        route: Route::Local(Local::PubSub(PubSubVerb::NumPat)),
         ..STATE
     },
     Spec {
@@ -136,6 +148,7 @@ const STATE_COMMANDS: &[Spec] = &[
         summary: "Counts the subscribers of each given channel.",
         syntax: "[channel [channel ...]]",
         since: "2.8.0",
+        route: Route::Local(Local::PubSub(PubSubVerb::NumSub)),
         ..STATE
     },
     Spec {
@@ -143,6 +156,7 @@ const STATE_COMMANDS: &[Spec] = &[
         summary: "Lists the shard channels that have subscribers.",
         syntax: "[pattern]",
         since: "7.0.0",
+        route: Route::Local(Local::PubSub(PubSubVerb::ShardChannels)),
         ..STATE
     },
     Spec {
@@ -150,6 +164,7 @@ const STATE_COMMANDS: &[Spec] = &[
         summary: "Counts the subscribers of each given shard channel.",
         syntax: "[shardchannel [shardchannel ...]]",
         since: "7.0.0",
+        route: Route::Local(Local::PubSub(PubSubVerb::ShardNumSub)),
         ..STATE
     },
 ];

@@ -2,7 +2,9 @@
 
 use super::NODE;
 use crate::args::Args;
-use crate::command::{FurtherKeys, Reach, Run, Spec};
+use crate::command::{
+    Family, Flag, FurtherKeys, Local, Role, Route, Run, ScriptSource, ScriptVerb, Spec,
+};
 use crate::functions;
 use crate::parse::parse_i64;
 
@@ -15,11 +17,17 @@ const DIFFERENCE: &str = "A script is rolled back if it reaches a limit: 10 bill
 
 const EVAL: Spec = Spec {
     arity: -3,
-    flags: &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    flag_list: &[
+        Flag::NoScript,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+    ],
     further_keys: FurtherKeys::Counted(2),
     key_flags: &["RW", "access", "update"],
     acl_categories: &["@slow", "@scripting"],
-    group: "scripting",
+    family: Family::Scripting,
     level: 1,
     complexity: "That of the script",
     argument_error: Some(wrong_count),
@@ -27,16 +35,23 @@ const EVAL: Spec = Spec {
 };
 
 const EVAL_RO: Spec = Spec {
-    flags: &["noscript", "readonly", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    flag_list: &[
+        Flag::NoScript,
+        Flag::ReadOnly,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+    ],
     key_flags: &["RO", "access"],
     since: "7.0.0",
     ..EVAL
 };
 
 const SCRIPT: Spec = Spec {
-    flags: &["noscript"],
+    flag_list: &[Flag::NoScript],
     acl_categories: &["@slow", "@scripting"],
-    group: "scripting",
+    family: Family::Scripting,
     level: 1,
     ..NODE
 };
@@ -45,22 +60,21 @@ const SCRIPT: Spec = Spec {
 const FUNCTION: Spec = Spec {
     arity: 2,
     since: "7.0.0",
-    reach: Reach::Read,
     complexity: "O(N) in the number of functions",
+    route: Route::Meta,
     ..SCRIPT
 };
 
 /// A subcommand of `FUNCTION` that changes libraries.
 const FUNCTION_WRITE: Spec = Spec {
-    flags: &["write", "noscript"],
+    flag_list: &[Flag::Write, Flag::NoScript],
     acl_categories: &["@write", "@slow", "@scripting"],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    reach: Reach::Write,
     difference: "Takes effect on all nodes as soon as the command is acknowledged.",
     ..FUNCTION
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "eval",
@@ -68,6 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "script numkeys [key ...] [arg ...]",
         since: "2.6.0",
         difference: DIFFERENCE,
+        route: Route::Script(ScriptSource::Text),
         ..EVAL
     },
     Spec {
@@ -75,6 +90,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Runs a read-only Lua script.",
         syntax: "script numkeys [key ...] [arg ...]",
         difference: "See `EVAL`.",
+        route: Route::Script(ScriptSource::Text),
         ..EVAL_RO
     },
     Spec {
@@ -84,6 +100,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.6.0",
         difference: "See `EVAL`. A node's script cache holds the scripts sent to that node since \
                      it started, and the scripts loaded with `SCRIPT LOAD` on any node.",
+        route: Route::Script(ScriptSource::Sha1),
         ..EVAL
     },
     Spec {
@@ -91,6 +108,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Runs a cached read-only Lua script, identified by its SHA-1.",
         syntax: "sha1 numkeys [key ...] [arg ...]",
         difference: "See `EVALSHA`.",
+        route: Route::Script(ScriptSource::Sha1),
         ..EVAL_RO
     },
     Spec {
@@ -100,6 +118,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         difference: "See `EVAL`. A library's variables do not keep their values between calls.",
         argument_error: Some(wrong_count_of_function),
+        route: Route::Script(ScriptSource::Function),
         ..EVAL
     },
     Spec {
@@ -108,12 +127,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "function numkeys [key ...] [arg ...]",
         difference: "See `FCALL`.",
         argument_error: Some(wrong_count_of_function),
+        route: Route::Script(ScriptSource::Function),
         ..EVAL_RO
     },
     Spec {
         name: "function",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         acl_categories: &["@slow"],
         summary: "Manages function libraries.",
         syntax: "subcommand [argument ...]",
@@ -160,21 +180,21 @@ const FUNCTION_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "function|help",
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         summary: "Lists the subcommands.",
-        reach: Reach::Node,
         complexity: "O(1)",
+        route: Route::Local(Local::Help),
         ..FUNCTION
     },
     Spec {
         name: "function|kill",
-        flags: &["noscript", "allow_busy"],
+        flag_list: &[Flag::NoScript, Flag::AllowBusy],
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         summary: "Stops the running function.",
-        reach: Reach::Node,
         complexity: "O(1)",
         difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
                      a limit of `EVAL`.",
+        route: Route::Local(Local::Script(ScriptVerb::Kill)),
         ..FUNCTION
     },
     Spec {
@@ -189,16 +209,17 @@ const FUNCTION_COMMANDS: &[Spec] = &[
     Spec {
         name: "function|load",
         arity: -3,
-        flags: &["write", "denyoom", "noscript"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
         summary: "Loads a function library.",
         syntax: "[REPLACE] code",
         run: Run::Write(functions::load),
+        role: Role::LoadLibrary,
         ..FUNCTION_WRITE
     },
     Spec {
         name: "function|restore",
         arity: -3,
-        flags: &["write", "denyoom", "noscript"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
         summary: "Loads libraries from the output of FUNCTION DUMP.",
         syntax: "payload [FLUSH | APPEND | REPLACE]",
         run: Run::Write(functions::restore),
@@ -206,7 +227,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "function|stats",
-        flags: &["noscript", "allow_busy"],
+        flag_list: &[Flag::NoScript, Flag::AllowBusy],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         summary: "Counts libraries and functions.",
         difference: "Never reports a running function.",
@@ -223,6 +244,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         syntax: "sha1 [sha1 ...]",
         since: "2.6.0",
         complexity: "O(N) in the number of scripts",
+        route: Route::Local(Local::Script(ScriptVerb::Exists)),
         ..SCRIPT
     },
     Spec {
@@ -232,27 +254,29 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         syntax: "[ASYNC | SYNC]",
         since: "2.6.0",
         complexity: "O(N) in the number of scripts",
-        reach: Reach::Write,
         run: Run::Write(functions::flush_scripts),
+        route: Route::Meta,
         ..SCRIPT
     },
     Spec {
         name: "script|help",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow", "@scripting"],
         summary: "Lists the subcommands.",
         since: "5.0.0",
+        route: Route::Local(Local::Help),
         ..SCRIPT
     },
     Spec {
         name: "script|kill",
         arity: 2,
-        flags: &["noscript", "allow_busy"],
+        flag_list: &[Flag::NoScript, Flag::AllowBusy],
         summary: "Stops the running script.",
         since: "2.6.0",
         difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
                      a limit of `EVAL`.",
+        route: Route::Local(Local::Script(ScriptVerb::Kill)),
         ..SCRIPT
     },
     Spec {
@@ -263,8 +287,9 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         since: "2.6.0",
         complexity: "O(N) in the length of the script",
         difference: "When the loaded scripts exceed 8 MiB, the oldest are evicted.",
-        reach: Reach::Write,
         run: Run::Write(functions::load_script),
+        route: Route::Meta,
+        role: Role::LoadScript,
         ..SCRIPT
     },
 ];

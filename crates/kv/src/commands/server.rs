@@ -3,40 +3,47 @@
 use super::generic::{self, whole};
 use super::transactions::{two_phase, watch};
 use super::{NODE, READ, stream};
-use crate::command::{Combine, Cost, Reach, Run, Spec};
+use crate::command::{
+    Combine, CommandVerb, ConfigVerb, Cost, Family, Flag, FlotillaVerb, Local, MemoryVerb, Merge,
+    Role, Route, Run, Spec,
+};
 use crate::machine::eval;
 use crate::{documents, functions};
 
 const COMMAND: Spec = Spec {
     arity: -2,
-    flags: &["loading", "stale"],
+    flag_list: &[Flag::Loading, Flag::Stale],
     acl_categories: &["@slow", "@connection"],
-    group: "server",
+    family: Family::Server,
     ..NODE
 };
 
-const CONFIG: Spec =
-    Spec { arity: 2, flags: &["loading", "stale"], acl_categories: &["@slow"], ..COMMAND };
+const CONFIG: Spec = Spec {
+    arity: 2,
+    flag_list: &[Flag::Loading, Flag::Stale],
+    acl_categories: &["@slow"],
+    ..COMMAND
+};
 
 /// Removes every key of some databases.
 const FLUSH: Spec = Spec {
     arity: -1,
-    flags: &["write"],
+    flag_list: &[Flag::Write],
     acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    reach: Reach::EveryShardWrite(Combine::AllOk),
     summary: "Deletes every key.",
     syntax: "[ASYNC | SYNC]",
     since: "1.0.0",
-    group: "server",
+    family: Family::Server,
     complexity: "O(1), the memory is given back in slices afterwards",
     difference: "Not atomic across shards: each shard is flushed separately. `ASYNC` and `SYNC` \
                  behave the same.",
     run: Run::Write(whole::flushall),
+    route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
     ..NODE
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "command",
@@ -47,12 +54,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.13",
         complexity: "O(N) in the number of commands",
         subcommands: COMMAND_COMMANDS,
+        route: Route::Local(Local::Command(CommandVerb::Info)),
         ..COMMAND
     },
     Spec {
         name: "config",
         arity: -2,
-        flags: &[],
+        flag_list: &[],
         summary: "Reads and changes the node's settings.",
         syntax: "subcommand [argument ...]",
         since: "2.0.0",
@@ -62,28 +70,28 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "dbsize",
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         acl_categories: &["@keyspace", "@read", "@fast"],
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        reach: Reach::EveryShardRead(Combine::Sum),
         summary: "Counts the keys in the current database.",
         since: "1.0.0",
-        group: "server",
+        family: Family::Server,
         difference: "Not atomic across shards: each shard is counted separately. On the cluster \
                      port, counts only the keys in the shards that this node leads.",
         run: Run::Read(whole::dbsize),
+        route: Route::EveryShard(Merge::Combine(Combine::Sum)),
         ..NODE
     },
-    Spec { name: "flushall", ..FLUSH },
-    Spec { name: "flushdb", run: Run::Write(whole::flushdb), ..FLUSH },
+    Spec { name: "flushall", role: Role::FlushAll, ..FLUSH },
+    Spec { name: "flushdb", run: Run::Write(whole::flushdb), role: Role::FlushDatabase, ..FLUSH },
     Spec {
         name: "flotilla",
         arity: -2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow"],
         summary: "Inspects and manages the Flotilla cluster.",
         syntax: "subcommand [argument ...]",
-        group: "server",
+        family: Family::Server,
         complexity: "Depends on the subcommand",
         difference: "Not in Redis.",
         subcommands: FLOTILLA_COMMANDS,
@@ -92,16 +100,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "info",
         arity: -1,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow", "@dangerous"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         summary: "Returns this node's state and statistics.",
         syntax: "[section [section ...]]",
         since: "1.0.0",
-        group: "server",
+        family: Family::Server,
         difference: "Returns only the fields that apply to Flotilla, and adds a `raft` section. \
                      The times in `commandstats` are each command's share of the node's event loop \
                      time.",
+        route: Route::Local(Local::Info),
         ..NODE
     },
     Spec {
@@ -111,20 +120,21 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Inspects memory usage.",
         syntax: "subcommand [argument ...]",
         since: "4.0.0",
-        group: "server",
+        family: Family::Server,
         complexity: "Depends on the subcommand",
         subcommands: MEMORY_COMMANDS,
         ..NODE
     },
     Spec {
         name: "time",
-        flags: &["loading", "stale", "fast"],
+        flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         acl_categories: &["@fast"],
         tips: &["nondeterministic_output"],
         summary: "Returns the node's Unix time in seconds and microseconds.",
         difference: "Has millisecond resolution: the last three digits are always 0.",
         since: "2.6.0",
-        group: "server",
+        family: Family::Server,
+        route: Route::Local(Local::Time),
         ..NODE
     },
 ];
@@ -135,6 +145,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Counts the commands.",
         since: "2.8.13",
+        route: Route::Local(Local::Command(CommandVerb::Count)),
         ..COMMAND
     },
     Spec {
@@ -145,6 +156,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(N) in the number of commands asked for",
         difference: "Omits the structured description of arguments.",
+        route: Route::Local(Local::Command(CommandVerb::Docs)),
         ..COMMAND
     },
     Spec {
@@ -154,6 +166,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         syntax: "command [argument ...]",
         since: "2.8.13",
         complexity: "O(N) in the number of arguments",
+        route: Route::Local(Local::Command(CommandVerb::GetKeys)),
         ..COMMAND
     },
     Spec {
@@ -163,6 +176,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         syntax: "command [argument ...]",
         since: "7.0.0",
         complexity: "O(N) in the number of arguments",
+        route: Route::Local(Local::Command(CommandVerb::GetKeysAndFlags)),
         ..COMMAND
     },
     Spec {
@@ -170,6 +184,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Lists the subcommands.",
         since: "5.0.0",
+        route: Route::Local(Local::Help),
         ..COMMAND
     },
     Spec {
@@ -179,6 +194,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         syntax: "[command-name [command-name ...]]",
         since: "2.8.13",
         complexity: "O(N) in the number of commands asked for",
+        route: Route::Local(Local::Command(CommandVerb::Info)),
         ..COMMAND
     },
     Spec {
@@ -188,6 +204,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         syntax: "[FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]",
         since: "7.0.0",
         complexity: "O(N) in the number of commands",
+        route: Route::Local(Local::Command(CommandVerb::List)),
         ..COMMAND
     },
 ];
@@ -196,28 +213,36 @@ const CONFIG_COMMANDS: &[Spec] = &[
     Spec {
         name: "config|get",
         arity: -3,
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         summary: "Returns the settings whose names match the patterns.",
         syntax: "parameter [parameter ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
         difference: "Supports the settings that client libraries and benchmarks ask for.",
+        route: Route::Local(Local::Config(ConfigVerb::Get)),
         ..CONFIG
     },
-    Spec { name: "config|help", summary: "Lists the subcommands.", since: "5.0.0", ..CONFIG },
+    Spec {
+        name: "config|help",
+        summary: "Lists the subcommands.",
+        since: "5.0.0",
+        route: Route::Local(Local::Help),
+        ..CONFIG
+    },
     Spec {
         name: "config|resetstat",
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         summary: "Resets the counters in `INFO` sections such as `stats` and `commandstats`.",
         since: "2.0.0",
+        route: Route::Local(Local::Config(ConfigVerb::ResetStat)),
         ..CONFIG
     },
     Spec {
         name: "config|set",
         arity: -4,
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
         summary: "Changes settings until the node restarts.",
         syntax: "parameter value [parameter value ...]",
@@ -234,6 +259,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
                      Settings that only tune Redis's memory layout, memory housekeeping and dumps \
                      are stored but have no effect. Other settings accept only their current \
                      value.",
+        route: Route::Local(Local::Config(ConfigVerb::Set)),
         ..CONFIG
     },
 ];
@@ -243,7 +269,7 @@ const MEMORY: Spec = Spec {
     acl_categories: &["@slow"],
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     since: "4.0.0",
-    group: "server",
+    family: Family::Server,
     ..NODE
 };
 
@@ -251,16 +277,18 @@ const MEMORY_COMMANDS: &[Spec] = &[
     Spec {
         name: "memory|doctor",
         summary: "Summarizes memory usage and reports any problems.",
+        route: Route::Local(Local::Memory(MemoryVerb::Doctor)),
         ..MEMORY
     },
     Spec {
         name: "memory|help",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow"],
         summary: "Lists the subcommands.",
         since: "4.0.0",
-        group: "server",
+        family: Family::Server,
+        route: Route::Local(Local::Help),
         ..NODE
     },
     Spec {
@@ -268,6 +296,7 @@ const MEMORY_COMMANDS: &[Spec] = &[
         summary: "Describes the allocator's state.",
         difference: "Replies that allocator statistics are unavailable, like a Redis built without \
                      jemalloc.",
+        route: Route::Local(Local::Memory(MemoryVerb::MallocStats)),
         ..MEMORY
     },
     Spec {
@@ -277,6 +306,7 @@ const MEMORY_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of connections",
         difference: "Frees the buffers of idle clients. The memory of deleted keys is freed \
                      automatically.",
+        route: Route::Local(Local::Memory(MemoryVerb::Purge)),
         ..MEMORY
     },
     Spec {
@@ -285,12 +315,13 @@ const MEMORY_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of connections",
         difference: "Returns only the statistics that apply to Flotilla. `total.allocated` covers \
                      the whole process, and the key statistics cover this node's replicas.",
+        route: Route::Local(Local::Memory(MemoryVerb::Stats)),
         ..MEMORY
     },
     Spec {
         name: "memory|usage",
         arity: -3,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         first_key: 2,
         last_key: 2,
         key_flags: &["RO"],
@@ -298,7 +329,7 @@ const MEMORY_COMMANDS: &[Spec] = &[
         summary: "Returns the bytes of memory that a key uses on each node that stores it.",
         syntax: "key [SAMPLES count]",
         since: "4.0.0",
-        group: "server",
+        family: Family::Server,
         run: Run::Read(generic::memory_usage),
         ..READ
     },
@@ -308,21 +339,21 @@ const MEMORY_COMMANDS: &[Spec] = &[
 const UNWATCH: Spec = Spec {
     name: "",
     arity: 5,
-    flags: &["admin", "write", "noscript"],
+    flag_list: &[Flag::Admin, Flag::Write, Flag::NoScript],
     // Not in `@write`: these commands change users and run scripts without their permissions.
     acl_categories: &["@admin", "@slow", "@dangerous"],
     first_key: 0,
     last_key: 0,
     key_step: 0,
     key_flags: &[],
-    reach: Reach::Write,
     summary: "Ends a watch on behalf of a node's client.",
     syntax: "node incarnation client",
-    group: "server",
+    family: Family::Server,
     level: 1,
     complexity: "O(N) in the number of keys",
     difference: "Not in Redis. Nodes ask shards to run this command for `WATCH`.",
     run: Run::Write(watch::unwatch),
+    route: Route::Meta,
     ..NODE
 };
 
@@ -336,6 +367,8 @@ const WATCH: Spec = Spec {
     summary: "Watches keys on behalf of a node's client.",
     syntax: "node incarnation client key [key ...]",
     run: Run::Write(watch::watch),
+    route: Route::Keyed,
+    role: Role::ChangeWatch,
     ..UNWATCH
 };
 
@@ -361,14 +394,15 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|change",
         arity: -4,
-        flags: &["admin", "noscript", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
-        group: "server",
+        family: Family::Server,
         summary: "Starts or cancels the removal of nodes, or changes a cluster setting, like \
                   `flotilla leave`, `stay` and `set`. Only the leader of shard 0 accepts this \
                   command.",
         complexity: "O(N) in the number of shards",
         difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Change)),
         ..NODE
     },
     Spec {
@@ -380,13 +414,13 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|digest",
         arity: 3,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         first_key: 2,
         last_key: 2,
         key_flags: &["RO", "access"],
         acl_categories: &["@read", "@slow"],
         summary: "Returns a digest of a key's value.",
-        group: "server",
+        family: Family::Server,
         level: 1,
         complexity: "O(N) in the length of the value",
         difference: "Not in Redis.",
@@ -415,6 +449,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         cost: Cost::Script,
         options_level: Some(crate::scripts::level_of_call),
         run: Run::Write(eval),
+        role: Role::RunScript,
         ..TRANSACTION
     },
     Spec {
@@ -428,11 +463,12 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|help",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow"],
-        group: "server",
+        family: Family::Server,
         summary: "Lists the subcommands.",
         difference: "Not in Redis.",
+        route: Route::Local(Local::Help),
         ..NODE
     },
     Spec {
@@ -447,14 +483,14 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|lastid",
         arity: 3,
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         first_key: 2,
         last_key: 2,
         key_flags: &["RO"],
         acl_categories: &["@read", "@fast"],
         summary: "Returns the ID of the last entry that was added to a stream.",
         syntax: "key",
-        group: "server",
+        family: Family::Server,
         level: 1,
         difference: "Not in Redis.",
         run: Run::Read(stream::lastid),
@@ -463,7 +499,7 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|mark",
         arity: -3,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         first_key: 2,
         last_key: -1,
         key_step: 1,
@@ -471,17 +507,19 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
         acl_categories: &["@read", "@slow"],
         summary: "Returns a number that changes whenever any of the keys changes.",
         syntax: "key [key ...]",
-        group: "server",
+        family: Family::Server,
         level: 1,
         complexity: "O(N) in the number of keys",
         difference: "Not in Redis. Nodes ask shards to run this command for cross-shard reads.",
         run: Run::Read(two_phase::mark),
+        role: Role::Mark,
         ..READ
     },
     Spec {
         name: "flotilla|resolve",
         summary: "Returns whether a cross-shard transaction has committed, and aborts it if not.",
         run: Run::Write(two_phase::resolve),
+        role: Role::Resolve,
         ..TRANSACTION
     },
     Spec {
@@ -496,32 +534,35 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|status",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@slow"],
         tips: &["nondeterministic_output"],
-        group: "server",
+        family: Family::Server,
         summary: "Describes nodes, shards, leaders, terms, commit indexes and lag.",
         complexity: "O(N) in the number of nodes and shards",
         difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Status)),
         ..NODE
     },
     Spec {
         name: "flotilla|untouched",
         summary: "Ends a watch, and returns null if a watched key was modified.",
         run: Run::Write(watch::untouched),
+        role: Role::CheckWatch,
         ..UNWATCH
     },
-    Spec { name: "flotilla|unwatch", ..UNWATCH },
+    Spec { name: "flotilla|unwatch", role: Role::ChangeWatch, ..UNWATCH },
     Spec {
         name: "flotilla|upgrade",
         arity: 2,
-        flags: &["admin", "loading", "stale"],
+        flag_list: &[Flag::Admin, Flag::Loading, Flag::Stale],
         acl_categories: &["@admin", "@slow", "@dangerous"],
-        group: "server",
+        family: Family::Server,
         summary: "Requests the next feature level, like `flotilla upgrade --finish`, and reports \
                   what the upgrade is waiting for. Repeat the command until the level has risen.",
         complexity: "O(N) in the number of nodes",
         difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Upgrade)),
         ..NODE
     },
     WATCH,
@@ -535,15 +576,15 @@ const FLOTILLA_COMMANDS: &[Spec] = &[
     Spec {
         name: "flotilla|versions",
         arity: 2,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@read", "@slow"],
-        group: "server",
+        family: Family::Server,
         // A node with a new disk asks this before it knows the cluster's level.
         level: 0,
-        reach: Reach::Read,
         summary: "Returns how many times the cluster's functions and scripts have changed.",
         difference: "Not in Redis. Nodes ask shard 0 to run this command.",
         run: Run::Read(functions::versions),
+        route: Route::Meta,
         ..NODE
     },
 ];

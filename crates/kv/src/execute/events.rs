@@ -1,4 +1,4 @@
-//! Keyspace notifications: derives Redis's event names from the keys that a command changed.
+//! Keyspace notifications: emits a command's events for the keys that the command changed.
 
 use std::collections::BTreeSet;
 
@@ -6,31 +6,11 @@ use flotilla_shard::slot_of;
 
 use super::write_without_events;
 use crate::args::Args;
-use crate::command::{Spec, entry_of};
+use crate::command::{Event, Events, Role, Spec, entry_of};
 use crate::keyspace::{Entry, Keyspace, TableId};
 use crate::scope::Scope;
 use crate::scripts::key_in_other_database;
 use crate::values::stream::stream_of;
-
-/// Events that may empty a collection; these events are emitted even if the key is then removed.
-const MAY_EMPTY_KEY: [&str; 13] = [
-    "hdel",
-    "lpop",
-    "lrem",
-    "ltrim",
-    "rpop",
-    "spop",
-    "srem",
-    "zpopmax",
-    "zpopmin",
-    "zrem",
-    "zremrangebylex",
-    "zremrangebyrank",
-    "zremrangebyscore",
-];
-
-/// Events that already imply that the key is removed.
-const REMOVES_KEY: [&str; 3] = ["del", "move_from", "rename_from"];
 
 /// A key of a command, and the key's state before the command.
 struct KeyState<'a> {
@@ -72,7 +52,7 @@ pub(super) fn write_and_notify(
     let Some(spec) = entry_of(args).filter(|_| !args.is_quiet()) else {
         return write_without_events(keyspace, scope, args, out);
     };
-    let other = key_in_other_database(args).filter(|_| spec.name == "copy");
+    let other = key_in_other_database(args).filter(|_| spec.role == Role::Copy);
     let mut named: Vec<KeyState<'_>> = Vec::new();
     for (arg_index, key) in spec.keys(args).into_iter().flatten() {
         let database = other.filter(|_| arg_index == 2).map_or(args.database(), |it| it.0);
@@ -90,15 +70,14 @@ pub(super) fn write_and_notify(
     named.retain(|it| {
         let key = (it.at, keyspace.hasher().hash(it.key));
         // A command may name a key twice, and `DEL` removes the key only once.
-        let is_repeated = matches!(spec.name, "del" | "unlink") && !seen.insert(key);
-        let is_source = it.arg_index != destination_of(spec).unwrap_or(it.arg_index);
+        let is_repeated = spec.role == Role::Delete && !seen.insert(key);
+        let is_source = matches!(spec.events, Events::Destination(at, _) if at != it.arg_index);
         touched.binary_search(&key).is_ok() && !is_repeated && !is_source
     });
     for it in named.iter().filter(|it| it.had_expired) {
         keyspace.emit_event(it.at, it.key, "expired");
     }
-    if is_move(spec) {
-        // The destination list's event comes before the source list's.
+    if matches!(spec.events, Events::Transfer(_)) {
         named.reverse();
     }
     for it in named {
@@ -106,145 +85,50 @@ pub(super) fn write_and_notify(
         if keyspace.has_new_key_events() && is_new() {
             keyspace.emit_event(it.at, it.key, "new");
         }
-        if spec.group == "stream" {
-            notify_stream(keyspace, scope.now_ms, spec, &it);
-            continue;
+        for event in events_of(spec, args, &it, keyspace.find(it.at, it.key, scope.now_ms))
+            .into_iter()
+            .flatten()
+        {
+            keyspace.emit_event(it.at, it.key, event);
         }
-        notify(keyspace, scope.now_ms, (spec, args), &it);
+        if spec.role == Role::Move {
+            let database = args.get(2).and_then(|word| str::from_utf8(word).ok()?.parse().ok());
+            let to = keyspace.table(slot_of(it.key), database.unwrap_or_default());
+            keyspace.emit_event(to, it.key, "move_to");
+        }
     }
 }
 
-fn notify_stream(keyspace: &mut Keyspace, now_ms: u64, spec: &Spec, it: &KeyState<'_>) {
-    let now = StreamCounts::of(keyspace.find(it.at, it.key, now_ms));
-    let mut notify = |event| keyspace.emit_event(it.at, it.key, event);
-    match spec.name {
-        "xadd" => {
-            notify("xadd");
-            if now.entries <= it.stream.entries {
-                notify("xtrim");
-            }
+/// The names of the events for a changed key, in order.
+fn events_of(
+    spec: &Spec,
+    args: Args<'_>,
+    before: &KeyState<'_>,
+    after: Option<Entry<'_>>,
+) -> [Option<&'static str>; 2] {
+    let event = match spec.events {
+        Events::None => return [None, None],
+        Events::Each(event) => event,
+        Events::ByArguments(choose) | Events::Transfer(choose) => choose(args, before.arg_index),
+        Events::Destination(_, name) => Event::Change(name),
+        Events::Stream(name) => return [Some(name), None],
+        Events::StreamAppend => {
+            let is_trimmed = StreamCounts::of(after).entries <= before.stream.entries;
+            return [Some("xadd"), is_trimmed.then_some("xtrim")];
         }
-        "xreadgroup" | "xclaim" | "xautoclaim" if now.consumers > it.stream.consumers => {
-            notify("xgroup-createconsumer");
+        Events::NewConsumer => {
+            let is_new = StreamCounts::of(after).consumers > before.stream.consumers;
+            return [is_new.then_some("xgroup-createconsumer"), None];
         }
-        "xreadgroup" | "xclaim" | "xautoclaim" | "xack" => {}
-        "xgroup|create" => notify("xgroup-create"),
-        "xgroup|createconsumer" => notify("xgroup-createconsumer"),
-        "xgroup|delconsumer" => notify("xgroup-delconsumer"),
-        "xgroup|destroy" => notify("xgroup-destroy"),
-        "xgroup|setid" => notify("xgroup-setid"),
-        name => notify(name),
-    }
-}
-
-fn notify(
-    keyspace: &mut Keyspace,
-    now_ms: u64,
-    (spec, args): (&Spec, Args<'_>),
-    it: &KeyState<'_>,
-) {
-    let KeyState { arg_index, at, key, existed, .. } = *it;
-    let exists = keyspace.find(at, key, now_ms).is_some();
-    let event = event_of(spec, args, arg_index);
-    if exists || (existed && (MAY_EMPTY_KEY.contains(&event) || REMOVES_KEY.contains(&event))) {
-        keyspace.emit_event(at, key, event);
-    }
-    if existed && !exists && !REMOVES_KEY.contains(&event) {
-        keyspace.emit_event(at, key, "del");
-    }
-    if event == "set" && exists && sets_expiry(spec, args) {
-        keyspace.emit_event(at, key, "expire");
-    }
-    if event == "move_from" {
-        let database = args.get(2).and_then(|word| str::from_utf8(word).ok()?.parse().ok());
-        let to = keyspace.table(slot_of(key), database.unwrap_or_default());
-        keyspace.emit_event(to, key, "move_to");
-    }
-}
-
-/// The index of the argument that names the destination, if the command stores a result. A source
-/// may be the same key, which still has only one event.
-fn destination_of(spec: &Spec) -> Option<usize> {
-    match spec.name {
-        "bitop" => Some(2),
-        name => (name.ends_with("store") || name == "pfmerge").then_some(1),
-    }
-}
-
-/// Whether a command moves an element from one list to another.
-fn is_move(spec: &Spec) -> bool {
-    matches!(spec.name, "lmove" | "rpoplpush" | "blmove" | "brpoplpush")
-}
-
-fn sets_expiry(spec: &Spec, args: Args<'_>) -> bool {
-    let times: [&[u8]; 4] = [b"ex", b"px", b"exat", b"pxat"];
-    let mut options = args.iter().skip(3);
-    let is_time = |word: &[u8]| times.iter().any(|time| word.eq_ignore_ascii_case(time));
-    matches!(spec.name, "setex" | "psetex") || (spec.name == "set" && options.any(is_time))
-}
-
-/// The event for the key at this argument index.
-fn event_of(spec: &Spec, args: Args<'_>, arg_index: usize) -> &'static str {
-    let has = |word: &[u8]| args.iter().skip(2).any(|it| it.eq_ignore_ascii_case(word));
-    let is = |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
-    match (spec.name, arg_index) {
-        ("setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "msetex" | "bitop", _) => {
-            "set"
-        }
-        ("incr" | "decr" | "decrby", _) => "incrby",
-        ("bitfield", _) => "setbit",
-        ("getex", _) if has(b"persist") => "persist",
-        ("getex" | "pexpire" | "expireat" | "pexpireat", _) => "expire",
-        ("getdel" | "unlink" | "delex", _) => "del",
-        ("lpushx", _) | ("rpoplpush" | "brpoplpush", 2) => "lpush",
-        ("rpushx", _) => "rpush",
-        ("rpoplpush" | "brpoplpush" | "brpop", _) => "rpop",
-        ("lmove" | "blmove", 2) => {
-            if is(4, b"left") {
-                "lpush"
-            } else {
-                "rpush"
-            }
-        }
-        ("lmove" | "blmove", _) => {
-            if is(3, b"left") {
-                "lpop"
-            } else {
-                "rpop"
-            }
-        }
-        ("blpop", _) => "lpop",
-        ("lmpop" | "blmpop", _) => {
-            if has(b"left") {
-                "lpop"
-            } else {
-                "rpop"
-            }
-        }
-        ("smove", 2) => "sadd",
-        ("smove", _) => "srem",
-        ("hsetnx" | "hmset", _) => "hset",
-        ("hpexpire" | "hexpireat" | "hpexpireat", _) => "hexpire",
-        ("zadd", _) if has(b"incr") => "zincr",
-        ("zincrby", _) => "zincr",
-        ("bzpopmin", _) => "zpopmin",
-        ("bzpopmax", _) => "zpopmax",
-        ("zmpop" | "bzmpop", _) => {
-            if has(b"min") {
-                "zpopmin"
-            } else {
-                "zpopmax"
-            }
-        }
-        ("geoadd", _) => "zadd",
-        ("georadius" | "georadiusbymember", _) => "georadiusstore",
-        ("pfmerge", _) => "pfadd",
-        ("sort", _) => "sortstore",
-        ("rename" | "renamenx", 2) => "rename_to",
-        ("rename" | "renamenx", _) => "rename_from",
-        ("copy", _) => "copy_to",
-        ("move", _) => "move_from",
-        (name, _) => name,
+    };
+    let exists = after.is_some();
+    match event {
+        _ if !exists && !before.existed => [None, None],
+        Event::Removal(name) => [Some(name), None],
+        Event::Shrink(name) => [Some(name), (!exists).then_some("del")],
+        _ if !exists => [Some("del"), None],
+        Event::Change(name) => [Some(name), None],
+        Event::SetWithExpiry => [Some("set"), Some("expire")],
     }
 }
 
@@ -254,11 +138,19 @@ mod tests {
 
     use super::*;
     use crate::args::ArgsBuf;
-    use crate::command::split;
+    use crate::command::{all, split};
     use crate::scope::SlotSet;
 
     /// Commands and the events that Redis 7.0 emits for them.
     const EVENTS: &str = include_str!("../../tests/events");
+
+    #[test]
+    fn every_write_of_keys_has_events() {
+        let specs = all().flat_map(|spec| spec.subcommands.iter().chain([spec]));
+        let writes = specs.filter(|spec| spec.is_write() && spec.has_keys() && !spec.is_own());
+        let silent = writes.filter(|spec| matches!(spec.events, Events::None));
+        assert_eq!(silent.map(|spec| spec.name).collect::<Vec<_>>(), ["xack"]);
+    }
 
     #[test]
     fn events_are_those_of_redis() {

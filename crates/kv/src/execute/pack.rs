@@ -15,15 +15,15 @@ use super::{
     finish_reply, may_have_long_reply, run_read,
 };
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Cost, Reach, Run, Spec, entry_of};
+use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
 use crate::hashing::hash_words;
 use crate::scope::Scope;
 
 /// The key of a command that may go into a pack: a command that uses no other key.
 pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
-    let is_plain = matches!(spec.reach, Reach::Read | Reach::Write)
+    let is_plain = spec.route == Route::Keyed
         && spec.cost != Cost::Payload
-        && spec.name != "move"
+        && spec.role != Role::Move
         && !spec.reads_pattern_keys(args);
     spec.only_key(args).filter(|_| is_plain)
 }

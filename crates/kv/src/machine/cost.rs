@@ -5,16 +5,12 @@ use flotilla_shard::{LEVEL_2, slot_of};
 
 use super::Machine;
 use crate::args::Args;
-use crate::command::{Cost, Spec, entry_of};
-use crate::commands::list::trimming_work;
-use crate::commands::stream::xadd_work;
+use crate::command::{Cost, Role, Spec, entry_of};
 use crate::entry::{Chunk, EntryView};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
 use crate::values::Value;
-use crate::values::list::rows_of;
-use crate::values::stream::stream_of;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
 const ELEMENT_BYTES: usize = 5;
@@ -58,10 +54,9 @@ impl Machine {
             || self.elements_in(args, spec.keys(args).into_iter().flatten().map(|it| it.1));
         args.len()
             + match spec.cost {
-                Cost::Arguments if spec.group == "string" => 0,
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
-                Cost::Values if spec.name.starts_with("flotilla|pack") => {
+                Cost::Values if spec.role == Role::Pack => {
                     values() + args.len() * PACKED_ARGUMENT_ELEMENTS
                 }
                 Cost::Values => values(),
@@ -82,22 +77,9 @@ impl Machine {
     /// The work of the commands that are nearly always cheap, and go through much of a large
     /// collection only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
-        let value = || {
-            let key = args.get(1)?;
-            let at = self.keyspace.table(slot_of(key), args.database());
-            Some(self.keyspace.find(at, key, self.clock_ms)?.value)
-        };
-        let number = |at| parse_i64(args.get(at)?);
-        match spec.name {
-            "ltrim" => Some(trimming_work(rows_of(value()?)?.len(), number(2)?, number(3)?)),
-            "xadd" => Some(xadd_work(args, stream_of(value()?)?)),
-            "hscan" | "sscan" | "zscan" | "xpending" => {
-                let count = args.iter().skip(3).filter_map(parse_i64).max()?;
-                let len = self.elements_in(args, args.get(1).into_iter());
-                Some(len.min(usize::try_from(count).ok()?))
-            }
-            _ => None,
-        }
+        let (work_in, key) = (spec.work_by_options?, args.get(1)?);
+        let at = self.keyspace.table(slot_of(key), args.database());
+        work_in(args, self.keyspace.find(at, key, self.clock_ms)?.value)
     }
 
     /// The number of elements in the large collections at these keys.

@@ -1,12 +1,13 @@
 //! The bitmap commands, which treat strings as arrays of bits.
 
-use crate::command::{Run, Spec};
+use crate::args::Args;
+use crate::command::{Event, Events, Family, Flag, Run, Spec};
 use crate::commands::{READ, WRITE, bitmap};
 
 const READ_BITS: Spec = Spec {
     arity: -2,
-    flags: &["readonly"],
-    group: "bitmap",
+    flag_list: &[Flag::ReadOnly],
+    family: Family::Bitmap,
     level: 1,
     acl_categories: &["@read", "@bitmap", "@slow"],
     complexity: "O(N) in the length of the part",
@@ -14,16 +15,16 @@ const READ_BITS: Spec = Spec {
 };
 
 const WRITE_BITS: Spec = Spec {
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     key_flags: &["RW", "access", "update"],
-    group: "bitmap",
+    family: Family::Bitmap,
     level: 1,
     acl_categories: &["@write", "@bitmap", "@slow"],
     difference: "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).",
     ..WRITE
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "bitcount",
@@ -44,11 +45,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(1) for each number",
         has_long_reply: Some(|_| true),
         run: Run::Write(bitmap::bitfield),
+        events: Events::Each(Event::Change("setbit")),
+        key_flags_by_options: Some(bitfield_key_flags),
         ..WRITE_BITS
     },
     Spec {
         name: "bitfield_ro",
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         acl_categories: &["@read", "@bitmap", "@fast"],
         summary: "Reads integers of any bit width inside a string.",
         syntax: "key [GET encoding offset [GET encoding offset ...]]",
@@ -70,6 +73,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the length of all sources",
         difference: "Fails if the source strings total more than 256 MiB.",
         run: Run::Write(bitmap::bitop),
+        events: Events::Destination(2, "set"),
         ..WRITE_BITS
     },
     Spec {
@@ -84,7 +88,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "getbit",
         arity: 3,
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         acl_categories: &["@read", "@bitmap", "@fast"],
         summary: "Returns the bit at an offset in a string.",
         syntax: "key offset",
@@ -101,6 +105,29 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key offset value",
         since: "2.2.0",
         run: Run::Write(bitmap::setbit),
+        events: Events::Each(Event::Change("setbit")),
         ..WRITE_BITS
     },
 ];
+
+fn bitfield_key_flags(args: Args<'_>) -> &'static [&'static str] {
+    if only_gets(args) { &["RO", "access"] } else { &["RW", "access", "update"] }
+}
+
+/// Whether a `BITFIELD` has only `GET` operations. A malformed request counts as a write.
+fn only_gets(args: Args<'_>) -> bool {
+    let mut words = args.iter().skip(2);
+    while let Some(word) = words.next() {
+        let operands = if word.eq_ignore_ascii_case(b"get") {
+            2
+        } else if word.eq_ignore_ascii_case(b"overflow") {
+            1
+        } else {
+            return false;
+        };
+        if words.nth(operands - 1).is_none() {
+            return false;
+        }
+    }
+    true
+}

@@ -1,11 +1,14 @@
 //! The commands for keys of any type.
 
 use super::{dump, expiry, object, rename_copy, sort, whole};
-use crate::command::{Combine, Cost, FurtherKeys, Merge, Reach, Run, Spec};
+use crate::args::Args;
+use crate::command::{
+    Combine, Cost, Event, Events, Family, Flag, FurtherKeys, Local, Merge, Role, Route, Run, Spec,
+};
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
 
 const READ_KEY: Spec = Spec {
-    group: "generic",
+    family: Family::Generic,
     key_flags: &["RO"],
     acl_categories: &["@keyspace", "@read", "@fast"],
     ..READ
@@ -14,14 +17,14 @@ const READ_KEY: Spec = Spec {
 const READ_EXPIRY: Spec = Spec { key_flags: &["RO", "access"], ..READ_KEY };
 
 const READ_KEYS: Spec = Spec {
-    group: "generic",
+    family: Family::Generic,
     key_flags: &["RO"],
     acl_categories: &["@keyspace", "@read", "@fast"],
     ..READ_MANY
 };
 
 const WRITE_EXPIRY: Spec =
-    Spec { group: "generic", acl_categories: &["@keyspace", "@write", "@fast"], ..WRITE };
+    Spec { family: Family::Generic, acl_categories: &["@keyspace", "@write", "@fast"], ..WRITE };
 
 /// A write of an expiry with the conditions of Redis 7.
 const SET_EXPIRY: Spec =
@@ -30,7 +33,7 @@ const SET_EXPIRY: Spec =
 /// A write of two keys, the second of which may be overwritten.
 const WRITE_PAIR: Spec = Spec {
     arity: 3,
-    flags: &["write"],
+    flag_list: &[Flag::Write],
     last_key: 2,
     other_key_flags: &["OW", "update"],
     acl_categories: &["@keyspace", "@write", "@slow"],
@@ -42,7 +45,7 @@ const WRITE_PAIR: Spec = Spec {
 const SORT: Spec = Spec {
     name: "sort",
     arity: -2,
-    flags: &["write", "denyoom", "movablekeys"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     further_keys: FurtherKeys::After(2, &["store"]),
     key_flags: &["RO", "access"],
     other_key_flags: &["OW", "update"],
@@ -51,7 +54,7 @@ const SORT: Spec = Spec {
     syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
              [ASC | DESC] [ALPHA] [STORE destination]",
     since: "1.0.0",
-    group: "generic",
+    family: Family::Generic,
     level: 1,
     complexity: "O(N+M*log(M)) for N elements of which M are given",
     difference: "Keys that `BY` and `GET` refer to must be in the same shard as the sorted key. \
@@ -60,13 +63,15 @@ const SORT: Spec = Spec {
     cost: Cost::Values,
     has_long_reply: Some(sort::has_no_destination),
     run: Run::Write(sort::sort),
+    role: Role::Sort,
+    events: Events::Each(Event::Change("sortstore")),
     ..WRITE
 };
 
 /// An `OBJECT` subcommand that inspects a key.
 const OBJECT: Spec = Spec {
     arity: 3,
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     first_key: 2,
     last_key: 2,
     acl_categories: &["@keyspace", "@read", "@slow"],
@@ -83,6 +88,7 @@ const OBJECT_COMMANDS: &[Spec] = &[
         difference: "Returns the encoding that Redis 7.4 would choose for a new value with the \
                      same contents.",
         run: Run::Read(object::encoding),
+        role: Role::Object,
         ..OBJECT
     },
     Spec {
@@ -95,17 +101,19 @@ const OBJECT_COMMANDS: &[Spec] = &[
                      not counted. Fails where the command would go through the Raft log: in a \
                      script, or between a connection's writes.",
         run: Run::Read(object::freq),
+        role: Role::Frequency,
         ..OBJECT
     },
     Spec {
         name: "object|help",
         arity: 2,
-        flags: &["loading", "stale"],
+        flag_list: &[Flag::Loading, Flag::Stale],
         acl_categories: &["@keyspace", "@slow"],
         summary: "Lists the subcommands.",
         since: "6.2.0",
-        group: "generic",
+        family: Family::Generic,
         level: 1,
+        route: Route::Local(Local::Help),
         ..NODE
     },
     Spec {
@@ -115,6 +123,7 @@ const OBJECT_COMMANDS: &[Spec] = &[
                      and accesses to some other keys all count as an access. Fails where the \
                      command would go through the Raft log, such as in a script.",
         run: Run::Read(object::idletime),
+        role: Role::IdleTime,
         ..OBJECT
     },
     Spec {
@@ -122,16 +131,17 @@ const OBJECT_COMMANDS: &[Spec] = &[
         summary: "Returns the number of references to a key's value.",
         difference: "Always returns 1.",
         run: Run::Read(object::refcount),
+        role: Role::Object,
         ..OBJECT
     },
 ];
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "copy",
         arity: -3,
-        flags: &["write", "denyoom"],
+        flag_list: &[Flag::Write, Flag::DenyOom],
         key_flags: &["RO", "access"],
         summary: "Copies a key's value to another key, optionally in another database.",
         syntax: "source destination [DB destination-db] [REPLACE]",
@@ -139,20 +149,24 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(1) for a large collection, O(N) for a string",
         cost: Cost::Values,
         run: Run::Write(rename_copy::copy),
+        role: Role::Copy,
+        events: Events::Each(Event::Change("copy_to")),
         ..WRITE_PAIR
     },
     Spec {
         name: "del",
         summary: "Deletes keys.",
         since: "1.0.0",
-        group: "generic",
+        family: Family::Generic,
         acl_categories: &["@keyspace", "@write", "@slow"],
         run: Run::Write(generic::del),
+        role: Role::Delete,
+        events: Events::Each(Event::Removal("del")),
         ..WRITE_MANY
     },
     Spec {
         name: "dump",
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         key_flags: &["RO", "access"],
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output"],
@@ -171,6 +185,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Counts how many of the keys exist; a key named twice counts twice.",
         since: "1.0.0",
         run: Run::Read(generic::exists),
+        role: Role::Inspect,
         ..READ_KEYS
     },
     Spec {
@@ -179,6 +194,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key seconds [NX | XX | GT | LT]",
         since: "1.0.0",
         run: Run::Write(expiry::expire),
+        events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -187,6 +203,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-seconds [NX | XX | GT | LT]",
         since: "1.2.0",
         run: Run::Write(expiry::expireat),
+        events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -194,23 +211,24 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the Unix time in seconds at which a key expires.",
         since: "7.0.0",
         run: Run::Read(expiry::expiretime),
+        role: Role::Inspect,
         ..READ_EXPIRY
     },
     Spec {
         name: "keys",
         arity: 2,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@keyspace", "@read", "@slow", "@dangerous"],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        reach: Reach::EveryShardRead(Combine::Concat),
         summary: "Lists all keys that match a pattern.",
         syntax: "pattern",
         since: "1.0.0",
-        group: "generic",
+        family: Family::Generic,
         complexity: "O(N) in the number of keys",
         difference: "Not atomic across shards: each shard is read separately.",
         cost: Cost::Shard,
         run: Run::Read(whole::keys),
+        route: Route::EveryShard(Merge::Combine(Combine::Concat)),
         ..NODE
     },
     Spec {
@@ -222,6 +240,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         level: 1,
         run: Run::Write(rename_copy::move_key),
+        role: Role::Move,
+        events: Events::Each(Event::Removal("move_from")),
         ..WRITE_EXPIRY
     },
     Spec {
@@ -231,7 +251,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Inspects a key's encoding and access statistics.",
         syntax: "subcommand [argument ...]",
         since: "2.2.3",
-        group: "generic",
+        family: Family::Generic,
         level: 1,
         complexity: "Depends on the subcommand",
         subcommands: OBJECT_COMMANDS,
@@ -242,6 +262,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Removes a key's time to live, so that the key never expires.",
         since: "2.2.0",
         run: Run::Write(expiry::persist),
+        events: Events::Each(Event::Change("persist")),
         ..WRITE_EXPIRY
     },
     Spec {
@@ -250,6 +271,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
         run: Run::Write(expiry::pexpire),
+        events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -258,6 +280,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
         run: Run::Write(expiry::pexpireat),
+        events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -265,6 +288,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the Unix time in milliseconds at which a key expires.",
         since: "7.0.0",
         run: Run::Read(expiry::pexpiretime),
+        role: Role::Inspect,
         ..READ_EXPIRY
     },
     Spec {
@@ -273,20 +297,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns a key's remaining time to live in milliseconds.",
         since: "2.6.0",
         run: Run::Read(expiry::pttl),
+        role: Role::Inspect,
         ..READ_EXPIRY
     },
     Spec {
         name: "randomkey",
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        reach: Reach::EveryShardRead(Combine::Concat),
-        merge: Some(Merge::Choose),
         summary: "Returns a key chosen uniformly at random.",
         since: "1.0.0",
-        group: "generic",
+        family: Family::Generic,
         level: 1,
         run: Run::Read(whole::randomkey),
+        route: Route::EveryShard(Merge::Choose),
         ..NODE
     },
     Spec {
@@ -297,11 +321,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::rename),
+        events: Events::ByArguments(rename_event),
         ..WRITE_PAIR
     },
     Spec {
         name: "renamenx",
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "access", "delete"],
         other_key_flags: &["OW", "insert"],
         acl_categories: &["@keyspace", "@write", "@fast"],
@@ -310,12 +335,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::renamenx),
+        events: Events::ByArguments(rename_event),
         ..WRITE_PAIR
     },
     Spec {
         name: "restore",
         arity: -4,
-        flags: &["write", "denyoom"],
+        flag_list: &[Flag::Write, Flag::DenyOom],
         key_flags: &["OW", "update"],
         acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
         summary: "Creates a key from the output of DUMP in Flotilla or Redis 5.0 to 7.4.",
@@ -326,55 +352,56 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Rejects module values. `IDLETIME` and `FREQ` are validated but ignored.",
         cost: Cost::Payload,
         run: Run::Write(dump::restore),
+        events: Events::Each(Event::Change("restore")),
         ..WRITE_EXPIRY
     },
     Spec {
         name: "scan",
         arity: -2,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output", "request_policy:special"],
-        reach: Reach::Scan,
         summary: "Returns one page of keys and the cursor for the next page.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         since: "2.8.0",
-        group: "generic",
+        family: Family::Generic,
         complexity: "O(1) a call, O(N) in the number of keys for all pages",
         difference: "A cursor encodes a hash slot and a key hash, so it stays valid on every node \
                      and after a failover. `COUNT` is capped at 1,000,000.",
         cost: Cost::Page,
         run: Run::Read(whole::scan),
+        route: Route::Scan,
         ..NODE
     },
     SORT,
     Spec {
         name: "sort_ro",
-        flags: &["readonly", "movablekeys"],
+        flag_list: &[Flag::ReadOnly, Flag::MovableKeys],
         further_keys: FurtherKeys::None,
         other_key_flags: &[],
         acl_categories: &["@read", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
-        reach: Reach::Read,
         summary: "Sorts the elements of a list, set or sorted set, and returns them.",
         syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
                  [ASC | DESC] [ALPHA]",
         since: "7.0.0",
         cost: Cost::Values,
         run: Run::Read(sort::sort_ro),
+        events: Events::None,
         ..SORT
     },
     Spec {
         name: "swapdb",
         arity: 3,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         acl_categories: &["@keyspace", "@write", "@fast", "@dangerous"],
-        reach: Reach::EveryShardWrite(Combine::AllOk),
         summary: "Exchanges the contents of two databases.",
         syntax: "index1 index2",
         since: "4.0.0",
-        group: "generic",
+        family: Family::Generic,
         level: 1,
         difference: "Not atomic across shards: each shard swaps the databases separately.",
         run: Run::Write(rename_copy::swapdb),
+        route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
         ..NODE
     },
     Spec {
@@ -391,6 +418,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns a key's remaining time to live in seconds.",
         since: "1.0.0",
         run: Run::Read(expiry::ttl),
+        role: Role::Inspect,
         ..READ_EXPIRY
     },
     Spec {
@@ -398,17 +426,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the data type of a key's value.",
         since: "1.0.0",
         run: Run::Read(generic::kind),
+        role: Role::Inspect,
         ..READ_KEY
     },
     Spec {
         name: "unlink",
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         summary: "Deletes keys.",
         since: "4.0.0",
-        group: "generic",
+        family: Family::Generic,
         acl_categories: &["@keyspace", "@write", "@fast"],
         difference: "Behaves exactly like `DEL`.",
         run: Run::Write(generic::del),
+        role: Role::Delete,
+        events: Events::Each(Event::Removal("del")),
         ..WRITE_MANY
     },
     Spec {
@@ -421,6 +452,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      shard's replicas have it on disk. Returns the size of that majority minus \
                      one, whatever number was requested: 1 with 3 replicas, 2 with 5. The \
                      remaining replicas catch up shortly after.",
+        route: Route::Local(Local::Wait),
         ..WAIT
     },
     Spec {
@@ -431,15 +463,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "7.2.0",
         difference: "Like `WAIT`: one copy counts as local and the others count as replicas. Both \
                      numbers are 0 if the node's disk does not make synced data durable.",
+        route: Route::Local(Local::WaitAof),
         ..WAIT
     },
 ];
 
 /// A command that reports on acknowledged writes.
 const WAIT: Spec = Spec {
-    flags: &["noscript"],
+    flag_list: &[Flag::NoScript],
     acl_categories: &["@slow", "@connection"],
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
-    group: "generic",
+    family: Family::Generic,
     ..NODE
 };
+
+fn rename_event(_: Args<'_>, key_at: usize) -> Event {
+    if key_at == 2 { Event::Change("rename_to") } else { Event::Removal("rename_from") }
+}

@@ -1,34 +1,34 @@
 //! The geospatial commands.
 
 use super::search;
-use crate::command::{Cost, FurtherKeys, Run, Spec};
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec};
 use crate::commands::{READ, WRITE, geo};
 
 const READ_GEO: Spec = Spec {
-    group: "geo",
+    family: Family::Geo,
     level: 1,
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     acl_categories: &["@read", "@geo", "@slow"],
     ..READ
 };
 
 const GROW: Spec = Spec {
-    group: "geo",
+    family: Family::Geo,
     level: 1,
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     acl_categories: &["@write", "@geo", "@slow"],
     ..WRITE
 };
 
 /// A search that may name a key to store its result in.
 const STORE_RADIUS: Spec = Spec {
-    flags: &["write", "denyoom", "movablekeys"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     key_flags: &["RO", "access"],
     other_key_flags: &["OW", "update"],
     ..GROW
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "geoadd",
@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "3.2.0",
         complexity: "O(log N) for each member",
         run: Run::Write(geo::geoadd),
+        events: Events::Each(Event::Change("zadd")),
         ..GROW
     },
     Spec {
@@ -82,6 +83,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
         run: Run::Write(search::georadius),
+        events: Events::Each(Event::Change("georadiusstore")),
         ..STORE_RADIUS
     },
     Spec {
@@ -108,6 +110,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
         run: Run::Write(search::georadiusbymember),
+        events: Events::Each(Event::Change("georadiusstore")),
         ..STORE_RADIUS
     },
     Spec {
@@ -150,6 +153,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
         run: Run::Write(search::geosearchstore),
+        events: Events::Destination(1, "geosearchstore"),
         ..GROW
     },
 ];

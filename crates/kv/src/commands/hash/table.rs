@@ -1,23 +1,23 @@
 //! The commands of hashes.
 
-use crate::command::{Cost, Run, Spec};
+use crate::command::{Cost, Event, Events, Family, Flag, Run, Spec};
 use crate::commands::string::counter;
-use crate::commands::{READ, WRITE, hash};
+use crate::commands::{READ, WRITE, hash, page_work};
 
 const READ_HASH: Spec =
-    Spec { group: "hash", level: 1, acl_categories: &["@read", "@hash", "@fast"], ..READ };
+    Spec { family: Family::Hash, level: 1, acl_categories: &["@read", "@hash", "@fast"], ..READ };
 
 const READ_WHOLE: Spec = Spec {
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     acl_categories: &["@read", "@hash", "@slow"],
     complexity: "O(N) in the number of fields",
     ..READ_HASH
 };
 
 const GROW_HASH: Spec = Spec {
-    group: "hash",
+    family: Family::Hash,
     level: 1,
-    flags: &["write", "denyoom", "fast"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     acl_categories: &["@write", "@hash", "@fast"],
     ..WRITE
 };
@@ -42,18 +42,19 @@ const READ_EXPIRY: Spec = Spec {
     ..READ_HASH
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hdel",
         arity: -3,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "delete"],
         summary: "Deletes fields from a hash.",
         syntax: "key field [field ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hdel),
+        events: Events::Each(Event::Shrink("hdel")),
         ..GROW_HASH
     },
     Spec {
@@ -70,12 +71,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hexpire",
         syntax: "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in seconds.",
+        events: Events::Each(Event::Change("hexpire")),
         ..SET_EXPIRY
     },
     Spec {
         name: "hexpireat",
         syntax: "key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in seconds.",
+        events: Events::Each(Event::Change("hexpire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -109,6 +112,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key field increment",
         since: "2.0.0",
         run: Run::Write(hash::hincrby),
+        events: Events::Each(Event::Change("hincrby")),
         ..GROW_HASH
     },
     Spec {
@@ -119,6 +123,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key field increment",
         since: "2.6.0",
         run: Run::Write(counter::hincrbyfloat),
+        events: Events::Each(Event::Change("hincrbyfloat")),
         ..GROW_HASH
     },
     Spec {
@@ -156,28 +161,32 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hmset),
+        events: Events::Each(Event::Change("hset")),
         ..GROW_HASH
     },
     Spec {
         name: "hpersist",
         arity: -5,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "update"],
         syntax: "key FIELDS count field [field ...]",
         summary: "Removes the time to live of hash fields, so that they never expire.",
         run: Run::Write(hash::hpersist),
+        events: Events::Each(Event::Change("hpersist")),
         ..SET_EXPIRY
     },
     Spec {
         name: "hpexpire",
         syntax: "key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in milliseconds.",
+        events: Events::Each(Event::Change("hexpire")),
         ..SET_EXPIRY
     },
     Spec {
         name: "hpexpireat",
         syntax: "key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in milliseconds.",
+        events: Events::Each(Event::Change("hexpire")),
         ..SET_EXPIRY
     },
     Spec {
@@ -213,6 +222,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) in the number of fields for all pages",
         run: Run::Read(hash::hscan),
+        work_by_options: Some(page_work),
         ..READ_WHOLE
     },
     Spec {
@@ -224,6 +234,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hset),
+        events: Events::Each(Event::Change("hset")),
         ..GROW_HASH
     },
     Spec {
@@ -234,6 +245,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key field value",
         since: "2.0.0",
         run: Run::Write(hash::hsetnx),
+        events: Events::Each(Event::Change("hset")),
         ..GROW_HASH
     },
     Spec {

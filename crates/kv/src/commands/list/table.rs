@@ -1,22 +1,26 @@
 //! The commands of lists.
 
-use crate::command::{Cost, FurtherKeys, Run, Spec, Timeout};
-use crate::commands::{READ, WRITE, list};
+use crate::args::Args;
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec, Timeout};
+use crate::commands::{READ, WRITE, has_word, list};
 use crate::execute::timeout;
+use crate::parse::parse_i64;
+use crate::values::Value;
+use crate::values::list::rows_of;
 
 const READ_LIST: Spec = Spec {
-    group: "list",
+    family: Family::List,
     level: 1,
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     acl_categories: &["@read", "@list", "@slow"],
     ..READ
 };
 
 /// Adds elements.
 const GROW_LIST: Spec = Spec {
-    group: "list",
+    family: Family::List,
     level: 1,
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     key_flags: &["RW", "insert"],
     acl_categories: &["@write", "@list", "@slow"],
     ..WRITE
@@ -24,7 +28,7 @@ const GROW_LIST: Spec = Spec {
 
 const PUSH: Spec = Spec {
     arity: -3,
-    flags: &["write", "denyoom", "fast"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     acl_categories: &["@write", "@list", "@fast"],
     syntax: "key element [element ...]",
     complexity: "O(N) in the number of elements named",
@@ -33,7 +37,7 @@ const PUSH: Spec = Spec {
 
 const POP: Spec = Spec {
     arity: -2,
-    flags: &["write", "fast"],
+    flag_list: &[Flag::Write, Flag::Fast],
     key_flags: &["RW", "access", "delete"],
     syntax: "key [count]",
     since: "1.0.0",
@@ -53,7 +57,7 @@ const MOVE: Spec = Spec {
 /// Waits for an element.
 const BLOCKING_POP: Spec = Spec {
     arity: -3,
-    flags: &["write", "blocking"],
+    flag_list: &[Flag::Write, Flag::Blocking],
     last_key: -2,
     acl_categories: &["@write", "@list", "@slow", "@blocking"],
     syntax: "key [key ...] timeout",
@@ -65,13 +69,13 @@ const BLOCKING_POP: Spec = Spec {
 };
 
 const BLOCKING_MOVE: Spec = Spec {
-    flags: &["write", "denyoom", "blocking"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::Blocking],
     acl_categories: &["@write", "@list", "@slow", "@blocking"],
     timeout: Timeout::Last,
     ..MOVE
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "blmove",
@@ -81,12 +85,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         argument_error: Some(list::blocking::blmove_error),
         run: Run::Write(list::blocking::blmove),
+        events: Events::Transfer(lmove_event),
         ..BLOCKING_MOVE
     },
     Spec {
         name: "blmpop",
         arity: -5,
-        flags: &["write", "blocking", "movablekeys"],
+        flag_list: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
         first_key: 0,
         last_key: 0,
         key_step: 0,
@@ -99,18 +104,21 @@ pub(crate) const COMMANDS: &[Spec] = &[
         argument_error: Some(list::blocking::blmpop_error),
         cost: Cost::Count,
         run: Run::Write(list::blocking::blmpop),
+        events: Events::ByArguments(lmpop_event),
         ..BLOCKING_POP
     },
     Spec {
         name: "blpop",
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::blpop),
+        events: Events::Each(Event::Shrink("lpop")),
         ..BLOCKING_POP
     },
     Spec {
         name: "brpop",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::brpop),
+        events: Events::Each(Event::Shrink("rpop")),
         ..BLOCKING_POP
     },
     Spec {
@@ -121,6 +129,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.2.0",
         argument_error: Some(timeout::last_timeout_error),
         run: Run::Write(list::blocking::brpoplpush),
+        events: Events::Transfer(rpoplpush_event),
         ..BLOCKING_MOVE
     },
     Spec {
@@ -142,11 +151,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the elements before the pivot",
         cost: Cost::Values,
         run: Run::Write(list::linsert),
+        events: Events::Each(Event::Change("linsert")),
         ..GROW_LIST
     },
     Spec {
         name: "llen",
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         key_flags: &["RO"],
         acl_categories: &["@read", "@list", "@fast"],
         summary: "Returns the length of a list.",
@@ -161,12 +171,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT",
         since: "6.2.0",
         run: Run::Write(list::lmove),
+        events: Events::Transfer(lmove_event),
         ..MOVE
     },
     Spec {
         name: "lmpop",
         arity: -4,
-        flags: &["write", "movablekeys"],
+        flag_list: &[Flag::Write, Flag::MovableKeys],
         first_key: 0,
         last_key: 0,
         key_step: 0,
@@ -179,6 +190,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         argument_error: Some(list::lmpop_error),
         cost: Cost::Count,
         run: Run::Write(list::lmpop),
+        events: Events::ByArguments(lmpop_event),
         ..POP
     },
     Spec {
@@ -186,6 +198,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Removes and returns elements from the head of a list.",
         cost: Cost::Count,
         run: Run::Write(list::lpop),
+        events: Events::Each(Event::Shrink("lpop")),
         ..POP
     },
     Spec {
@@ -204,6 +217,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds elements to the head of a list, one after the other.",
         since: "1.0.0",
         run: Run::Write(list::lpush),
+        events: Events::Each(Event::Change("lpush")),
         ..PUSH
     },
     Spec {
@@ -211,6 +225,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds elements to the head of a list, if the list exists.",
         since: "2.2.0",
         run: Run::Write(list::lpushx),
+        events: Events::Each(Event::Change("lpush")),
         ..PUSH
     },
     Spec {
@@ -227,7 +242,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lrem",
         arity: 4,
-        flags: &["write"],
+        flag_list: &[Flag::Write],
         key_flags: &["RW", "delete"],
         summary: "Removes occurrences of a value from a list.",
         syntax: "key count element",
@@ -235,6 +250,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the elements compared",
         cost: Cost::Values,
         run: Run::Write(list::lrem),
+        events: Events::Each(Event::Shrink("lrem")),
         ..GROW_LIST
     },
     Spec {
@@ -248,18 +264,21 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "An index that needs more than 32 bits is out of range, rather than taken \
                      modulo 2³².",
         run: Run::Write(list::lset),
+        events: Events::Each(Event::Change("lset")),
         ..GROW_LIST
     },
     Spec {
         name: "ltrim",
         arity: 4,
-        flags: &["write"],
+        flag_list: &[Flag::Write],
         key_flags: &["RW", "delete"],
         summary: "Keeps the list elements between two indexes and removes the rest.",
         syntax: "key start stop",
         since: "1.0.0",
         complexity: "O(N) in the smaller part at either border: what stays, or what goes",
         run: Run::Write(list::ltrim),
+        events: Events::Each(Event::Shrink("ltrim")),
+        work_by_options: Some(ltrim_work),
         ..GROW_LIST
     },
     Spec {
@@ -267,6 +286,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Removes and returns elements from the tail of a list.",
         cost: Cost::Count,
         run: Run::Write(list::rpop),
+        events: Events::Each(Event::Shrink("rpop")),
         ..POP
     },
     Spec {
@@ -276,6 +296,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination",
         since: "1.2.0",
         run: Run::Write(list::rpoplpush),
+        events: Events::Transfer(rpoplpush_event),
         ..MOVE
     },
     Spec {
@@ -283,6 +304,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds elements to the tail of a list.",
         since: "1.0.0",
         run: Run::Write(list::rpush),
+        events: Events::Each(Event::Change("rpush")),
         ..PUSH
     },
     Spec {
@@ -290,6 +312,33 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds elements to the tail of a list, if the list exists.",
         since: "2.2.0",
         run: Run::Write(list::rpushx),
+        events: Events::Each(Event::Change("rpush")),
         ..PUSH
     },
 ];
+
+const fn pop_event(is_left: bool) -> Event {
+    Event::Shrink(if is_left { "lpop" } else { "rpop" })
+}
+
+fn rpoplpush_event(_: Args<'_>, key_at: usize) -> Event {
+    if key_at == 2 { Event::Change("lpush") } else { pop_event(false) }
+}
+
+fn lmove_event(args: Args<'_>, key_at: usize) -> Event {
+    let is_left = args.get(key_at + 2).is_some_and(|side| side.eq_ignore_ascii_case(b"left"));
+    if key_at == 2 {
+        Event::Change(if is_left { "lpush" } else { "rpush" })
+    } else {
+        pop_event(is_left)
+    }
+}
+
+fn lmpop_event(args: Args<'_>, _: usize) -> Event {
+    pop_event(has_word(args, 2, "left"))
+}
+
+fn ltrim_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
+    let number = |at| parse_i64(args.get(at)?);
+    Some(list::trimming_work(rows_of(value)?.len(), number(2)?, number(3)?))
+}

@@ -1,20 +1,21 @@
 //! The commands of sets.
 
-use crate::command::{Cost, FurtherKeys, Run, Spec};
-use crate::commands::{READ, WRITE, set};
+use crate::args::Args;
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec};
+use crate::commands::{READ, WRITE, page_work, set};
 
 const READ_SET: Spec =
-    Spec { group: "set", level: 1, acl_categories: &["@read", "@set", "@fast"], ..READ };
+    Spec { family: Family::Set, level: 1, acl_categories: &["@read", "@set", "@fast"], ..READ };
 
 const READ_WHOLE: Spec = Spec {
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     acl_categories: &["@read", "@set", "@slow"],
     complexity: "O(N) in the number of members",
     ..READ_SET
 };
 
 const WRITE_SET: Spec =
-    Spec { group: "set", level: 1, acl_categories: &["@write", "@set", "@fast"], ..WRITE };
+    Spec { family: Family::Set, level: 1, acl_categories: &["@write", "@set", "@fast"], ..WRITE };
 
 /// Reads several sets.
 const READ_SETS: Spec = Spec {
@@ -29,7 +30,7 @@ const READ_SETS: Spec = Spec {
 /// Stores the result of a set operation in the first key.
 const STORE: Spec = Spec {
     arity: -3,
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     last_key: -1,
     key_flags: &["OW", "update"],
     other_key_flags: &["RO", "access"],
@@ -46,18 +47,19 @@ const FILTER_COMPLEXITY: &str = "O(N*M) in the number of members gone through an
 /// The complexity of unions.
 const UNION_COMPLEXITY: &str = "O(N) in the number of members of all sets";
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "sadd",
         arity: -3,
-        flags: &["write", "denyoom", "fast"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
         key_flags: &["RW", "insert"],
         summary: "Adds members to a set and returns the number of new members.",
         syntax: "key member [member ...]",
         since: "1.0.0",
         complexity: "O(N) in the number of members named",
         run: Run::Write(set::sadd),
+        events: Events::Each(Event::Change("sadd")),
         ..WRITE_SET
     },
     Spec {
@@ -82,6 +84,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: FILTER_COMPLEXITY,
         cost: Cost::Values,
         run: Run::Write(set::sdiffstore),
+        events: Events::Destination(1, "sdiffstore"),
         ..STORE
     },
     Spec {
@@ -95,7 +98,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "sintercard",
         arity: -3,
-        flags: &["readonly", "movablekeys"],
+        flag_list: &[Flag::ReadOnly, Flag::MovableKeys],
         first_key: 0,
         last_key: 0,
         key_step: 0,
@@ -115,6 +118,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: FILTER_COMPLEXITY,
         cost: Cost::Values,
         run: Run::Write(set::sinterstore),
+        events: Events::Destination(1, "sinterstore"),
         ..STORE
     },
     Spec {
@@ -156,6 +160,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination member",
         since: "1.0.0",
         run: Run::Write(set::smove),
+        events: Events::ByArguments(smove_event),
         ..WRITE_SET
     },
     Spec {
@@ -169,6 +174,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of members given",
         cost: Cost::Count,
         run: Run::Write(set::spop),
+        events: Events::Each(Event::Shrink("spop")),
         ..WRITE_SET
     },
     Spec {
@@ -192,6 +198,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         complexity: "O(N) in the number of members named",
         run: Run::Write(set::srem),
+        events: Events::Each(Event::Shrink("srem")),
         ..WRITE_SET
     },
     Spec {
@@ -203,6 +210,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) in the number of members for all pages",
         run: Run::Read(set::sscan),
+        work_by_options: Some(page_work),
         ..READ_WHOLE
     },
     Spec {
@@ -219,6 +227,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: UNION_COMPLEXITY,
         cost: Cost::Values,
         run: Run::Write(set::sunionstore),
+        events: Events::Destination(1, "sunionstore"),
         ..STORE
     },
 ];
+
+fn smove_event(_: Args<'_>, key_at: usize) -> Event {
+    if key_at == 2 { Event::Change("sadd") } else { Event::Shrink("srem") }
+}

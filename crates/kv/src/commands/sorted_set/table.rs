@@ -1,23 +1,27 @@
 //! The commands of sorted sets.
 
 use super::{blocking, combine, range};
-use crate::command::{Cost, FurtherKeys, Run, Spec, Timeout};
-use crate::commands::{READ, WRITE, sorted_set};
+use crate::args::Args;
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec, Timeout};
+use crate::commands::{READ, WRITE, has_word, page_work, sorted_set};
 use crate::execute::timeout;
 
 const READ_SET: Spec = Spec {
-    group: "sorted-set",
+    family: Family::SortedSet,
     level: 1,
     acl_categories: &["@read", "@sortedset", "@fast"],
     ..READ
 };
 
-const READ_RANGE: Spec =
-    Spec { flags: &["readonly"], acl_categories: &["@read", "@sortedset", "@slow"], ..READ_SET };
+const READ_RANGE: Spec = Spec {
+    flag_list: &[Flag::ReadOnly],
+    acl_categories: &["@read", "@sortedset", "@slow"],
+    ..READ_SET
+};
 
 /// A read of the keys that follow a key count.
 const READ_MANY_SETS: Spec = Spec {
-    flags: &["readonly", "movablekeys"],
+    flag_list: &[Flag::ReadOnly, Flag::MovableKeys],
     first_key: 0,
     last_key: 0,
     key_step: 0,
@@ -27,18 +31,18 @@ const READ_MANY_SETS: Spec = Spec {
 };
 
 const GROW: Spec = Spec {
-    group: "sorted-set",
+    family: Family::SortedSet,
     level: 1,
-    flags: &["write", "denyoom", "fast"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     acl_categories: &["@write", "@sortedset", "@fast"],
     ..WRITE
 };
 
 const POP: Spec =
-    Spec { flags: &["write", "fast"], key_flags: &["RW", "access", "delete"], ..GROW };
+    Spec { flag_list: &[Flag::Write, Flag::Fast], key_flags: &["RW", "access", "delete"], ..GROW };
 
 const POP_MANY: Spec = Spec {
-    flags: &["write", "movablekeys"],
+    flag_list: &[Flag::Write, Flag::MovableKeys],
     first_key: 0,
     last_key: 0,
     key_step: 0,
@@ -51,7 +55,7 @@ const POP_MANY: Spec = Spec {
 /// Waits for a member.
 const BLOCKING_POP: Spec = Spec {
     arity: -3,
-    flags: &["write", "blocking", "fast"],
+    flag_list: &[Flag::Write, Flag::Blocking, Flag::Fast],
     last_key: -2,
     acl_categories: &["@write", "@sortedset", "@fast", "@blocking"],
     syntax: "key [key ...] timeout",
@@ -64,14 +68,14 @@ const BLOCKING_POP: Spec = Spec {
 };
 
 const REMOVE: Spec = Spec {
-    flags: &["write"],
+    flag_list: &[Flag::Write],
     key_flags: &["RW", "delete"],
     acl_categories: &["@write", "@sortedset", "@slow"],
     ..GROW
 };
 
 const STORE_RANGE: Spec = Spec {
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     last_key: 2,
     key_flags: &["OW", "update"],
     other_key_flags: &["RO", "access"],
@@ -81,18 +85,18 @@ const STORE_RANGE: Spec = Spec {
 
 /// A write of a destination key from the source keys that follow a key count.
 const STORE_MANY: Spec = Spec {
-    flags: &["write", "denyoom", "movablekeys"],
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     last_key: 1,
     further_keys: FurtherKeys::Counted(2),
     ..STORE_RANGE
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "bzmpop",
         arity: -5,
-        flags: &["write", "blocking", "movablekeys"],
+        flag_list: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
         acl_categories: &["@write", "@sortedset", "@slow", "@blocking"],
         further_keys: FurtherKeys::Counted(2),
         summary: "Pops members like `ZMPOP`, blocking while all the sorted sets are empty.",
@@ -104,6 +108,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         argument_error: Some(blocking::bzmpop_error),
         cost: Cost::Count,
         run: Run::Write(blocking::bzmpop),
+        events: Events::ByArguments(zmpop_event),
         ..POP_MANY
     },
     Spec {
@@ -111,6 +116,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking \
                   while all are empty.",
         run: Run::Write(blocking::bzpopmax),
+        events: Events::Each(Event::Shrink("zpopmax")),
         ..BLOCKING_POP
     },
     Spec {
@@ -118,6 +124,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while \
                   all are empty.",
         run: Run::Write(blocking::bzpopmin),
+        events: Events::Each(Event::Shrink("zpopmin")),
         ..BLOCKING_POP
     },
     Spec {
@@ -129,6 +136,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N) for each member",
         difference: "A score of -0 is stored as 0, even in large sorted sets.",
         run: Run::Write(sorted_set::zadd),
+        events: Events::ByArguments(zadd_event),
         ..GROW
     },
     Spec {
@@ -170,6 +178,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N * K) in the members of the first set and the number of sets",
         cost: Cost::Values,
         run: Run::Write(combine::zdiffstore),
+        events: Events::Destination(1, "zdiffstore"),
         ..STORE_MANY
     },
     Spec {
@@ -181,6 +190,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.2.0",
         complexity: "O(log N) in the number of members",
         run: Run::Write(sorted_set::zincrby),
+        events: Events::Each(Event::Change("zincr")),
         ..GROW
     },
     Spec {
@@ -217,6 +227,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         cost: Cost::Values,
         run: Run::Write(combine::zinterstore),
+        events: Events::Destination(1, "zinterstore"),
         ..STORE_MANY
     },
     Spec {
@@ -239,6 +250,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         replies_by_protocol: true,
         cost: Cost::Count,
         run: Run::Write(sorted_set::zmpop),
+        events: Events::ByArguments(zmpop_event),
         ..POP_MANY
     },
     Spec {
@@ -261,6 +273,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         replies_by_protocol: true,
         cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmax),
+        events: Events::Each(Event::Shrink("zpopmax")),
         ..POP
     },
     Spec {
@@ -273,6 +286,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         replies_by_protocol: true,
         cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmin),
+        events: Events::Each(Event::Shrink("zpopmin")),
         ..POP
     },
     Spec {
@@ -336,6 +350,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         cost: Cost::Values,
         run: Run::Write(range::zrangestore),
+        events: Events::Destination(1, "zrangestore"),
         ..STORE_RANGE
     },
     Spec {
@@ -352,13 +367,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zrem",
         arity: -3,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         acl_categories: &["@write", "@sortedset", "@fast"],
         summary: "Removes members from a sorted set and returns the number removed.",
         syntax: "key member [member ...]",
         since: "1.2.0",
         complexity: "O(log N) for each member",
         run: Run::Write(sorted_set::zrem),
+        events: Events::Each(Event::Shrink("zrem")),
         ..REMOVE
     },
     Spec {
@@ -370,6 +386,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members removed",
         cost: Cost::Values,
         run: Run::Write(range::zremrangebylex),
+        events: Events::Each(Event::Shrink("zremrangebylex")),
         ..REMOVE
     },
     Spec {
@@ -381,6 +398,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members removed",
         cost: Cost::Values,
         run: Run::Write(range::zremrangebyrank),
+        events: Events::Each(Event::Shrink("zremrangebyrank")),
         ..REMOVE
     },
     Spec {
@@ -392,6 +410,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members removed",
         cost: Cost::Values,
         run: Run::Write(range::zremrangebyscore),
+        events: Events::Each(Event::Shrink("zremrangebyscore")),
         ..REMOVE
     },
     Spec {
@@ -452,6 +471,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(1) a call, O(N) in the number of members for all pages",
         difference: "Scores are formatted as by `ZSCORE`, even in large sorted sets.",
         run: Run::Read(sorted_set::zscan),
+        work_by_options: Some(page_work),
         ..READ_RANGE
     },
     Spec {
@@ -486,6 +506,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N * log N) in the number of members",
         cost: Cost::Values,
         run: Run::Write(combine::zunionstore),
+        events: Events::Destination(1, "zunionstore"),
         ..STORE_MANY
     },
 ];
+
+fn zadd_event(args: Args<'_>, _: usize) -> Event {
+    Event::Change(if has_word(args, 2, "incr") { "zincr" } else { "zadd" })
+}
+
+fn zmpop_event(args: Args<'_>, _: usize) -> Event {
+    Event::Shrink(if has_word(args, 2, "min") { "zpopmin" } else { "zpopmax" })
+}

@@ -1,20 +1,25 @@
 //! The commands of streams.
 
 use super::{claiming, group, info, reading};
-use crate::command::{Cost, FurtherKeys, Reach, Run, Spec, Timeout};
-use crate::commands::{NODE, READ, WRITE, stream};
+use crate::args::Args;
+use crate::command::{
+    Cost, Events, Family, Flag, FurtherKeys, Local, Role, Route, Run, Spec, Timeout,
+};
+use crate::commands::{NODE, READ, WRITE, page_work, stream};
+use crate::values::Value;
+use crate::values::stream::stream_of;
 
 const READ_STREAM: Spec = Spec {
-    group: "stream",
+    family: Family::Stream,
     level: 1,
-    flags: &["readonly"],
+    flag_list: &[Flag::ReadOnly],
     acl_categories: &["@read", "@stream", "@slow"],
     since: "5.0.0",
     ..READ
 };
 
 const CHANGE: Spec = Spec {
-    group: "stream",
+    family: Family::Stream,
     level: 1,
     acl_categories: &["@write", "@stream", "@fast"],
     since: "5.0.0",
@@ -38,7 +43,7 @@ const CLAIM: Spec = Spec {
 /// Reads the streams listed after `STREAMS`.
 const READ_MANY: Spec = Spec {
     arity: -4,
-    flags: &["readonly", "blocking", "movablekeys"],
+    flag_list: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
     first_key: 0,
     last_key: 0,
     key_step: 0,
@@ -59,7 +64,7 @@ const READ_MANY: Spec = Spec {
 const INFO: Spec = Spec { first_key: 2, last_key: 2, ..READ_STREAM };
 const GROUP: Spec = Spec {
     arity: 5,
-    flags: &["write"],
+    flag_list: &[Flag::Write],
     first_key: 2,
     last_key: 2,
     acl_categories: &["@write", "@stream", "@slow"],
@@ -68,18 +73,18 @@ const GROUP: Spec = Spec {
 
 const HELP: Spec = Spec {
     arity: 2,
-    flags: &["loading", "stale"],
+    flag_list: &[Flag::Loading, Flag::Stale],
     acl_categories: &["@stream", "@slow"],
     summary: "Lists the subcommands.",
     since: "5.0.0",
-    group: "stream",
+    family: Family::Stream,
     level: 1,
     ..NODE
 };
 
 const CONTAINER: Spec = Spec {
     arity: -2,
-    flags: &[],
+    flag_list: &[],
     acl_categories: &["@slow"],
     syntax: "subcommand [argument ...]",
     complexity: "Depends on the subcommand",
@@ -90,21 +95,23 @@ const GROUP_COMMANDS: &[Spec] = &[
     Spec {
         name: "xgroup|create",
         arity: -5,
-        flags: &["write", "denyoom"],
+        flag_list: &[Flag::Write, Flag::DenyOom],
         key_flags: &["RW", "insert"],
         summary: "Creates a consumer group that reads the entries after an ID.",
         syntax: "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]",
         run: Run::Write(group::create),
+        events: Events::Stream("xgroup-create"),
         ..GROUP
     },
     Spec {
         name: "xgroup|createconsumer",
-        flags: &["write", "denyoom"],
+        flag_list: &[Flag::Write, Flag::DenyOom],
         key_flags: &["RW", "insert"],
         summary: "Adds a consumer to a consumer group.",
         syntax: "key group consumer",
         since: "6.2.0",
         run: Run::Write(group::createconsumer),
+        events: Events::Stream("xgroup-createconsumer"),
         ..GROUP
     },
     Spec {
@@ -115,6 +122,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of its pending entries",
         cost: Cost::Values,
         run: Run::Write(group::delconsumer),
+        events: Events::Stream("xgroup-delconsumer"),
         ..GROUP
     },
     Spec {
@@ -124,15 +132,17 @@ const GROUP_COMMANDS: &[Spec] = &[
         summary: "Deletes a consumer group.",
         syntax: "key group",
         run: Run::Write(group::destroy),
+        events: Events::Stream("xgroup-destroy"),
         ..GROUP
     },
-    Spec { name: "xgroup|help", ..HELP },
+    Spec { name: "xgroup|help", route: Route::Local(Local::Help), ..HELP },
     Spec {
         name: "xgroup|setid",
         arity: -5,
         summary: "Sets the ID after which a consumer group continues reading.",
         syntax: "key group id|$ [ENTRIESREAD entries-read]",
         run: Run::Write(group::setid),
+        events: Events::Stream("xgroup-setid"),
         ..GROUP
     },
 ];
@@ -156,7 +166,7 @@ const INFO_COMMANDS: &[Spec] = &[
         run: Run::Read(info::groups),
         ..INFO
     },
-    Spec { name: "xinfo|help", ..HELP },
+    Spec { name: "xinfo|help", route: Route::Local(Local::Help), ..HELP },
     Spec {
         name: "xinfo|stream",
         arity: -3,
@@ -168,7 +178,7 @@ const INFO_COMMANDS: &[Spec] = &[
     },
 ];
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xack",
@@ -182,7 +192,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xadd",
         arity: -5,
-        flags: &["write", "denyoom", "fast"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
         tips: &["nondeterministic_output"],
         summary: "Adds an entry to the end of a stream and returns its ID.",
         syntax: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
@@ -191,6 +201,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Generated IDs use the shard's replicated clock. For trimming with `~`, see \
                      `XTRIM`.",
         run: Run::Write(stream::xadd),
+        role: Role::StreamTrim,
+        events: Events::StreamAppend,
+        work_by_options: Some(xadd_work),
         ..CHANGE
     },
     Spec {
@@ -203,6 +216,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      call.",
         has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xautoclaim),
+        events: Events::NewConsumer,
         ..CLAIM
     },
     Spec {
@@ -213,6 +227,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Returns up to about 32 MiB per call, and claims only the entries that fit.",
         has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xclaim),
+        events: Events::NewConsumer,
         ..CLAIM
     },
     Spec {
@@ -223,6 +238,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key id [id ...]",
         complexity: "O(log N) for each id",
         run: Run::Write(stream::xdel),
+        events: Events::Stream("xdel"),
         ..CHANGE
     },
     Spec {
@@ -239,7 +255,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xlen",
-        flags: &["readonly", "fast"],
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
         key_flags: &["RO"],
         acl_categories: &["@read", "@stream", "@fast"],
         summary: "Counts the entries of a stream.",
@@ -255,6 +271,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M pending entries looked at",
         replies_by_protocol: true,
         run: Run::Read(stream::group::xpending),
+        work_by_options: Some(page_work),
         ..READ_STREAM
     },
     Spec {
@@ -271,15 +288,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   ones.",
         syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
         run: Run::Read(reading::xread),
+        role: Role::StreamRead,
         ..READ_MANY
     },
     Spec {
         name: "xreadgroup",
         arity: -7,
-        flags: &["write", "blocking", "movablekeys"],
+        flag_list: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
         further_keys: FurtherKeys::Streams(4),
         acl_categories: &["@write", "@stream", "@slow", "@blocking"],
-        reach: Reach::Write,
         summary: "Returns a consumer group's undelivered entries to a consumer, optionally \
                   blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
@@ -290,6 +307,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      one node.",
         has_long_reply: Some(|_| true),
         run: Run::Write(reading::xreadgroup),
+        role: Role::GroupRead,
+        events: Events::NewConsumer,
         ..READ_MANY
     },
     Spec {
@@ -303,16 +322,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xsetid",
         arity: -3,
-        flags: &["write", "denyoom", "fast"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
         summary: "Sets a stream's last ID; new entries must have a greater ID.",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         run: Run::Write(stream::xsetid),
+        events: Events::Stream("xsetid"),
         ..CHANGE
     },
     Spec {
         name: "xtrim",
         arity: -4,
-        flags: &["write"],
+        flag_list: &[Flag::Write],
         key_flags: &["RW", "delete"],
         acl_categories: &["@write", "@stream", "@slow"],
         tips: &["nondeterministic_output"],
@@ -323,6 +343,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      whatever their size in bytes. In scripts, a block is 100 entries.",
         cost: Cost::Values,
         run: Run::Write(stream::xtrim),
+        role: Role::StreamTrim,
+        events: Events::Stream("xtrim"),
         ..CHANGE
     },
 ];
+
+fn xadd_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
+    Some(stream::xadd_work(args, stream_of(value)?))
+}

@@ -1,23 +1,24 @@
 //! The commands of string values.
 
 use super::{counter, lcs, range};
-use crate::command::{Combine, FurtherKeys, Run, Spec};
-use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, string};
+use crate::args::Args;
+use crate::command::{Combine, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec};
+use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, has_word, string};
 
 const READ_STRING: Spec =
-    Spec { group: "string", acl_categories: &["@read", "@string", "@fast"], ..READ };
+    Spec { family: Family::String, acl_categories: &["@read", "@string", "@fast"], ..READ };
 
 /// A write that may allocate memory.
 const GROW_STRING: Spec = Spec {
-    group: "string",
-    flags: &["write", "denyoom", "fast"],
+    family: Family::String,
+    flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     acl_categories: &["@write", "@string", "@fast"],
     ..WRITE
 };
 
 /// A write that may allocate memory and that Redis does not flag as fast.
 const GROW_SLOWLY: Spec = Spec {
-    flags: &["write", "denyoom"],
+    flag_list: &[Flag::Write, Flag::DenyOom],
     acl_categories: &["@write", "@string", "@slow"],
     ..GROW_STRING
 };
@@ -27,7 +28,7 @@ const COUNTER: Spec = Spec { key_flags: &["RW", "access", "update"], ..GROW_STRI
 /// The limit for a string that grows in place.
 const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).";
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "append",
@@ -39,6 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the length of the result",
         difference: VALUE_LIMIT,
         run: Run::Write(range::append),
+        events: Events::Each(Event::Change("append")),
         ..GROW_STRING
     },
     Spec {
@@ -46,6 +48,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Subtracts 1 from a key's integer value; a missing key counts as 0.",
         since: "1.0.0",
         run: Run::Write(counter::decr),
+        events: Events::Each(Event::Change("incrby")),
         ..COUNTER
     },
     Spec {
@@ -55,12 +58,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key decrement",
         since: "1.0.0",
         run: Run::Write(counter::decrby),
+        events: Events::Each(Event::Change("incrby")),
         ..COUNTER
     },
     Spec {
         name: "delex",
         arity: -2,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "delete", "variable_flags"],
         summary: "Deletes a key if its string value meets a condition.",
         syntax: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
@@ -68,6 +72,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the length of the string",
         run: Run::Write(string::delex),
+        events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
     },
     Spec {
@@ -88,17 +93,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "getdel",
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "access", "delete"],
         summary: "Returns the string stored at a key and deletes the key.",
         since: "6.2.0",
         run: Run::Write(string::getdel),
+        events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
     },
     Spec {
         name: "getex",
         arity: -2,
-        flags: &["write", "fast"],
+        flag_list: &[Flag::Write, Flag::Fast],
         key_flags: &["RW", "access", "update"],
         summary: "Returns the string stored at a key and sets or removes its time to live.",
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | \
@@ -106,12 +112,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         has_long_reply: Some(|_| true),
         run: Run::Write(string::getex),
+        events: Events::ByArguments(getex_event),
         ..GROW_STRING
     },
     Spec {
         name: "getrange",
         arity: 4,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@read", "@string", "@slow"],
         summary: "Returns a substring; negative offsets count from the end.",
         syntax: "key start end",
@@ -129,6 +136,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         has_long_reply: Some(|_| true),
         run: Run::Write(string::getset),
+        events: Events::Each(Event::Change("set")),
         ..GROW_STRING
     },
     Spec {
@@ -136,6 +144,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds 1 to a key's integer value; a missing key counts as 0.",
         since: "1.0.0",
         run: Run::Write(counter::incr),
+        events: Events::Each(Event::Change("incrby")),
         ..COUNTER
     },
     Spec {
@@ -145,6 +154,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key increment",
         since: "1.0.0",
         run: Run::Write(counter::incrby),
+        events: Events::Each(Event::Change("incrby")),
         ..COUNTER
     },
     Spec {
@@ -155,12 +165,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.6.0",
         level: 1,
         run: Run::Write(counter::incrbyfloat),
+        events: Events::Each(Event::Change("incrbyfloat")),
         ..COUNTER
     },
     Spec {
         name: "lcs",
         arity: -3,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         last_key: 2,
         acl_categories: &["@read", "@string", "@slow"],
         summary: "Returns the longest common subsequence of two strings.",
@@ -177,7 +188,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         combine: Some(Combine::Interleave),
         summary: "Returns the strings stored at several keys.",
         since: "1.0.0",
-        group: "string",
+        family: Family::String,
         acl_categories: &["@read", "@string", "@fast"],
         run: Run::Read(string::mget),
         ..READ_MANY
@@ -185,7 +196,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "mset",
         arity: -3,
-        flags: &["write", "denyoom"],
+        flag_list: &[Flag::Write, Flag::DenyOom],
         key_step: 2,
         key_flags: &["OW", "update"],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
@@ -193,15 +204,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets several keys.",
         syntax: "key value [key value ...]",
         since: "1.0.1",
-        group: "string",
+        family: Family::String,
         acl_categories: &["@write", "@string", "@slow"],
         run: Run::Write(string::mset),
+        role: Role::MultiSet,
+        events: Events::Each(Event::Change("set")),
         ..WRITE_MANY
     },
     Spec {
         name: "msetex",
         arity: -4,
-        flags: &["write", "denyoom", "movablekeys"],
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
         first_key: 0,
         last_key: 0,
         key_step: 0,
@@ -216,6 +229,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of keys",
         argument_error: Some(string::msetex_error),
         run: Run::Write(string::msetex),
+        events: Events::Each(Event::Change("set")),
         ..GROW_SLOWLY
     },
     Spec {
@@ -230,6 +244,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the number of keys",
         run: Run::Write(string::msetnx),
+        events: Events::Each(Event::Change("set")),
         ..GROW_SLOWLY
     },
     Spec {
@@ -240,6 +255,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key milliseconds value",
         since: "2.6.0",
         run: Run::Write(string::psetex),
+        events: Events::Each(Event::SetWithExpiry),
         ..GROW_SLOWLY
     },
     Spec {
@@ -256,6 +272,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         options_level: Some(string::level_of_set),
         has_long_reply: Some(string::returns_old_value),
         run: Run::Write(string::set),
+        role: Role::Set,
+        events: Events::ByArguments(set_event),
+        key_flags_by_options: Some(set_key_flags),
         ..GROW_SLOWLY
     },
     Spec {
@@ -266,6 +285,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key seconds value",
         since: "2.0.0",
         run: Run::Write(string::setex),
+        events: Events::Each(Event::SetWithExpiry),
         ..GROW_SLOWLY
     },
     Spec {
@@ -276,6 +296,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key value",
         since: "1.0.0",
         run: Run::Write(string::setnx),
+        events: Events::Each(Event::Change("set")),
         ..GROW_STRING
     },
     Spec {
@@ -287,6 +308,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the length of the result",
         difference: VALUE_LIMIT,
         run: Run::Write(range::setrange),
+        events: Events::Each(Event::Change("setrange")),
         ..GROW_SLOWLY
     },
     Spec {
@@ -300,7 +322,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "substr",
         arity: 4,
-        flags: &["readonly"],
+        flag_list: &[Flag::ReadOnly],
         acl_categories: &["@read", "@string", "@slow"],
         summary: "Returns a substring; the old name of GETRANGE.",
         syntax: "key start end",
@@ -311,3 +333,22 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..READ_STRING
     },
 ];
+
+fn set_event(args: Args<'_>, _: usize) -> Event {
+    let has_expiry = ["ex", "px", "exat", "pxat"].iter().any(|time| has_word(args, 3, time));
+    if has_expiry { Event::SetWithExpiry } else { Event::Change("set") }
+}
+
+fn getex_event(args: Args<'_>, _: usize) -> Event {
+    Event::Change(if has_word(args, 2, "persist") { "persist" } else { "expire" })
+}
+
+/// A `SET` reads its key if the reply reveals anything about the old value.
+fn set_key_flags(args: Args<'_>) -> &'static [&'static str] {
+    let options = ["get", "ifeq", "ifne", "ifdeq", "ifdne"];
+    let reads = args
+        .iter()
+        .skip(3)
+        .any(|word| options.iter().any(|option| word.eq_ignore_ascii_case(option.as_bytes())));
+    if reads { &["RW", "access", "update"] } else { &["OW", "update"] }
+}

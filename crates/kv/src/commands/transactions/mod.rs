@@ -4,30 +4,32 @@ pub(crate) mod two_phase;
 pub(crate) mod watch;
 
 use super::NODE;
-use crate::command::Spec;
+use crate::command::{Family, Flag, Local, Route, Spec};
 
 const TRANSACTION: Spec = Spec {
-    flags: &["noscript", "loading", "stale", "fast", "allow_busy"],
+    flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
     acl_categories: &["@fast", "@transaction"],
-    group: "transactions",
+    family: Family::Transactions,
     ..NODE
 };
 
-/// The group, by name.
+/// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "discard",
         summary: "Cancels the transaction and drops the commands queued since MULTI.",
         since: "2.0.0",
         complexity: "O(1)",
+        route: Route::Local(Local::Discard),
         ..TRANSACTION
     },
     Spec {
         name: "exec",
-        flags: &["noscript", "loading", "stale", "skip_slowlog"],
+        flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowLog],
         acl_categories: &["@slow", "@transaction"],
         summary: "Atomically runs the commands queued since MULTI.",
         since: "1.2.0",
+        route: Route::Exec,
         ..TRANSACTION
     },
     Spec {
@@ -35,6 +37,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Begins a transaction: later commands are queued until EXEC.",
         since: "1.2.0",
         difference: "The queued commands may total at most 64 MiB, the size limit of one request.",
+        route: Route::Local(Local::Multi),
         ..TRANSACTION
     },
     Spec {
@@ -43,6 +46,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.2.0",
         complexity: "O(1)",
         level: 1,
+        route: Route::Local(Local::Unwatch),
         ..TRANSACTION
     },
     Spec {
@@ -60,6 +64,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      watch is more than 50 minutes old. A shard watches at most 100,000 keys; \
                      beyond that, the oldest watch fails in the same way.",
         level: 1,
+        route: Route::Watch,
         ..TRANSACTION
     },
 ];

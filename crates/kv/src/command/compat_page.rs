@@ -1,6 +1,6 @@
 //! `docs/COMPAT.md`, generated from the table.
 
-use super::{Spec, all};
+use super::{Family, Spec, all};
 use std::fmt::Write;
 
 /// The differences from Redis that apply to all commands.
@@ -103,28 +103,25 @@ const MISSING_NOTES: &str = "These commands return an error, but ACL rules may s
     `DEBUG` has only the subcommands listed under [Server](#server). Modules, client-side caching \
     and key eviction are not supported.";
 
-/// The headings of the groups.
-const GROUPS: &[(&str, &str)] = &[
-    ("string", "Strings"),
-    ("bitmap", "Bitmaps"),
-    ("hyperloglog", "HyperLogLog"),
-    ("hash", "Hashes"),
-    ("list", "Lists"),
-    ("set", "Sets"),
-    ("sorted-set", "Sorted sets"),
-    ("geo", "Geospatial indexes"),
-    ("stream", "Streams"),
-    ("generic", "Keys"),
-    ("pubsub", "Pub/Sub"),
-    ("transactions", "Transactions"),
-    ("scripting", "Scripts"),
-    ("connection", "Connections"),
-    ("server", "Server"),
-    ("cluster", "Cluster"),
+/// The headings of the families.
+const HEADINGS: &[(Family, &str)] = &[
+    (Family::String, "Strings"),
+    (Family::Bitmap, "Bitmaps"),
+    (Family::HyperLogLog, "HyperLogLog"),
+    (Family::Hash, "Hashes"),
+    (Family::List, "Lists"),
+    (Family::Set, "Sets"),
+    (Family::SortedSet, "Sorted sets"),
+    (Family::Geo, "Geospatial indexes"),
+    (Family::Stream, "Streams"),
+    (Family::Generic, "Keys"),
+    (Family::PubSub, "Pub/Sub"),
+    (Family::Transactions, "Transactions"),
+    (Family::Scripting, "Scripts"),
+    (Family::Connection, "Connections"),
+    (Family::Server, "Server"),
+    (Family::Cluster, "Cluster"),
 ];
-
-/// The name prefix of our own commands.
-const OWN: &str = "flotilla|";
 
 /// The whole of `docs/COMPAT.md`: the differences from Redis, then every command.
 pub fn compat_markdown() -> String {
@@ -142,10 +139,9 @@ pub fn compat_markdown() -> String {
     }
     line(&mut page, format_args!("\n{PORTS}\n{LIMITS}"));
     line(&mut page, format_args!("## Missing commands\n\n{MISSING}\n\n{MISSING_NOTES}\n"));
-    for (group, heading) in GROUPS {
-        let listed = all().filter(|spec| spec.group == *group).flat_map(listed);
-        let (own, listed): (Vec<&Spec>, Vec<&Spec>) =
-            listed.partition(|spec| spec.name.starts_with(OWN));
+    for (family, heading) in HEADINGS {
+        let listed = all().filter(|spec| spec.family == *family).flat_map(listed);
+        let (own, listed): (Vec<&Spec>, Vec<&Spec>) = listed.partition(|spec| spec.is_own());
         section(&mut page, heading, &listed);
         if !own.is_empty() {
             section_of_own(&mut page, &own);

@@ -1,0 +1,174 @@
+//! The commands that a node answers itself. Each variant has the name of its command.
+
+/// A command that the client's node answers without a shard's log or read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Local {
+    Asking,
+    Auth,
+    Discard,
+    Echo,
+    Hello,
+    Info,
+    Lolwut,
+    Monitor,
+    Multi,
+    Ping,
+    Quit,
+    ReadOnly,
+    ReadWrite,
+    Reset,
+    Select,
+    Time,
+    Unwatch,
+    Wait,
+    WaitAof,
+    Acl(AclVerb),
+    Client(ClientVerb),
+    Cluster(ClusterVerb),
+    Command(CommandVerb),
+    Config(ConfigVerb),
+    Debug(DebugVerb),
+    Flotilla(FlotillaVerb),
+    Latency(LatencyVerb),
+    Memory(MemoryVerb),
+    PubSub(PubSubVerb),
+    Script(ScriptVerb),
+    SlowLog(SlowLogVerb),
+    /// The `HELP` of any container.
+    Help,
+    /// A container that needs a subcommand, so that no request resolves to the container itself.
+    Container,
+}
+
+/// A subcommand of `ACL`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AclVerb {
+    Cat,
+    DelUser,
+    DryRun,
+    GenPass,
+    GetUser,
+    List,
+    Load,
+    Log,
+    Save,
+    SetUser,
+    Users,
+    WhoAmI,
+}
+
+/// A subcommand of `CLIENT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientVerb {
+    Caching,
+    GetName,
+    GetRedir,
+    Id,
+    Info,
+    Kill,
+    List,
+    NoEvict,
+    NoTouch,
+    Pause,
+    Reply,
+    SetInfo,
+    SetName,
+    Tracking,
+    TrackingInfo,
+    Unblock,
+    Unpause,
+}
+
+/// A subcommand of `CLUSTER`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterVerb {
+    CountKeysInSlot,
+    Info,
+    KeySlot,
+    Links,
+    MyId,
+    MyShardId,
+    Nodes,
+    Replicas,
+    Shards,
+    Slots,
+}
+
+/// A subcommand of `COMMAND`. `COMMAND` alone is `Info`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandVerb {
+    Count,
+    Docs,
+    GetKeys,
+    GetKeysAndFlags,
+    Info,
+    List,
+}
+
+/// A subcommand of `CONFIG`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigVerb {
+    Get,
+    ResetStat,
+    Set,
+}
+
+/// A subcommand of `DEBUG`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DebugVerb {
+    Error,
+    Protocol,
+}
+
+/// A subcommand of `FLOTILLA` that the node answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlotillaVerb {
+    Change,
+    Status,
+    Upgrade,
+}
+
+/// A subcommand of `LATENCY`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LatencyVerb {
+    Doctor,
+    Graph,
+    Histogram,
+    History,
+    Latest,
+    Reset,
+}
+
+/// A subcommand of `MEMORY` that the node answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryVerb {
+    Doctor,
+    MallocStats,
+    Purge,
+    Stats,
+}
+
+/// A subcommand of `PUBSUB`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PubSubVerb {
+    Channels,
+    NumPat,
+    NumSub,
+    ShardChannels,
+    ShardNumSub,
+}
+
+/// A subcommand of `SCRIPT` that the node answers. `FUNCTION KILL` is `Kill` too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptVerb {
+    Exists,
+    Kill,
+}
+
+/// A subcommand of `SLOWLOG`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlowLogVerb {
+    Get,
+    Len,
+    Reset,
+}

@@ -1,0 +1,99 @@
+//! The columns that say where a command runs, and which special treatment the command gets.
+
+use super::{Local, Merge};
+pub use crate::scripts::SubscriptionKind;
+
+/// The path of a command from the client's node to its reply.
+///
+/// On the four routes to shards, [`Spec::is_write`](super::Spec::is_write) chooses between the log
+/// and a read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// To the shards of the command's keys.
+    Keyed,
+    /// To shard 0, which holds the cluster-wide state. Nodes also send their own keyless commands
+    /// to other shards.
+    Meta,
+    /// To every shard; the rule merges the replies.
+    EveryShard(Merge),
+    /// To the shard that owns the cursor's slot.
+    Scan,
+    /// The node answers.
+    Local(Local),
+    /// The node finds the script's text, and runs the script in the shards of the keys.
+    Script(ScriptSource),
+    /// The node runs the queued transaction in the shards of its keys.
+    Exec,
+    /// The node registers the keys with their shards.
+    Watch,
+    /// The node sends a message to the subscribers on all nodes.
+    Publish(SubscriptionKind),
+    /// The node adds subscriptions of the client.
+    Subscribe(SubscriptionKind),
+    /// The node removes subscriptions of the client.
+    Unsubscribe(SubscriptionKind),
+}
+
+/// The meaning of the first argument of a command that calls a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptSource {
+    /// The script's text: `EVAL`.
+    Text,
+    /// The SHA-1 of the script's text: `EVALSHA`.
+    Sha1,
+    /// The name of a function: `FCALL`.
+    Function,
+}
+
+/// The special treatment that a command of a shard gets outside its own function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// No special treatment.
+    Plain,
+    /// `SET`, which needs no dry run if it has no options.
+    Set,
+    /// `MSET`, which needs no dry run.
+    MultiSet,
+    /// Deletes its keys: `DEL`, `UNLINK`.
+    Delete,
+    /// Moves its key to another database.
+    Move,
+    /// May write its second key in another database.
+    Copy,
+    /// May read further keys by patterns.
+    Sort,
+    /// Asks for a key's existence, type or expiry, which does not count as an access.
+    Inspect,
+    /// Asks how a value is stored, which counts neither as an access nor for the frequency.
+    Object,
+    /// `OBJECT FREQ`: like `Object`, but only the leader knows the reply.
+    Frequency,
+    /// `OBJECT IDLETIME`: like `Object`, but only the leader knows the reply.
+    IdleTime,
+    /// `XREAD`, which reads each stream separately.
+    StreamRead,
+    /// `XREADGROUP`, which reads each stream separately, for a consumer.
+    GroupRead,
+    /// May trim a stream approximately, in blocks of the configured size.
+    StreamTrim,
+    /// Deletes the keys of one database.
+    FlushDatabase,
+    /// Deletes the keys of all databases.
+    FlushAll,
+    /// Stores the script in its last argument.
+    LoadScript,
+    /// Stores the function library in its last argument.
+    LoadLibrary,
+    /// Between nodes: carries many single-key commands.
+    Pack,
+    /// Between nodes: carries a call of a script.
+    RunScript,
+    /// Between nodes: marks reads for a later validation.
+    Mark,
+    /// Between nodes: asks for the outcome of a cross-shard transaction.
+    Resolve,
+    /// Between nodes: begins, extends or ends a client's watch.
+    ChangeWatch,
+    /// Between nodes: checks that a client's watched keys are unchanged.
+    CheckWatch,
+}
