@@ -37,7 +37,6 @@ mod keys;
 #[doc(hidden)]
 mod local;
 mod resolve;
-#[doc(hidden)]
 mod route;
 mod split;
 mod stream_reads;
@@ -60,8 +59,9 @@ pub use local::{
     LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
 pub use resolve::{Rejected, resolve};
+pub use route::SubscriptionKind;
 #[doc(hidden)]
-pub use route::{Role, Route, ScriptSource, SubscriptionKind};
+pub use route::{Role, Route, ScriptSource};
 pub use split::{Part, split};
 pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 

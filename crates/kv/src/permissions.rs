@@ -14,7 +14,7 @@ pub use denied::Denied;
 pub use pattern::{KeyPattern, Pattern};
 
 use crate::args::Args;
-use crate::command::{KeyUse, Spec};
+use crate::command::{KeyUse, Role, Spec};
 
 /// All permissions of a user. One grant must allow a request as a whole.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,7 +59,7 @@ impl Permissions {
 
     /// The error of a `SORT` that reads keys by a pattern, unless all keys may be read.
     pub fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
-        if !matches!(spec.name, "sort" | "sort_ro") {
+        if spec.role != Role::Sort {
             return None;
         }
         let option = option_with_pattern(args)?;

@@ -3,7 +3,7 @@
 use flotilla_shard::slot_of;
 
 use crate::args::Args;
-use crate::command::{Spec, entry_of};
+use crate::command::{Family, Spec, entry_of};
 use crate::commands::stream::reading;
 use crate::keyspace::{AwaitedChanges, AwaitedKey, KeyEvent};
 use crate::machine::Machine;
@@ -81,13 +81,13 @@ impl Machine {
         let Some(spec) = entry_of(args) else { return Readiness::Nothing };
         let at = self.keyspace.table(slot_of(key), args.database());
         let found = self.keyspace.find(at, key, self.clock_ms);
-        if spec.group == "stream" {
+        if spec.family == Family::Stream {
             return reading::readiness(found.map(|entry| entry.value), args, key);
         }
         let Some(entry) = found else { return Readiness::Nothing };
-        let len = match (spec.group, entry.value) {
-            ("list", value) => list::rows_of(value).map(Rows::len),
-            ("sorted-set", value) => {
+        let len = match (spec.family, entry.value) {
+            (Family::List, value) => list::rows_of(value).map(Rows::len),
+            (Family::SortedSet, value) => {
                 SortedSet::of(self.keyspace.hasher(), value).map(SortedSet::len)
             }
             _ => None,

@@ -1,7 +1,6 @@
 //! The columns that say where a command runs, and which special treatment the command gets.
 
 use super::{Local, Merge};
-pub use crate::scripts::SubscriptionKind;
 
 /// The path of a command from the client's node to its reply.
 ///
@@ -43,6 +42,17 @@ pub enum ScriptSource {
     Sha1,
     /// The name of a function: `FCALL`.
     Function,
+}
+
+/// The kind of a subscription, or of the channel of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionKind {
+    /// `SUBSCRIBE`.
+    Channel,
+    /// `SSUBSCRIBE`.
+    ShardChannel,
+    /// `PSUBSCRIBE`.
+    Pattern,
 }
 
 /// The special treatment that a command of a shard gets outside its own function.

@@ -11,7 +11,7 @@ use smallvec::{SmallVec, smallvec};
 use super::scripts::has_scripts;
 use super::{Answer, Answers, Execution, LOOKED_AT, Machine, Outcome, PREFETCH_MIN, scope_of};
 use crate::args::Args;
-use crate::command::{Spec, entry_of};
+use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase::{self, Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
 use crate::execute;
@@ -337,7 +337,7 @@ impl Machine {
         let (mut keys, mut prepared, mut changed) = (0, u64::MAX, 0);
         for args in reads {
             let Some(spec) = entry_of(args) else { continue };
-            if spec.name == "flotilla|mark" {
+            if spec.role == Role::Mark {
                 return false;
             }
             for (_, key) in spec.keys(args).into_iter().flatten() {
@@ -376,14 +376,14 @@ fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {
 
 /// Whether a command only sets strings and always replies `OK`, so that it needs no dry run.
 fn is_blind_set(args: Args<'_>) -> bool {
-    entry_of(args).is_some_and(|spec| match spec.name {
-        "mset" => spec.allows(args.len()),
-        name => name == "set" && args.len() == 3,
+    entry_of(args).is_some_and(|spec| match spec.role {
+        Role::MultiSet => spec.allows(args.len()),
+        role => role == Role::Set && args.len() == 3,
     })
 }
 
 fn is_delete(args: Args<'_>) -> bool {
-    entry_of(args).is_some_and(|spec| matches!(spec.name, "del" | "unlink"))
+    entry_of(args).is_some_and(|spec| spec.role == Role::Delete)
 }
 
 /// The locks that a group needs: its keys, and its connection, so that the group waits behind the
@@ -397,14 +397,14 @@ fn locks_of(
     let (mut keys, mut whole) = (Vec::with_capacity(group.len() + 1), false);
     let is_of_node = |command: &ChunkCommand<'_>| {
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
-        spec.is_some_and(|spec| spec.name.starts_with("flotilla|"))
+        spec.is_some_and(Spec::is_own)
     };
-    let first = entry_of(group[0].args).filter(|_| keyspace.level >= LEVEL_2).map(|spec| spec.name);
-    if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some("flotilla|untouched") {
+    let first = entry_of(group[0].args).filter(|_| keyspace.level >= LEVEL_2).map(|spec| spec.role);
+    if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some(Role::CheckWatch) {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }
     // The end of a watch must not overtake a `WATCH` that waits for a locked key.
-    if matches!(first, Some("flotilla|watch" | "flotilla|watchmore" | "flotilla|unwatch"))
+    if first == Some(Role::ChangeWatch)
         && let Some(watcher) = Watcher::of(group[0].args)
     {
         keys.push((SENDERS, 1 << 63 | u64::from(watcher.node) << 40 ^ watcher.client));
@@ -422,7 +422,7 @@ fn locks_of(
         } else if *slot != WHOLE_SHARD {
             let named = spec.keys(*args).into_iter().flatten();
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
-        } else if !spec.name.starts_with("flotilla|") {
+        } else if !spec.is_own() {
             whole = true;
         } else if let Some(watcher) = two_phase::watcher_in(*args) {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());

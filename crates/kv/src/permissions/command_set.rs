@@ -1,7 +1,7 @@
 //! A set of commands, as one bit for each number of the command table.
 
 use crate::args::Args;
-use crate::command::{COMMAND_COUNT, Spec};
+use crate::command::{COMMAND_COUNT, Flag, Spec};
 
 const WORDS: usize = COMMAND_COUNT.div_ceil(u64::BITS as usize);
 
@@ -44,7 +44,7 @@ impl CommandSet {
 
     /// Whether a request may run, whatever its keys are.
     pub(super) fn allows(&self, spec: &Spec, args: Args<'_>) -> bool {
-        self.has(spec) || spec.has_flag("no_auth") || self.allows_first(spec, args)
+        self.has(spec) || spec.has(Flag::NoAuth) || self.allows_first(spec, args)
     }
 
     /// Whether no command is left out.

@@ -8,7 +8,7 @@ use flotilla_shard::{LEVEL_2, slot_of};
 
 use super::run::Runner;
 use crate::args::{Args, ArgsBuf};
-use crate::command::{PartReply, Reach, Spec, find};
+use crate::command::{PartReply, Role, Route, Spec, find};
 use crate::execute;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::scope::Scope;
@@ -25,17 +25,19 @@ pub(super) struct Listing {
 impl Runner<'_, '_> {
     /// Executes a command without keys.
     pub(super) fn execute_keyless(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
-        let is_scan = spec.reach == Reach::Scan;
+        let is_scan = spec.route == Route::Scan;
         if is_scan && self.context.level < LEVEL_2 {
             return self.scan_at_once(args, out);
         }
         if self.access.admits_all(self.context.keyspace) {
             return self.execute_on_all(spec, args, out);
         }
-        let done = match spec.name {
+        let done = match spec.role {
             _ if is_scan => self.scan_listing(args, out),
-            "flushdb" => self.flush_listed(spec, args, args.database()..args.database() + 1, out),
-            "flushall" => self.flush_listed(spec, args, 0..DATABASES, out),
+            Role::FlushDatabase => {
+                self.flush_listed(spec, args, args.database()..args.database() + 1, out)
+            }
+            Role::FlushAll => self.flush_listed(spec, args, 0..DATABASES, out),
             _ => self.access.reply_of_all_shards(spec, args).map(|reply| out.extend(reply)),
         };
         if done.is_none() {
@@ -44,7 +46,7 @@ impl Runner<'_, '_> {
     }
 
     fn execute_on_all(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
-        let Some(merge) = spec.merge_of_shards().filter(|_| spec.reach != Reach::Scan) else {
+        let Some(merge) = spec.merge_of_shards() else {
             return self.execute_in(None, args, out);
         };
         let mut reply = Vec::new();

@@ -13,7 +13,7 @@ use flotilla_lua::sha1;
 
 use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
-use crate::command::find;
+use crate::command::{Role, find};
 use crate::parse::parse_i64;
 
 /// Index of the argument `how`.
@@ -92,11 +92,10 @@ impl<'a> ScriptCall<'a> {
 /// Whether a command is a call of a script.
 #[inline]
 pub(crate) fn is_script(args: Args<'_>) -> bool {
-    const NAME: &[u8] = b"flotilla|eval";
     let is_ours = args.name().is_some_and(|name| name.len() == 8);
     is_ours && args.len() >= KEYS_AT && {
         let spec = args.name().and_then(find).and_then(|spec| spec.subcommand(args.get(1)?));
-        spec.is_some_and(|spec| spec.name.as_bytes() == NAME)
+        spec.is_some_and(|spec| spec.role == Role::RunScript)
     }
 }
 

@@ -9,7 +9,7 @@ use flotilla_shard::LEVEL_2;
 use super::Message;
 use super::run::Runner;
 use crate::args::ArgsBuf;
-use crate::command::Spec;
+use crate::command::{Flag, Local, Route, Spec, SubscriptionKind};
 use crate::keyspace::DATABASES;
 use crate::parse::parse_i64;
 
@@ -24,19 +24,18 @@ impl Runner<'_, '_> {
         command: &Command<'_>,
     ) -> Result<Value, &'static str> {
         let words = command.args;
-        Ok(match spec.name {
-            "time" => self.time(),
-            "ping" if words.len() == 1 => Value::Simple("PONG".to_owned()),
-            "ping" | "echo" => Value::Bulk(words[1].to_vec()),
-            "select" => {
+        Ok(match spec.route {
+            Route::Local(Local::Time) => self.time(),
+            Route::Local(Local::Ping) if words.len() == 1 => Value::Simple("PONG".to_owned()),
+            Route::Local(Local::Ping | Local::Echo) => Value::Bulk(words[1].to_vec()),
+            Route::Local(Local::Select) => {
                 let index =
                     parse_i64(words[1]).ok_or("ERR value is not an integer or out of range")?;
                 let database = u8::try_from(index).ok().filter(|database| *database < DATABASES);
                 self.context.database = database.ok_or("ERR DB index is out of range")?;
                 Value::Simple("OK".to_owned())
             }
-            "publish" => self.publish(words, false),
-            "spublish" => self.publish(words, true),
+            Route::Publish(kind) => self.publish(words, kind == SubscriptionKind::ShardChannel),
             _ if self.context.level < LEVEL_2 || !is_question(spec) => return Err(NOT_POSSIBLE),
             _ => self.ask(ArgsBuf::from_slices(words)).ok_or("ERR this needs the node's reply")?,
         })
@@ -80,13 +79,17 @@ impl Runner<'_, '_> {
 
 /// Whether a script that calls this command needs the reply of its client's node.
 pub fn is_question(spec: &Spec) -> bool {
-    let is_own = matches!(spec.name, "time" | "ping" | "echo" | "select" | "publish" | "spublish");
-    spec.is_of_node() && !is_own && !spec.has_flag("admin") && is_allowed(spec, 2)
+    let is_own = matches!(
+        spec.route,
+        Route::Local(Local::Time | Local::Ping | Local::Echo | Local::Select) | Route::Publish(_)
+    );
+    spec.is_of_node() && !is_own && !spec.has(Flag::Admin) && is_allowed(spec, 2)
 }
 
 /// Whether scripts may call a command. Redis allows `WAIT` and `WAITAOF` since version 7.2.
 pub(super) fn is_allowed(spec: &Spec, level: u8) -> bool {
-    !spec.has_flag("noscript") || (level >= LEVEL_2 && matches!(spec.name, "wait" | "waitaof"))
+    !spec.has(Flag::NoScript)
+        || (level >= LEVEL_2 && matches!(spec.route, Route::Local(Local::Wait | Local::WaitAof)))
 }
 
 /// The question for the receivers of a message: its command without the message.

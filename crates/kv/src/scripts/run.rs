@@ -15,7 +15,9 @@ use super::{
     ScriptCall, ScriptNotes, ScriptSetting,
 };
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Combine, Cost, PartReply, Rejected, Spec, find, resolve, split};
+use crate::command::{
+    Combine, Cost, Family, Flag, PartReply, Rejected, Spec, find, resolve, split,
+};
 use crate::commands::generic::sort;
 use crate::execute::{self, take_work};
 use crate::keyspace::{DATABASES, Keyspace};
@@ -282,7 +284,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             return Err(match resolve(args) {
                 // The subcommands of Redis that are missing here would change the cluster.
                 Err(Rejected::UnknownSubcommand { container, .. })
-                    if level >= LEVEL_2 && container.name == "cluster" =>
+                    if level >= LEVEL_2 && container.family == Family::Cluster =>
                 {
                     NOT_ALLOWED
                 }
@@ -337,7 +339,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
-        if self.context.level >= LEVEL_2 && spec.group == "geo" && !command.is_resp3 {
+        if self.context.level >= LEVEL_2 && spec.family == Family::Geo && !command.is_resp3 {
             // Coordinates have more digits than a parsed double keeps.
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
@@ -362,7 +364,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
         let growth_error = self.setting.growth_error.filter(|_| !self.has_written);
-        if let Some(text) = growth_error.filter(|_| spec.has_flag("denyoom")) {
+        if let Some(text) = growth_error.filter(|_| spec.has(Flag::DenyOom)) {
             return Some(text.to_owned());
         }
         spec.argument_error(args).map(|text| String::from_utf8_lossy(&text).into_owned())

@@ -26,6 +26,7 @@ use flotilla_shard::LEVEL_2;
 use super::CallReport;
 use super::call::HOW_AT;
 use crate::args::{Args, ArgsBuf};
+pub use crate::command::SubscriptionKind;
 use crate::parse::Glob;
 
 const IS_LONG: u8 = 1;
@@ -75,17 +76,6 @@ pub struct Subscription<'a> {
     pub name: &'a [u8],
     /// The number of subscribers on all nodes.
     pub subscribers: u64,
-}
-
-/// The command that has made a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SubscriptionKind {
-    /// `SUBSCRIBE`.
-    Channel,
-    /// `SSUBSCRIBE`.
-    ShardChannel,
-    /// `PSUBSCRIBE`.
-    Pattern,
 }
 
 const KINDS: [(SubscriptionKind, &[u8]); 3] = [

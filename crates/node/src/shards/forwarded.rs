@@ -1,7 +1,7 @@
 //! Requests that other nodes have forwarded to the local leaders, and the replies to them.
 
 use flotilla_kv::args::Args;
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::{Chunk, Origin};
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
@@ -210,7 +210,7 @@ impl Shards {
 
 /// Whether a command asks the deciding shard for a transaction's outcome.
 fn is_resolve(args: Args<'_>) -> bool {
-    resolve(args).is_ok_and(|spec| spec.name == "flotilla|resolve")
+    resolve(args).is_ok_and(|spec| spec.role == Role::Resolve)
 }
 
 /// Whether a command needs a higher feature level than the cluster's, as known here. The forwarding

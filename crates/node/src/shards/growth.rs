@@ -20,7 +20,7 @@
 //! The log can be freed without deleting data. So the less capacity is left, the shorter the log at
 //! which snapshots are due ([`Growth::log_budget`]).
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Flag, Spec};
 use flotilla_raft::{ReplicaId, Time};
 use flotilla_shard::{LEVEL_2, NodeId, ShardId};
 
@@ -126,7 +126,7 @@ impl Growth {
         spec: &Spec,
         shards: impl Iterator<Item = ShardId>,
     ) -> Option<Vec<u8>> {
-        if !self.is_short() || !spec.has_flag("denyoom") {
+        if !self.is_short() || !spec.has(Flag::DenyOom) {
             return None;
         }
         self.shortage_error(shards, false)

@@ -6,7 +6,7 @@
 //! The times are not replicated and end with the term.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::command::{Role, Spec, resolve};
 use flotilla_kv::entry::Chunk;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -53,7 +53,7 @@ impl AccessTimes {
             return;
         }
         // Scripts, packs of commands and the patterns of `SORT` use keys that no argument names.
-        let names_keys = |it: &&Spec| it.name != "flotilla|eval" && !it.reads_pattern_keys(args);
+        let names_keys = |it: &&Spec| it.role != Role::RunScript && !it.reads_pattern_keys(args);
         let Some(spec) = spec.filter(|spec| !self.buckets.is_empty() && names_keys(spec)) else {
             self.any_key = Some(now);
             return;
@@ -67,8 +67,7 @@ impl AccessTimes {
 /// Whether a command counts as a use. As in Redis, looking at a key from outside does not.
 fn uses_keys(spec: &Spec) -> bool {
     let looks =
-        matches!(spec.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime")
-            || spec.name.starts_with("object|");
+        matches!(spec.role, Role::Inspect | Role::Object | Role::Frequency | Role::IdleTime);
     !looks && (spec.has_keys() || spec.is_write())
 }
 

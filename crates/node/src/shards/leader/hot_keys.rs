@@ -6,7 +6,7 @@
 //! Moore, 1981]. Counts halve every minute. They are not replicated and end with the term.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::resolve;
+use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::Chunk;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -72,7 +72,7 @@ impl HotKeys {
         let mut count = |key| self.count(xxh3_64_with_seed(key, args.database().into()));
         if spec.has_one_key() {
             args.get(1).into_iter().for_each(count);
-        } else if !spec.name.starts_with("object") {
+        } else if !matches!(spec.role, Role::Object | Role::Frequency | Role::IdleTime) {
             spec.keys(args).into_iter().flatten().for_each(|(_, key)| count(key));
         }
     }

@@ -10,7 +10,7 @@
 use std::mem;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Cost, resolve};
+use flotilla_kv::command::{Cost, Role, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
@@ -333,9 +333,9 @@ fn answer(
     // The state machine refuses these two for an existing key: only the leader sees all uses.
     if replies.bytes.get(start) == Some(&b'-')
         && let (Ok(spec), Some(key)) = (resolve(args), args.get(2))
-        && let Some(number) = match spec.name {
-            "object|freq" => Some(hot_keys.frequency(args.database(), key, now_ms).into()),
-            "object|idletime" => Some(access_times.idle_seconds(key, now_ms).into()),
+        && let Some(number) = match spec.role {
+            Role::Frequency => Some(hot_keys.frequency(args.database(), key, now_ms).into()),
+            Role::IdleTime => Some(access_times.idle_seconds(key, now_ms).into()),
             _ => None,
         }
     {

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::command::{found_nothing, resolve};
+use flotilla_kv::command::{Role, found_nothing, resolve};
 use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::Time;
@@ -118,7 +118,7 @@ impl WakeupRegistry {
             machine.set_awaited(*key, true);
             self.unchecked.extend(has_data.then_some(*key));
             self.by_key.entry(*key).or_default().insert(client);
-            if spec.name == "xreadgroup" {
+            if spec.role == Role::GroupRead {
                 self.consumers.entry(*key).or_default().insert(client);
             }
         }
