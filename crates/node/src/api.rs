@@ -6,8 +6,8 @@ use flotilla_access::Users;
 use flotilla_raft::{Index, Time};
 use flotilla_shard::{Request, ShardId};
 
+use crate::clients::connection::Paused;
 use crate::clients::documents::Freshness;
-use crate::clients::pause::Paused;
 use crate::event::{Notice, Now};
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
@@ -87,19 +87,23 @@ impl Node {
 
     /// Records the total duration of the driver's last turn, microseconds.
     pub fn note_turn(&mut self, now: Now, micros: u64) {
-        self.clients.turn_times.note(now.time, micros);
-        self.clients.commands.end_turn(micros);
+        self.clients.stats.turn_times.note(now.time, micros);
+        self.clients.stats.commands.end_turn(micros);
         let Self { cx, clients, .. } = self;
-        clients.activity.note_turn(now.time, clients.commands.total());
-        clients.timing.end_turn(now, micros, &clients.callers, |args| cx.pool.put_command(args));
-        if let Some(warning) = clients.timing.take_warning(now.time) {
+        clients.stats.activity.note_turn(now.time, clients.stats.commands.total());
+        let client_of = |conn| {
+            let client = &clients.connections.get(conn)?.client;
+            Some((client.remote().to_owned(), client.name().to_owned()))
+        };
+        clients.stats.timing.end_turn(now, micros, client_of, |args| cx.pool.put_command(args));
+        if let Some(warning) = clients.stats.timing.take_warning(now.time) {
             cx.notice(Notice::Warning(warning));
         }
     }
 
     /// Records the operating system's current statistics of the process.
     pub fn note_process(&mut self, process: Process) {
-        self.clients.process = process;
+        self.clients.stats.process = process;
     }
 
     /// Records the log's size on disk, from the oldest entry above a snapshot on. The driver calls
@@ -143,6 +147,6 @@ impl Node {
     /// Delays client commands that read or write keys for `micros` microseconds, so that open
     /// transactions end and no new ones begin.
     pub fn pause_for_backup(&mut self, now: Now, micros: u64) {
-        self.clients.pause.begin(now.time + micros, Paused::Data);
+        self.clients.connections.begin_pause(now.time + micros, Paused::Data);
     }
 }

@@ -18,7 +18,7 @@ pub struct Now {
 
 /// A connection. The driver numbers accepted ones upwards from 1; the node numbers those it dials
 /// from [`ConnId::FIRST_DIALED`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 
 impl ConnId {

@@ -3,7 +3,7 @@
 use flotilla_raft::{Input, ReplicaId};
 use flotilla_shard::{NodeId, Request};
 
-use crate::clients::connection::Connected;
+use crate::clients::connection::{Closing, Connected};
 use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::node::Node;
 use crate::transport::codec::{
@@ -19,7 +19,7 @@ impl Node {
     /// Closes the clients and links whose buffers are beyond their limits.
     #[cold]
     pub(crate) fn limit_output_buffers(&mut self, now: Now) {
-        for conn in self.clients.limit_output_buffers(&mut self.cx, &mut self.shards, now) {
+        for conn in self.clients.limit_output_buffers(&mut self.cx, &mut self.shards, now.time) {
             self.cx.outputs.push(Output::Abort { conn });
             self.drop_link(conn, "the peer does not read what this node sends", now);
         }
@@ -347,7 +347,7 @@ impl Node {
     pub(crate) fn on_closed(&mut self, conn: ConnId, now: Now) {
         let Some(link) = self.cx.links.remove(conn) else {
             self.cx.links.new_connections.remove(&conn);
-            return self.clients.on_closed(&mut self.cx, &mut self.shards, conn);
+            return self.clients.close(&mut self.cx, &mut self.shards, conn, Closing::Broken);
         };
         self.cluster.unknown_disks.remove(&conn);
         self.shards.on_snapshot_link_lost(&mut self.cx, conn, now);

@@ -44,14 +44,16 @@ impl Node {
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
-            Event::Closed { conn } if clients.outlives_connection(conn, now.time) => {}
+            Event::Closed { conn } if clients.connections.outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
             Event::Ended { conn } => clients.on_ended(cx, shards, conn),
-            Event::Congested { conn, congested } => clients.on_congested(conn, congested),
-            Event::Unsent { conn, bytes, has_progressed } => {
-                clients.on_unsent(cx, conn, (bytes, has_progressed), now.time);
+            Event::Congested { conn, congested } => {
+                clients.connections.on_congested(conn, congested)
             }
-            Event::Overrun { conn } => clients.on_overrun(conn),
+            Event::Unsent { conn, bytes, has_progressed } => {
+                clients.connections.on_unsent(cx, conn, bytes, has_progressed, now.time);
+            }
+            Event::Overrun { conn } => clients.connections.on_overrun(conn),
             Event::Wake => self.run_timers(now),
             Event::Written { sequence, durable_through } => {
                 cx.durable_through = durable_through;
@@ -83,7 +85,7 @@ impl Node {
         let mut write = None;
         self.cx.last_now = now;
         if !self.cx.stopped {
-            if self.clients.output_buffers.has_any() {
+            if self.clients.connections.has_backlog() {
                 self.limit_output_buffers(now);
             }
             let Self { cx, shards, .. } = self;
@@ -98,7 +100,7 @@ impl Node {
             shards.abort_late_transfers(cx, now);
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
-            clients.release_idle_buffers(now);
+            clients.connections.release_idle_buffers(now);
             clients.publish_committed(cx);
             clients.channels.renew_budget();
             if clients.may_deliver_messages() {
@@ -132,10 +134,10 @@ impl Node {
         for _ in 0..PASSES_MAX {
             let Self { cx, shards, cluster, clients } = self;
             clients.follow_documents(cx, shards, cluster, now.time);
-            while let Some(conn) = clients.next_ready() {
+            while let Some(conn) = clients.connections.next_ready() {
                 clients.drain(cx, shards, cluster, conn, now);
-                if clients.long_requests.has_any() {
-                    clients.account_long_request(conn);
+                if clients.connections.has_long_requests() {
+                    clients.connections.account_long_request(conn);
                 }
             }
             shards.wake_blocked_clients(cx, now.time);
@@ -161,14 +163,12 @@ impl Node {
             }
         }
         self.clients.local_bytes = 0;
-        if self.clients.ready.is_empty() {
-            self.clients.long_requests.mark_accounted();
-        }
+        self.clients.connections.mark_accounted();
     }
 
     /// Whether another pass has work to do now.
     pub(crate) fn has_work(&self) -> bool {
-        !self.clients.ready.is_empty()
+        self.clients.connections.has_ready()
             || self.clients.blocked.has_replies()
             || self.clients.documents.has_news()
             || !self.cx.notifications.woken.is_empty()
@@ -191,7 +191,7 @@ impl Node {
         let Self { cx, shards, clients, .. } = self;
         let mut replies = std::mem::take(&mut shards.replies);
         if !replies.items.is_empty() {
-            clients.release_throttled();
+            clients.connections.release_throttled();
         }
         for (shard, origin, answer) in &replies.items {
             if *origin == cx.origin {

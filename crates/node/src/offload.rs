@@ -38,7 +38,7 @@ impl Node {
     #[inline]
     pub fn take_job(&mut self) -> Option<Job> {
         let Self { shards, clients, .. } = self;
-        if let Some((conn, conversion)) = clients.conversions.pop_front() {
+        if let Some((conn, conversion)) = clients.connections.take_conversion() {
             return Some(Job(Work::Conversion(conn, conversion)));
         }
         let table = shards.take_job().map(Work::Table);
@@ -52,7 +52,7 @@ impl Node {
             _ if cx.stopped => {}
             Work::Table(job) => shards.finish_job(cx, *job, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
-            Work::Conversion(conn, job) => clients.finish_conversion(conn, job),
+            Work::Conversion(conn, job) => clients.connections.finish_conversion(conn, job),
         }
     }
 }

@@ -26,8 +26,7 @@ impl Node {
             .min(clients.next_recovery_at(shards))
             .min(clients.blocked.deadline())
             .min(clients.next_pubsub_work_at(cx))
-            .min(clients.pause.deadline())
-            .min(clients.idle.deadline())
+            .min(clients.connections.deadline())
             .min(clients.documents.deadline())
             .min(replicas.wakeups_at)
             .min(cx.next_dial_at())
@@ -67,9 +66,7 @@ impl Node {
         clients.recover_transactions(cx, shards, now);
         clients.expire_blocked(cx, shards, now.time);
         clients.close_timed_out(cx, shards, now.time);
-        if clients.pause.deadline() <= now.time {
-            clients.end_pause();
-        }
+        clients.connections.expire_pause(now.time);
         shards.retry_transfers(cx, now);
         shards.transfer_to_preferred(cx, now);
         shards.check_idle_shards(cx, now);

@@ -3,8 +3,7 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::callers::OpenRequests;
-use crate::clients::connection::Conversion;
+use crate::clients::connection::OpenRequests;
 use crate::clients::requests::errors::NOT_SERVED;
 use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::refusals::is_refusal;
@@ -58,7 +57,7 @@ impl Clients {
         body: &[u8],
         now: Now,
     ) -> Result<(), LinkError> {
-        self.release_throttled();
+        self.connections.release_throttled();
         for reply in Replies::new(body) {
             let (shard, answer, bytes) = to_answer(reply?);
             self.on_answer(cx, shards, shard, &answer, bytes, now);
@@ -87,7 +86,7 @@ impl Clients {
                     _ => NOT_SERVED,
                 };
                 if self.deliver(cx, shards, shard, write.reply_to, write.kind(), reply) {
-                    self.timing.set_example(write.reply_to.conn(), write.args);
+                    self.stats.timing.set_example(write.reply_to.conn(), write.args);
                 } else {
                     cx.pool.put_command(write.args);
                 }
@@ -100,7 +99,7 @@ impl Clients {
                     self.deliver(cx, shards, shard, reply_to, RequestKind::Read, &reply);
                 }
                 if self.deliver(cx, shards, shard, read.reply_to, RequestKind::Read, reply) {
-                    self.timing.set_example(read.reply_to.conn(), read.args);
+                    self.stats.timing.set_example(read.reply_to.conn(), read.args);
                 } else {
                     cx.pool.put_command(read.args);
                 }
@@ -128,7 +127,7 @@ impl Clients {
     #[cold]
     fn fail_writes(&mut self, cx: &mut Context, shards: &mut Shards, shard: ShardId) {
         for conn in self.requests.read_without_log(shard) {
-            if let Some(caller) = self.callers.get_mut(conn) {
+            if let Some(caller) = self.connections.get_mut(conn) {
                 caller.complete(shard, RequestKind::LoggedRead);
                 caller.open.get_or_insert(shard, OpenRequests::default).begin(RequestKind::Read);
             }
@@ -168,15 +167,15 @@ impl Clients {
         if failures.is_empty() {
             return;
         }
-        self.release_throttled();
+        self.connections.release_throttled();
         for Failure { request, .. } in &failures {
-            if let Some(caller) = self.callers.get_mut(request.reply_to.conn()) {
+            if let Some(caller) = self.connections.get_mut(request.reply_to.conn()) {
                 caller.complete(shard, request.kind);
             }
         }
         for Failure { request, error } in failures {
             if self.answer_client(None, request.reply_to, request.kind, error.as_bytes()) {
-                self.timing.set_example(request.reply_to.conn(), request.args);
+                self.stats.timing.set_example(request.reply_to.conn(), request.args);
             }
             self.route_reply(cx, shards, shard, request.reply_to, error.as_bytes());
         }
@@ -193,45 +192,32 @@ impl Clients {
         reply: &[u8],
     ) -> bool {
         let conn = to.conn();
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(mut caller) = self.connections.connection(conn) else { return false };
         if let Some(shard) = shard {
             caller.complete(shard, kind);
         }
         caller.has_written |= kind == RequestKind::Write && !is_refusal(reply);
         let mut needs_args = false;
         if let ReplyTo::Client { place, .. } = to {
-            needs_args = self.timing.note(caller.fill(place, reply));
+            needs_args = self.stats.timing.note(caller.fill(place, reply));
         }
-        self.answered.insert(conn);
-        if caller.may_resume() {
-            self.ready.insert(conn);
-        }
+        caller.on_reply();
         needs_args
     }
 
     /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         self.channels.on_final_reply(conn, place, reply);
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         if caller.changes_documents && !reply.starts_with(b"-") {
             return self.documents.hold_reply(conn, place, reply);
         }
         caller.changes_documents = false;
         caller.client.resolve_session_change(place, reply);
-        if self.timing.note(caller.fill(place, reply))
+        if self.stats.timing.note(caller.fill(place, reply))
             && let Some(args) = caller.client.take_command(place)
         {
-            self.timing.set_shortened_example(conn, args);
-        }
-    }
-
-    /// Delivers a reply that a job has converted.
-    pub(crate) fn finish_conversion(&mut self, conn: ConnId, conversion: Conversion) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
-        caller.client.finish_conversion(conversion);
-        self.answered.insert(conn);
-        if caller.may_resume() {
-            self.ready.insert(conn);
+            self.stats.timing.set_shortened_example(conn, args);
         }
     }
 

@@ -27,6 +27,7 @@ use smallvec::SmallVec;
 
 use crate::clients::Clients;
 use crate::clients::blocking::stream_ends::StreamEnds;
+use crate::clients::connection::Closing;
 use crate::clients::connection::Protocol;
 use crate::clients::coordinator::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
@@ -35,7 +36,7 @@ use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::refusals::is_unreachable;
 use crate::clients::requests::{BlockedRequest, ReplyTo};
 use crate::context::Context;
-use crate::event::{ConnId, Now, Output};
+use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BlockedId, WakeupMessage};
@@ -157,12 +158,13 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> bool {
-        let Some(caller) = self.callers.get_mut(conn) else { return true };
+        let is_gone = self.connections.is_gone(conn);
+        let Some(caller) = self.connections.get_mut(conn) else { return true };
         if caller.client.pending() > 0 {
             return false;
         }
-        if self.gone.contains_key(&conn) {
-            self.on_closed(cx, shards, conn);
+        if is_gone {
+            self.close(cx, shards, conn, Closing::Broken);
             return true;
         }
         let args = ArgsBuf::from(caller.client.args());
@@ -209,7 +211,7 @@ impl Clients {
             self.request_last_ids(cx, number, &ends, blocked_client.args.as_args().database());
         }
         self.blocked.all.insert(number, Box::new(BlockedClient { ends, ..blocked_client }));
-        if self.callers.get(conn).is_some_and(|caller| caller.ended) {
+        if self.connections.get(conn).is_some_and(|caller| caller.ended) {
             // The client may be gone: it gets what is there, and does not wait.
             self.begin_attempt(cx, number);
         } else {
@@ -373,7 +375,7 @@ impl Clients {
                 self.finish_blocking(cx, shards, number, reply);
             }
             Some(end) => self.finish_blocking(cx, shards, number, &end),
-            None if self.callers.get(conn).is_some_and(|caller| caller.ended) => {
+            None if self.connections.get(conn).is_some_and(|caller| caller.ended) => {
                 self.close_if_blocked(cx, shards, conn);
             }
             None => self.register_wakeups(cx, shards, number, None),
@@ -395,7 +397,7 @@ impl Clients {
         shards: &mut Shards,
         (id, by_error): (u64, bool),
     ) {
-        if let Some(number) = self.callers.get(ConnId(id)).and_then(|caller| caller.blocked_id)
+        if let Some(number) = self.connections.get(ConnId(id)).and_then(|caller| caller.blocked_id)
             && let Some(blocked_client) = self.blocked.all.get_mut(&number)
         {
             // The operator ends the wait, whatever the keys hold.
@@ -421,7 +423,7 @@ impl Clients {
     /// Unblocks a client with a null reply, an error, or the result of a probe or an attempt.
     fn wake(&mut self, cx: &mut Context, shards: &mut Shards, number: u64, by_error: bool) {
         let Some(blocked_client) = self.blocked.all.get(&number) else { return };
-        let caller = self.callers.get(blocked_client.client.conn);
+        let caller = self.connections.get(blocked_client.client.conn);
         let end = match caller.map(|caller| caller.client.protocol()) {
             _ if by_error => UNBLOCKED.to_vec(),
             Some(Protocol::Resp3) => b"_\r\n".to_vec(),
@@ -457,7 +459,7 @@ impl Clients {
     ) -> Option<WaitingClient> {
         let blocked_client = self.blocked.all.remove(&number)?;
         self.blocked.due.remove(&(blocked_client.until.unwrap_or(Time::NEVER), number));
-        if let Some(caller) = self.callers.get_mut(blocked_client.client.conn) {
+        if let Some(caller) = self.connections.get_mut(blocked_client.client.conn) {
             caller.blocked_id = None;
         }
         for shard in &blocked_client.shards {
@@ -480,13 +482,12 @@ impl Clients {
         shards: &mut Shards,
         conn: ConnId,
     ) -> bool {
-        let number = self.callers.get(conn).and_then(|caller| caller.blocked_id);
+        let number = self.connections.get(conn).and_then(|caller| caller.blocked_id);
         let Some(number) = number.filter(|number| self.blocked.is_waiting(*number)) else {
             return false;
         };
         self.remove_blocked(cx, shards, number);
-        self.on_closed(cx, shards, conn);
-        cx.outputs.push(Output::Close { conn });
+        self.close(cx, shards, conn, Closing::Orderly);
         true
     }
 }

@@ -12,8 +12,7 @@ use flotilla_shard::{ShardId, slot_of};
 use smallvec::SmallVec;
 
 use crate::clients::Clients;
-use crate::clients::callers::{Caller, OpenRequests};
-use crate::clients::connection::Next;
+use crate::clients::connection::{Caller, OpenRequests, Start, Wait};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::start::are_cross_shard;
 use crate::clients::documents::changes::changes_documents;
@@ -23,8 +22,6 @@ use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
 use crate::clients::requests::ReplyTo;
 use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::scripts::is_script;
-use crate::clients::stats::command_counts::CommandCounts;
-use crate::clients::stats::monitors::Monitors;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
@@ -54,21 +51,23 @@ impl Clients {
         now: Now,
     ) {
         while let Some(spec) = self.dispatch_fast_path(cx, shards, conn, now) {
-            self.answered.insert(conn);
-            if let Some(waits) = self.start_in_order(cx, shards, cluster, conn, spec, now) {
-                if let Some(caller) = self.callers.get_mut(conn) {
-                    caller.parked = Some(waits);
-                    caller.stalled = true;
+            self.connections.schedule_flush(conn);
+            let parked = match self.start_in_order(cx, shards, cluster, conn, spec, now) {
+                Start::Done => None,
+                Start::Wait(why) => Some((spec, why)),
+                Start::Next(next) => Some((next, Wait::Replies)),
+            };
+            if let Some((spec, why)) = parked {
+                if let Some(mut caller) = self.connections.connection(conn) {
+                    caller.park(spec, why);
                 }
                 return;
             }
             if spec.reach == Reach::Node
                 && (self.local_bytes >= LOCAL_BYTES_PER_TURN || !self.channels.has_budget())
-                && let Some(caller) = self.callers.get_mut(conn)
+                && let Some(mut caller) = self.connections.connection(conn)
             {
-                caller.stalled = true;
-                self.next_turn.push(conn);
-                return;
+                return caller.wait(Wait::NextTurn);
             }
         }
     }
@@ -83,29 +82,28 @@ impl Clients {
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
-    ) -> Option<&'static Spec> {
-        let caller = self.callers.get_mut(conn)?;
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if !changes_documents(&caller.client, spec) {
             return self.start_command(cx, shards, cluster, conn, spec, now);
         }
         match self.try_reload(cx, shards, conn, spec) {
-            Reload::Answered => return None,
-            Reload::Waits => return Some(spec),
+            Reload::Answered => return Start::Done,
+            Reload::Waits => return Start::Wait(Wait::Documents),
             Reload::Changes => {}
         }
-        let caller = self.callers.get_mut(conn)?;
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if caller.client.pending() > 0 {
-            return Some(spec);
+            return Start::Wait(Wait::Replies);
         }
         caller.changes_documents = true;
         let waits = self.start_command(cx, shards, cluster, conn, spec, now);
-        let caller = self.callers.get_mut(conn)?;
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         caller.changes_documents &= caller.client.pending() > 0;
         waits
     }
 
-    /// Starts one command. Returns the command that the client must wait with, if any: this one or
-    /// a later one that is already decoded. Not inlined, because most commands take the fast path.
+    /// Starts one command. Not inlined, because most commands take the fast path.
     #[inline(never)]
     fn start_command(
         &mut self,
@@ -115,76 +113,81 @@ impl Clients {
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
-    ) -> Option<&'static Spec> {
+    ) -> Start {
         if spec.reach == Reach::Node {
             self.publish_committed(cx);
-            let awaits_transaction =
-                self.callers.get_mut(conn).and_then(|caller| caller.client.awaits_transaction());
+            let awaits_transaction = self
+                .connections
+                .get_mut(conn)
+                .and_then(|caller| caller.client.awaits_transaction());
             if let Some(waits) = awaits_transaction {
-                return waits.then_some(spec);
+                return done_if(!waits);
             }
             let may_execute = |caller: &Caller| caller.client.may_execute();
             match spec.name {
-                _ if is_script(spec) => return self.start_script(cx, shards, conn, spec, now),
+                _ if is_script(spec) => {
+                    return self
+                        .start_script(cx, shards, conn, spec, now)
+                        .map_or(Start::Done, Start::Next);
+                }
                 // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of
                 // its publisher.
                 name if (name.ends_with("subscribe") || name.ends_with("publish"))
-                    && self.callers.get(conn).is_some_and(|it| it.client.pending() > 0) =>
+                    && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0) =>
                 {
-                    return Some(spec);
+                    return Start::Wait(Wait::Replies);
                 }
-                "publish" | "spublish" if self.delays_publisher(conn) => return Some(spec),
+                "publish" | "spublish" if self.connections.has_congested_link() => {
+                    return Start::Wait(Wait::Capacity);
+                }
                 // These commands reply only when the whole cluster knows the change.
                 "acl|setuser" | "acl|deluser" | "config|set"
-                    if self.callers.get(conn).is_some_and(|it| it.client.pending() > 0) =>
+                    if self.connections.get(conn).is_some_and(|it| it.client.pending() > 0) =>
                 {
-                    return Some(spec);
+                    return Start::Wait(Wait::Replies);
                 }
-                "watch" => return (!self.start_watch(cx, shards, conn, now)).then_some(spec),
-                "exec" if self.callers.get(conn).is_some_and(may_execute) => {
-                    return (!self.start_transaction(cx, shards, cluster, conn, now))
-                        .then_some(spec);
+                "watch" => return done_if(self.start_watch(cx, shards, conn, now)),
+                "exec" if self.connections.get(conn).is_some_and(may_execute) => {
+                    return done_if(self.start_transaction(cx, shards, cluster, conn, now));
                 }
                 _ => self.execute_local(cx, shards, cluster, conn, spec, now),
             }
-            return None;
+            return Start::Done;
         }
         let mut pool = std::mem::take(&mut cx.pool);
-        let client = self.callers.get(conn).map(|caller| &caller.client);
+        let client = self.connections.get(conn).map(|caller| &caller.client);
         let plan = client
             .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool));
         cx.pool = pool;
-        let plan = plan?;
+        let Some(plan) = plan else { return Start::Done };
         match plan {
             Plan::Reply(reply) => {
-                if let Some(caller) = self.callers.get_mut(conn) {
-                    caller.client.reply(&reply);
-                }
-                None
+                self.connections.reply(conn, &reply);
+                Start::Done
             }
             Plan::Requests(requests, combine) => {
                 let concerned = requests.iter().map(|request| request.shard);
                 if let Some(refusal) = shards.growth.refusal(spec, concerned) {
-                    if let Some(caller) = self.callers.get_mut(conn) {
-                        caller.client.reply(&refusal);
-                    }
-                    return None;
+                    self.connections.reply(conn, &refusal);
+                    return Start::Done;
                 }
                 if self.must_wait(cx, conn, spec.is_write(), &requests) {
-                    return Some(spec);
+                    return Start::Wait(Wait::Replies);
                 }
                 if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
-                    return (!self.start_blocking(cx, shards, conn, spec, now)).then_some(spec);
+                    return done_if(self.start_blocking(cx, shards, conn, spec, now));
                 }
                 // A command that lists or counts all keys reads each shard at a different moment.
                 if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
-                    return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
+                    return self
+                        .start_cross_shard(cx, shards, conn, spec, requests, combine)
+                        .map_or(Start::Done, Start::Next);
                 }
                 if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
-                    return (!self.start_scan(cx, conn, spec, requests)).then_some(spec);
+                    return done_if(self.start_scan(cx, conn, spec, requests));
                 }
                 self.send_requests(cx, conn, spec, requests, combine, now);
-                None
+                Start::Done
             }
         }
     }
@@ -201,9 +204,9 @@ impl Clients {
         let full = requests.iter().any(|request| self.requests.is_full(cx, request.shard))
             || !self.requests.admits(bytes);
         if full {
-            self.throttle(conn);
+            self.connections.throttle(conn);
         }
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(caller) = self.connections.get_mut(conn) else { return false };
         let has_short_replies = caller.client.expects_short_replies();
         let mut behind_reads = false;
         for shard in requests.iter().map(|request| request.shard).filter(|_| is_write) {
@@ -217,14 +220,6 @@ impl Clients {
         full || behind_reads
     }
 
-    /// Throttles a client until a request queue has capacity.
-    pub(crate) fn throttle(&mut self, conn: ConnId) {
-        if self.throttled.is_empty() {
-            self.first_throttled = conn;
-        }
-        self.throttled.insert(conn);
-    }
-
     fn send_requests(
         &mut self,
         cx: &mut Context,
@@ -234,7 +229,7 @@ impl Clients {
         combine: Option<Merge>,
         now: Now,
     ) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         if requests.is_empty() {
             let mut reply = Vec::new();
             combine.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
@@ -287,7 +282,7 @@ impl Clients {
                 Some(gather) => ReplyTo::Part { conn, gather, part },
                 None => ReplyTo::Client { conn, place },
             };
-            let Some(caller) = self.callers.get_mut(conn) else { return };
+            let Some(caller) = self.connections.get_mut(conn) else { return };
             let open = caller.open.get_or_insert(shard, OpenRequests::default);
             let Some(mut queue) = self.requests.queue(shard) else { continue };
             let joined = shards.get(part + 1) == Some(&shard);
@@ -311,26 +306,17 @@ impl Clients {
         let (commands_max, bytes_max) =
             (cx.options.max_pending_commands, cx.options.max_pending_bytes);
         let level = cx.level_for_clients();
-        let caller = self.callers.get_mut(conn)?;
+        let mut caller = self.connections.connection(conn)?;
         let is_current = self.documents.is_current();
         caller.client.has_stale_rights = !is_current;
         loop {
-            if !is_current && self.documents.holds_input(cx, conn, caller) {
-                caller.stalled = true;
-                self.answered.insert(conn);
+            if !is_current && self.documents.holds_input(cx, conn, &mut caller) {
+                caller.wait(Wait::Documents);
                 return None;
             }
-            let news = (&mut self.commands, &mut self.monitors);
-            let next = next_command(caller, &cx.options, level, news, now);
-            let Some(spec) = next else {
-                if caller.has_pending_output() {
-                    self.answered.insert(conn);
-                }
-                return None;
-            };
-            if self.pause.is_on() && self.pause.delays(conn, &caller.client, spec) {
-                (caller.parked, caller.stalled) = (Some(spec), true);
-                self.answered.insert(conn);
+            let spec = caller.next_command(&cx.options, level, &mut self.stats, now)?;
+            if caller.is_paused(spec) {
+                caller.park(spec, Wait::Pause);
                 return None;
             }
             if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
@@ -339,11 +325,10 @@ impl Clients {
                 continue;
             }
             if !is_current {
-                match self.documents.decide(cx, conn, caller, spec) {
+                match self.documents.decide(cx, conn, &mut caller, spec) {
                     Decision::Run => return Some(spec),
                     Decision::Wait => {
-                        (caller.parked, caller.stalled) = (Some(spec), true);
-                        self.answered.insert(conn);
+                        caller.park(spec, Wait::Documents);
                         return None;
                     }
                     Decision::Reject(error) => {
@@ -357,7 +342,7 @@ impl Clients {
                     }
                 }
             }
-            let (Some(key), Some(map)) = (single_key(caller, spec), &cx.map) else {
+            let (Some(key), Some(map)) = (single_key(&caller, spec), &cx.map) else {
                 return Some(spec);
             };
             if shards.growth.is_short() && spec.has_flag("denyoom") {
@@ -371,64 +356,22 @@ impl Clients {
             else {
                 return Some(spec);
             };
-            let open = caller.open.get_or_insert(shard, OpenRequests::default);
+            let Caller { client, open, .. } = &mut *caller;
+            let open = open.get_or_insert(shard, OpenRequests::default);
+            let has_short_replies = client.expects_short_replies();
             let full = must_wait || queue.is_full(commands_max, bytes_max);
-            let has_short_replies = caller.client.expects_short_replies();
             let kind = open.kind_of(spec.is_write(), has_short_replies);
             let may_go =
                 !open.blocks(kind) || (has_short_replies && queue.move_reads_to_log(conn, open));
             if full || !may_go {
-                (caller.parked, caller.stalled) = (Some(spec), true);
-                self.answered.insert(conn);
-                if full {
-                    self.throttle(conn);
-                }
+                caller.park(spec, if full { Wait::Capacity } else { Wait::Replies });
                 return None;
             }
-            let args = caller.client.take_args(cx.pool.command());
-            let reply_to = ReplyTo::Client { conn, place: caller.client.defer() };
+            let args = client.take_args(cx.pool.command());
+            let reply_to = ReplyTo::Client { conn, place: client.defer() };
             let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
             queue.submit(kind, submission, open);
         }
-    }
-}
-
-/// Returns the client's parked command, or else decodes the next command.
-fn next_command(
-    caller: &mut Caller,
-    options: &crate::Options,
-    level: u8,
-    (commands, monitors): (&mut CommandCounts, &mut Monitors),
-    now: Now,
-) -> Option<&'static Spec> {
-    // Many libraries read no reply before they have sent their whole pipeline. Such a client must
-    // be able to finish sending.
-    caller.stalled = caller.congested && caller.client.unread() < options.max_unread_bytes;
-    caller.stalled |= caller.changes_documents;
-    if caller.stalled {
-        return None;
-    }
-    if caller.parked.is_some() {
-        caller.stalled = caller.client.is_pipeline_paused();
-        return if caller.stalled { None } else { caller.parked.take() };
-    }
-    if caller.client.unread() == 0 {
-        return None;
-    }
-    match caller.client.next(options, level) {
-        Next::Command(spec) => {
-            commands.count(spec);
-            // Monitors see `EXEC` later, together with the transaction's commands.
-            if monitors.has_any() && !(spec.name == "exec" && caller.client.may_execute()) {
-                monitors.record(&caller.client, spec, caller.client.args(), now);
-            }
-            Some(spec)
-        }
-        Next::Full => {
-            caller.stalled = true;
-            None
-        }
-        Next::Idle | Next::Closing => None,
     }
 }
 
@@ -438,4 +381,9 @@ fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
         && spec.has_one_key()
         && caller.client.port_kind() == PortKind::Plain;
     if is_fast_path { caller.client.args().get(1) } else { None }
+}
+
+/// The result for a command that either has started or waits for earlier replies.
+fn done_if(has_started: bool) -> Start {
+    if has_started { Start::Done } else { Start::Wait(Wait::Replies) }
 }

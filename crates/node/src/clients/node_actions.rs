@@ -5,14 +5,10 @@ use flotilla_raft::Time;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
-use crate::clients::callers::Caller;
-use crate::clients::pause::Paused;
-use crate::clients::stats::activity::Activity;
-use crate::clients::stats::command_counts::CommandCounts;
+use crate::clients::connection::{Closing, Paused};
 use crate::context::Context;
-use crate::event::{ConnId, Output};
+use crate::event::ConnId;
 use crate::shards::Shards;
-use crate::status::turn_times::TurnTimes;
 
 /// An action that a command requests from the node.
 #[derive(Debug)]
@@ -46,53 +42,34 @@ impl Clients {
     /// Performs an action.
     pub(crate) fn run_action(&mut self, cx: &mut Context, shards: &mut Shards, action: NodeAction) {
         match action {
-            NodeAction::ResetSlowLog => self.timing.slow_log.reset(),
+            NodeAction::ResetSlowLog => self.stats.timing.slow_log.reset(),
             NodeAction::ResetSpikes(events) => {
                 for event in events {
-                    self.timing.spikes.reset(event);
+                    self.stats.timing.spikes.reset(event);
                 }
             }
-            NodeAction::Close(conns) => {
-                for conn in conns {
-                    self.on_closed(cx, shards, conn);
-                    cx.outputs.push(Output::Close { conn });
-                }
-            }
+            NodeAction::Close(conns) => self.close_all(cx, shards, conns, Closing::Orderly),
             NodeAction::Pause { until, writes_only } => {
-                self.pause.begin(until, if writes_only { Paused::Writes } else { Paused::All });
+                self.connections
+                    .begin_pause(until, if writes_only { Paused::Writes } else { Paused::All });
             }
-            NodeAction::EndPause => self.end_pause(),
+            NodeAction::EndPause => self.connections.end_pause(),
             NodeAction::PurgeMemory => {
-                self.callers.visit_descending(
-                    ConnId(u64::MAX),
-                    usize::MAX,
-                    Caller::release_buffers,
-                );
+                self.connections.release_all_buffers();
                 cx.pool = BufferPool::default();
             }
-            NodeAction::ResetStats => {
-                (self.commands, self.accepted) = (CommandCounts::default(), 0);
-                (self.activity, self.turn_times) = (Activity::default(), TurnTimes::default());
-                self.timing.reset_histograms();
-            }
-            NodeAction::Monitor(conn) => self.set_monitor(conn, true),
+            NodeAction::ResetStats => self.stats.reset(),
+            NodeAction::Monitor(conn) => self.connections.set_monitor(conn, true),
             NodeAction::ResetAclLog => self.access.log.clear(),
-        }
-    }
-
-    /// Ends a `CLIENT PAUSE` and resumes the paused clients.
-    pub(crate) fn end_pause(&mut self) {
-        for conn in self.pause.end() {
-            self.ready.insert(conn);
         }
     }
 
     /// Records the latency of a node-local command that was just answered.
     pub(crate) fn record_local_latency(&mut self, conn: ConnId) {
-        if let Some(caller) = self.callers.get(conn)
-            && self.timing.note(caller.client.timed_command())
+        if let Some(caller) = self.connections.get(conn)
+            && self.stats.timing.note(caller.client.timed_command())
         {
-            self.timing.set_example(conn, ArgsBuf::from(caller.client.args()));
+            self.stats.timing.set_example(conn, ArgsBuf::from(caller.client.args()));
         }
     }
 }

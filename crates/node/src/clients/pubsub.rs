@@ -256,7 +256,7 @@ impl Clients {
         verb: &'static str,
         out: &mut Vec<u8>,
     ) -> Option<()> {
-        let args = self.callers.get(conn)?.client.args();
+        let args = self.connections.get(conn)?.client.args();
         let words: Vec<Vec<u8>> = args.iter().skip(1).map(<[u8]>::to_vec).collect();
         match verb {
             "publish" => self.publish(cx, Topic::Channel, &words, out),
@@ -303,7 +303,7 @@ impl Clients {
             };
             send_to(cx, node, (topic, name, update));
             if let Some(link) = cx.peers.link(node) {
-                self.output_buffers.note_message(link, name.len() + message.len());
+                self.connections.note_message(link, name.len() + message.len());
             }
         }
     }
@@ -346,12 +346,12 @@ impl Clients {
             words.for_each(|word| encode::bulk(&mut push, word));
             *spent += conns.len() * cost_of(name, message);
             for &conn in conns {
-                if let Some(caller) = self.callers.get_mut(conn)
+                if let Some(caller) = self.connections.get_mut(conn)
                     && (audience == Audience::All || caller.client.port_kind() == PortKind::Plain)
                     && key.is_none_or(|key| caller.client.user().may_know_of(key))
                 {
                     caller.client.push(&push);
-                    self.answered.insert(conn);
+                    self.connections.schedule_flush(conn);
                 }
             }
         }
@@ -359,7 +359,7 @@ impl Clients {
 
     fn subscribe(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
         for name in names {
-            let Some(caller) = self.callers.get_mut(conn) else { return };
+            let Some(caller) = self.connections.get_mut(conn) else { return };
             if caller.subscriptions.names.len() >= SUBSCRIPTIONS_MAX {
                 return encode::error(out, TOO_MANY);
             }
@@ -372,7 +372,7 @@ impl Clients {
     }
 
     fn unsubscribe(&mut self, conn: ConnId, topic: Topic, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
-        let Some(caller) = self.callers.get(conn) else { return };
+        let Some(caller) = self.connections.get(conn) else { return };
         let all = caller.subscriptions.names.iter().filter(|(of, _)| *of == topic);
         let names = if names.is_empty() { all.map(|it| it.1.clone()).collect() } else { names };
         if names.is_empty() {
@@ -380,7 +380,11 @@ impl Clients {
         }
         for name in names {
             let name = (topic, name);
-            if self.callers.get_mut(conn).is_some_and(|caller| caller.subscriptions.remove(&name)) {
+            if self
+                .connections
+                .get_mut(conn)
+                .is_some_and(|caller| caller.subscriptions.remove(&name))
+            {
                 self.channels.remove(&name, conn);
             }
             self.confirm(conn, topic, "unsubscribe", Some(&name.1), out);
@@ -396,7 +400,7 @@ impl Clients {
         name: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         let count = caller.subscriptions.count(topic);
         caller.client.set_subscription_counts(caller.subscriptions.counts);
         encode::push_header(out, 3);
@@ -419,7 +423,7 @@ impl Clients {
 
     /// Cancels all subscriptions of a client after `RESET`.
     pub(crate) fn unsubscribe_all(&mut self, conn: ConnId) {
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.set_subscription_counts([0; 3]);
             let subscriptions = std::mem::take(&mut caller.subscriptions);
             subscriptions.names.iter().for_each(|name| self.channels.remove(name, conn));
@@ -648,7 +652,7 @@ mod tests {
             host.wait(50_000);
             let pushes = host.take_answer_of(LISTENER);
             assert!(pushes.contains("second") && pushes.contains("third"), "{pushes}");
-            assert_eq!((host.node.clients.callers.len(), &host.closed[..]), (1, &[][..]));
+            assert_eq!((host.node.clients.connections.len(), &host.closed[..]), (1, &[][..]));
         }
     }
 

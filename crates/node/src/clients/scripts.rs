@@ -36,7 +36,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId, ShardId, slot_of};
 
 use crate::clients::Clients;
-use crate::clients::callers::Caller;
+use crate::clients::connection::Caller;
 use crate::clients::connection::Client;
 use crate::clients::coordinator::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
@@ -251,7 +251,7 @@ impl Clients {
 
     /// Whether a monitor listens, and the setting `busy-reply-threshold` in microseconds.
     fn script_options(&self) -> (bool, u64) {
-        (self.monitors.has_any(), self.timing.slow_script_micros)
+        (self.connections.has_monitors(), self.stats.timing.slow_script_micros)
     }
 
     fn knowledge_for(
@@ -275,7 +275,7 @@ impl Clients {
         now: Now,
     ) -> Option<&'static Spec> {
         self.catalog.refresh(documents(shards));
-        let client = &self.callers.get(conn)?.client;
+        let client = &self.connections.get(conn)?.client;
         self.catalog.add_sent(spec, client.args());
         let (request, may_pipeline) = match self.plan_call(cx, shards, client, client.args()) {
             Ok(planned) => planned,
@@ -283,12 +283,12 @@ impl Clients {
                 return Some(spec);
             }
             Err(why) => {
-                self.callers.get_mut(conn)?.client.reply(&why.into_reply());
+                self.connections.get_mut(conn)?.client.reply(&why.into_reply());
                 return None;
             }
         };
         self.catalog.end_lookup(conn);
-        let client = &self.callers.get(conn)?.client;
+        let client = &self.connections.get(conn)?.client;
         if !may_pipeline && client.pending() > 0 {
             return Some(spec);
         }
@@ -298,14 +298,14 @@ impl Clients {
                 Ok(requests) => {
                     let _ = self.start_cross_shard(cx, shards, conn, spec, requests, None);
                 }
-                Err(reply) => self.callers.get_mut(conn)?.client.reply(&reply),
+                Err(reply) => self.connections.get_mut(conn)?.client.reply(&reply),
             }
             return None;
         }
         if self.must_wait(cx, conn, true, &requests) {
             return Some(spec);
         }
-        let caller = self.callers.get_mut(conn)?;
+        let caller = self.connections.get_mut(conn)?;
         let place = caller.client.defer_with_command();
         let client = (!may_pipeline).then(|| waiting(caller, conn, place));
         let gather = Gather::of_batch(place, true, vec![Member::Parts(1, None)], vec![Vec::new()]);
@@ -339,7 +339,7 @@ impl Clients {
         mut gather: Gather,
         now: Now,
     ) {
-        let Some(user) = self.callers.get(conn).map(|it| Arc::clone(it.client.user())) else {
+        let Some(user) = self.connections.get(conn).map(|it| Arc::clone(it.client.user())) else {
             return;
         };
         let (shard, mut asked) = (job.requests[0].shard, RequestList::new());
@@ -434,9 +434,9 @@ impl Clients {
 
     /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
     pub(crate) fn record_notes(&mut self, conn: ConnId, notes: ScriptNotes, now: Now) {
-        self.commands.add_calls_of_scripts(&notes.calls);
+        self.stats.commands.add_calls_of_scripts(&notes.calls);
         for args in &notes.calls.shown {
-            self.monitors.record_of_script(args.as_args(), now);
+            self.connections.show_script_command(args.as_args(), now);
         }
         self.log_denials_of_script(conn, notes.denials, now);
     }
@@ -462,7 +462,7 @@ impl Clients {
             }
         }
         if job.client.is_none() {
-            let caller = self.callers.get_mut(conn).filter(|it| it.client.pending() == 1);
+            let caller = self.connections.get_mut(conn).filter(|it| it.client.pending() == 1);
             job.client = caller.map(|caller| waiting(caller, conn, gather.place));
         }
         let Some(client) = &job.client else {
@@ -491,7 +491,7 @@ impl Clients {
         mut job: ScriptJob,
         mut gather: Gather,
     ) {
-        if self.callers.get(conn).is_none() {
+        if self.connections.get(conn).is_none() {
             return self.run_scripts_here(cx, shards, (job, gather), Vec::new());
         }
         self.fail_deleted_scripts(shards, &mut job.requests);

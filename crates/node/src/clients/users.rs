@@ -11,7 +11,6 @@ use std::sync::Arc;
 use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, User, Users};
 
 use crate::clients::Clients;
-use crate::clients::callers::Caller;
 use crate::clients::connection::reason_of;
 use crate::clients::users::replication::UserReplication;
 use crate::context::Context;
@@ -46,7 +45,7 @@ impl Clients {
         Arc::make_mut(&mut self.access.users).set(user);
         let Some(user) = self.access.users.find(&name).cloned() else { return };
         for conn in self.clients_of(&name) {
-            let Some(caller) = self.callers.get_mut(conn) else { continue };
+            let Some(caller) = self.connections.get_mut(conn) else { continue };
             let is_logged_out = !user.is_on() && caller.client.has_logged_in();
             caller.client.set_rules(&user);
             if is_logged_out {
@@ -59,8 +58,8 @@ impl Clients {
 
     /// Checks the logins from the time when this node's users may have been stale.
     pub(crate) fn confirm_logins(&mut self, cx: &mut Context, shards: &mut Shards) {
-        for conn in self.clients_where(|caller| caller.client.has_unconfirmed_login()) {
-            let Some(caller) = self.callers.get_mut(conn) else { continue };
+        for conn in self.connections.ids_where(|caller| caller.client.has_unconfirmed_login()) {
+            let Some(caller) = self.connections.get_mut(conn) else { continue };
             if caller.client.confirm_login(&self.access.users) {
                 self.recheck_client(cx, shards, conn);
             } else {
@@ -71,14 +70,16 @@ impl Clients {
 
     /// Closes all subscribers.
     pub(crate) fn close_subscribers(&mut self, cx: &mut Context, shards: &mut Shards) {
-        for conn in self.clients_where(|caller| caller.subscriptions.names().next().is_some()) {
+        for conn in
+            self.connections.ids_where(|caller| caller.subscriptions.names().next().is_some())
+        {
             self.close_client(cx, shards, conn);
         }
     }
 
     /// Applies a client's present rights to everything that the client has begun and that waits.
     fn recheck_client(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         let user = caller.client.user();
         let may_hear =
             |(topic, name): &(Topic, Vec<u8>)| user.may_hear(name, *topic == Topic::Pattern);
@@ -89,9 +90,8 @@ impl Clients {
             if let Err(error) = caller.client.recheck() {
                 self.interrupt_blocked(cx, shards, number, error);
             }
-        } else if caller.parked.is_some_and(|spec| !caller.client.readmit(spec)) {
-            caller.parked = None;
-            self.ready.insert(conn);
+        } else if !caller.readmit_parked() {
+            self.connections.wake(conn);
         }
     }
 
@@ -116,12 +116,7 @@ impl Clients {
 
     /// The clients of this user.
     fn clients_of(&self, name: &[u8]) -> Vec<ConnId> {
-        self.clients_where(|caller| caller.client.is_user(name))
-    }
-
-    fn clients_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
-        let all = self.callers.iter_with_ids();
-        all.filter(|(_, caller)| is_wanted(caller)).map(|(id, _)| id).collect()
+        self.connections.ids_where(|caller| caller.client.is_user(name))
     }
 
     /// Starts no more commands of a client, and closes the client after its outstanding replies.
@@ -129,19 +124,18 @@ impl Clients {
         if self.close_if_blocked(cx, shards, conn) {
             return;
         }
-        if let Some(number) = self.callers.get(conn).and_then(|caller| caller.blocked_id) {
+        if let Some(number) = self.connections.get(conn).and_then(|caller| caller.blocked_id) {
             self.interrupt_blocked(cx, shards, number, CLOSED.to_vec());
         }
-        if let Some(caller) = self.callers.get_mut(conn) {
-            (caller.parked, caller.stalled) = (None, false);
-            caller.client.close();
-            self.answered.insert(conn);
+        if let Some(caller) = self.connections.get_mut(conn) {
+            caller.stop();
+            self.connections.schedule_flush(conn);
         }
     }
 
     /// Moves a client's denials to the ACL log.
     pub(crate) fn log_denials(&mut self, conn: ConnId, now: Now) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         let denials = caller.client.take_denials();
         if denials.is_empty() {
             return;
@@ -159,7 +153,7 @@ impl Clients {
         denied: Vec<(Denied, Vec<u8>)>,
         now: Now,
     ) {
-        let Some(caller) = self.callers.get_mut(conn).filter(|_| !denied.is_empty()) else {
+        let Some(caller) = self.connections.get_mut(conn).filter(|_| !denied.is_empty()) else {
             return;
         };
         let denied = denied.into_iter().map(|(denied, object)| (reason_of(denied), object));

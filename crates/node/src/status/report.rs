@@ -60,9 +60,9 @@ impl Clients {
         let ends_watch = change.ends_watch;
         if spec.name == "reset" {
             self.unsubscribe_all(conn);
-            self.set_monitor(conn, false);
+            self.connections.set_monitor(conn, false);
         }
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.complete_local(change, &reply);
         }
         self.record_local_latency(conn);
@@ -81,7 +81,7 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Option<(Change, Vec<u8>)> {
-        let caller = self.callers.get(conn)?;
+        let caller = self.connections.get(conn)?;
         let mut reply = Vec::new();
         let is_of_scripts = spec.group == "scripting" && !spec.name.ends_with("|help");
         if let Some((_, verb)) = spec.name.split_once('|').filter(|_| is_of_scripts) {
@@ -92,7 +92,7 @@ impl Clients {
             return Some((Change::default(), reply));
         }
         if spec.name == "flotilla|change" {
-            let caller = self.callers.get(conn)?;
+            let caller = self.connections.get(conn)?;
             let request = change_request(caller.client.args());
             match request.and_then(|request| cluster.on_request(cx, shards, request, now.time)) {
                 Ok(moves) => encode::bulk(&mut reply, moves.join("\n")),
@@ -103,7 +103,7 @@ impl Clients {
         if spec.name == "acl|log" {
             self.log_denials(conn, now);
         }
-        let caller = self.callers.get(conn)?;
+        let caller = self.connections.get(conn)?;
         let mut change = answer_local(
             &caller.client,
             spec,
@@ -122,8 +122,8 @@ impl Clients {
             std::mem::take(&mut change.reconfigured);
         if !settings.is_empty() {
             self.settings.change(settings);
-            self.timing.configure(&self.settings);
-            self.idle.start(now.time);
+            self.stats.timing.configure(&self.settings);
+            self.connections.watch_timeouts(now.time);
             self.share_event_classes(cx);
             cx.options.stream_block_entries = self.settings.stream_block_entries();
         }
@@ -188,15 +188,15 @@ impl<'a> Overview<'a> {
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
             shard_clock_ahead_ms: self.shards.data_clocks_ahead_ms(),
-            process: self.clients.process.id,
+            process: self.clients.stats.process.id,
             disk: self.cluster.founding.own_disk().0,
             repaired: self.shards.repaired,
-            clients: self.clients.callers.len(),
-            connections: self.clients.accepted,
-            commands: self.clients.commands.total(),
-            errors: self.clients.commands.errors(),
-            longest_turn_micros: self.clients.turn_times.longest(),
-            longest_turn_lately_micros: self.clients.turn_times.longest_lately(now.time),
+            clients: self.clients.connections.len(),
+            connections: self.clients.stats.accepted,
+            commands: self.clients.stats.commands.total(),
+            errors: self.clients.stats.commands.errors(),
+            longest_turn_micros: self.clients.stats.turn_times.longest(),
+            longest_turn_lately_micros: self.clients.stats.turn_times.longest_lately(now.time),
             nodes: self.cx.node_statuses(),
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
@@ -509,7 +509,7 @@ impl View for Overview<'_> {
     }
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
-        for caller in self.clients.callers.iter() {
+        for caller in self.clients.connections.iter() {
             visit(&caller.client);
         }
     }
@@ -536,16 +536,17 @@ impl View for Overview<'_> {
     }
 
     fn commands(&self) -> Vec<CommandCount> {
-        self.clients.commands.by_name()
+        self.clients.stats.commands.by_name()
     }
 
     fn error_codes(&self) -> Vec<(Vec<u8>, u64)> {
-        let codes = self.clients.commands.errors_by_code().iter();
+        let codes = self.clients.stats.commands.errors_by_code().iter();
         codes.map(|(code, count)| (code.clone(), *count)).collect()
     }
 
     fn traffic(&self) -> (Traffic, Traffic) {
-        let (activity, commands) = (&self.clients.activity, self.clients.commands.total());
+        let (activity, commands) =
+            (&self.clients.stats.activity, self.clients.stats.commands.total());
         (activity.traffic(commands), activity.per_second(self.now.time, commands))
     }
 
@@ -554,11 +555,11 @@ impl View for Overview<'_> {
     }
 
     fn timing(&self) -> &Timing {
-        &self.clients.timing
+        &self.clients.stats.timing
     }
 
     fn process(&self) -> Process {
-        self.clients.process
+        self.clients.stats.process
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::event::Event;
+use crate::event::Output;
 use crate::single_node::{CLIENT, Host, PEER};
 use crate::transport::codec::put_wakeup;
 

@@ -6,9 +6,9 @@ use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
 
 use super::local::{error_about, ok};
-use super::settings::Changed;
 use super::{Client, View};
 use crate::PortKind;
+use crate::clients::settings::Changed;
 use crate::clients::users::replication::UserChange;
 use crate::shards::max_memory::size_bytes;
 

@@ -40,20 +40,31 @@
 //! - Buffers grow with bytes received, never with lengths declared (P15).
 
 mod acl;
+mod caller;
+mod callers;
 mod cluster;
 mod config;
+mod connections;
 mod control;
 mod debug;
-mod errors;
 mod identity;
+mod idle_clients;
 mod info;
 mod latency;
 mod local;
+mod long_requests;
 mod memory;
+mod monitors;
+mod open_requests;
+mod output;
+mod output_buffers;
+mod pause;
+mod ready_queue;
 mod refusal;
 mod replies;
+mod schedule;
 mod session_commands;
-mod settings;
+mod slow_clients;
 mod slow_log;
 #[cfg(test)]
 mod tests;
@@ -78,19 +89,24 @@ use crate::{Now, Options, PortKind};
 
 pub use crate::Connected;
 use crate::clients::node_actions::NodeAction;
+pub use crate::clients::settings::Settings;
 pub use crate::clients::stats::timing::Timing;
 use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
 pub(crate) use config::Reconfigured;
 pub use local::{Change, answer as answer_local};
-pub use settings::Settings;
 pub use view::View;
 
-pub(crate) use errors::ErrorCounter;
-pub(crate) use errors::Errors;
+use crate::clients::stats::errors::Errors;
+pub(crate) use caller::Caller;
+pub(crate) use connections::Connections;
 use identity::Identity;
 pub(crate) use identity::reason_of;
+pub(crate) use open_requests::OpenRequests;
+pub(crate) use output::{Closing, Flushed};
+pub(crate) use pause::Paused;
 pub(crate) use replies::Conversion;
 use replies::{Encoding, Replies};
+pub(crate) use schedule::{Start, Wait};
 use session_commands::Kind;
 pub(crate) use transaction::Queued;
 use transaction::Transaction;

@@ -19,7 +19,7 @@ use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
-use crate::clients::callers::Caller;
+use crate::clients::connection::Caller;
 use crate::clients::connection::{Client, Queued};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
@@ -76,7 +76,7 @@ impl Clients {
     ) -> bool {
         self.catalog.refresh(documents(shards));
         self.cache_queued_scripts(conn);
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.check_queued();
         }
         let mut pool = std::mem::take(&mut cx.pool);
@@ -86,7 +86,7 @@ impl Clients {
             match planned {
                 Ok(planned) => planned,
                 Err(refusal) => {
-                    if let Some(caller) = self.callers.get_mut(conn) {
+                    if let Some(caller) = self.connections.get_mut(conn) {
                         caller.client.take_queued();
                         let place = caller.client.defer();
                         caller.client.fill(place, &refusal);
@@ -95,7 +95,7 @@ impl Clients {
                     return true;
                 }
             };
-        let Some(caller) = self.callers.get(conn) else { return true };
+        let Some(caller) = self.connections.get(conn) else { return true };
         let is_watched = !caller.client.watch.shards().is_empty();
         let queued = caller.client.queued().unwrap_or_default();
         let is_write =
@@ -103,23 +103,15 @@ impl Clients {
         if self.must_wait(cx, conn, is_write, &requests) {
             return false;
         }
-        let Some(caller) = self.callers.get_mut(conn) else { return true };
+        let Some(caller) = self.connections.get_mut(conn) else { return true };
         // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
         // script. Below level 2, a shard does not keep the check of the watch behind it.
         let may_overtake = is_watched && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
         if (is_cross_shard || has_scripts || may_overtake) && caller.client.pending() > 0 {
             return false;
         }
-        if self.monitors.has_any() {
-            let client = &caller.client;
-            for queued in client.queued().unwrap_or_default() {
-                self.monitors.record(client, queued.spec, queued.args.as_args(), now);
-            }
-            client
-                .timed_command()
-                .spec
-                .inspect(|exec| self.monitors.record(client, exec, client.args(), now));
-        }
+        self.connections.show_transaction(conn, now);
+        let Some(caller) = self.connections.get_mut(conn) else { return true };
         let place = caller.client.defer_with_command();
         let (watch, watched) = caller.client.watch.end();
         let publishes = caller.client.queued().unwrap_or_default().iter();
@@ -129,11 +121,14 @@ impl Clients {
         let mut commands = caller.client.take_queued().into_iter();
         for member in &mut members {
             if let Member::Packed(_, parts) = member {
-                commands.by_ref().take(parts.len()).for_each(|it| self.commands.count(it.spec));
+                commands
+                    .by_ref()
+                    .take(parts.len())
+                    .for_each(|it| self.stats.commands.count(it.spec));
                 continue;
             }
             let Some(queued) = commands.next() else { break };
-            self.commands.count(queued.spec);
+            self.stats.commands.count(queued.spec);
             // The command was rejected or needs no shard.
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 continue;
@@ -165,7 +160,7 @@ impl Clients {
         let gather =
             Gather::of_transaction(place, is_write, (starts_with_check, members), positions);
         if is_cross_shard || has_scripts {
-            let Some(caller) = self.callers.get_mut(conn) else { return true };
+            let Some(caller) = self.connections.get_mut(conn) else { return true };
             if let Some(before) = before.filter(|_| is_held) {
                 caller.client.defer_session_change(place, before);
             }
@@ -185,7 +180,7 @@ impl Clients {
             self.answer_combined(conn, place, &reply);
             self.publish_committed(cx);
         } else {
-            if let Some(caller) = self.callers.get_mut(conn)
+            if let Some(caller) = self.connections.get_mut(conn)
                 && let Some(before) = before.filter(|_| is_held)
             {
                 caller.client.defer_session_change(place, before);
@@ -204,7 +199,7 @@ impl Clients {
 
     /// Caches the queued scripts, since a later command may call one by its SHA-1.
     fn cache_queued_scripts(&mut self, conn: ConnId) {
-        let queued = self.callers.get(conn).and_then(|caller| caller.client.queued());
+        let queued = self.connections.get(conn).and_then(|caller| caller.client.queued());
         for Queued { spec, args, .. } in queued.unwrap_or_default() {
             self.catalog.add_sent(spec, args.as_args());
         }
@@ -219,7 +214,7 @@ impl Clients {
         pool: &mut BufferPool,
         now: Now,
     ) -> Result<TransactionPlan, Vec<u8>> {
-        let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
+        let Some(caller) = self.connections.get(conn) else { return Err(Vec::new()) };
         let client = &caller.client;
         if client.watch.is_too_old(now.time) {
             return Err(WATCH_FAILED.to_vec());
@@ -337,16 +332,14 @@ impl Clients {
         let requests = match self.plan_watch(cx, shards, conn) {
             Ok(requests) => requests,
             Err(refusal) => {
-                if let Some(caller) = self.callers.get_mut(conn) {
-                    caller.client.reply(&refusal);
-                }
+                self.connections.reply(conn, &refusal);
                 return true;
             }
         };
         if self.must_wait(cx, conn, true, &requests) {
             return false;
         }
-        let Some(caller) = self.callers.get_mut(conn) else { return true };
+        let Some(caller) = self.connections.get_mut(conn) else { return true };
         for request in &requests {
             caller.client.note_watch(request.shard, request.positions.len());
         }
@@ -364,7 +357,7 @@ impl Clients {
         shards: &Shards,
         conn: ConnId,
     ) -> Result<RequestList, Vec<u8>> {
-        let Some(caller) = self.callers.get(conn) else { return Err(Vec::new()) };
+        let Some(caller) = self.connections.get(conn) else { return Err(Vec::new()) };
         let (client, args) = (&caller.client, caller.client.args());
         let Some(map) = &cx.map else { return Err(NOT_FOUNDED.to_vec()) };
         let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
@@ -391,7 +384,7 @@ impl Clients {
 
     /// Cancels a client's watches.
     pub(crate) fn end_watch(&mut self, cx: &mut Context, conn: ConnId) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         let (number, shards) = caller.client.watch.end();
         self.unwatch(cx, cx.transaction_id(number), &shards);
     }
@@ -413,7 +406,7 @@ impl Clients {
         now: Now,
     ) -> Vec<u8> {
         let spec = queued.spec;
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.put_command(queued);
         }
         let Some((change, reply)) = self.answer_local(cx, shards, cluster, conn, spec, now) else {
@@ -423,7 +416,7 @@ impl Clients {
             return b"-ERR the password was not changed: that is not allowed inside MULTI\r\n"
                 .into();
         }
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.apply_change(change, &reply);
         }
         reply

@@ -36,6 +36,7 @@ use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::Client;
+use crate::clients::connection::OpenRequests;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::{Request, RequestList};
 use crate::clients::requests::queue::RequestKind;
@@ -333,7 +334,7 @@ impl Clients {
         }));
         // A blocked client must learn the primary's outcome, or a popped element could be lost.
         let is_blocked =
-            self.callers.get(attempt.client.conn).is_some_and(|it| it.blocked_id.is_some());
+            self.connections.get(attempt.client.conn).is_some_and(|it| it.blocked_id.is_some());
         let deadline = if is_primary && is_blocked { Time::NEVER } else { attempt.deadline };
         self.submit_joined(part.shard, number, commands, deadline);
     }
@@ -505,23 +506,20 @@ impl Clients {
         let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
         self.unwatch(cx, cx.transaction_id(watch), watched);
         self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
             return;
         }
         for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
             self.answer_combined(conn, *place, reply);
-            if let Some(caller) = self.callers.get_mut(conn) {
+            if let Some(caller) = self.connections.get_mut(conn) {
                 caller.has_written |= is_write && !is_refusal(reply);
             }
         }
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         let longest = replies.iter().map(|reply| reply.as_ref().len()).max().unwrap_or_default();
         caller.client.resume_pipeline(usual_bytes.max(longest));
-        self.answered.insert(conn);
-        if caller.may_resume() {
-            self.ready.insert(conn);
-        }
+        self.connections.on_reply(conn);
     }
 
     /// Starts the second phase: sends the outcome to the shards that were asked.

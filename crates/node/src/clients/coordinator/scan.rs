@@ -100,7 +100,7 @@ impl Clients {
         spec: &'static Spec,
         requests: RequestList,
     ) -> bool {
-        let Some(caller) = self.callers.get_mut(conn) else { return true };
+        let Some(caller) = self.connections.get_mut(conn) else { return true };
         if caller.client.pending() > 0 {
             return false;
         }

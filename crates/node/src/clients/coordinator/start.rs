@@ -55,7 +55,7 @@ impl Clients {
         requests: RequestList,
         combine: Option<Merge>,
     ) -> Option<&'static Spec> {
-        let caller = self.callers.get_mut(conn)?;
+        let caller = self.connections.get_mut(conn)?;
         if caller.client.pending() > 0 {
             return Some(spec);
         }
@@ -67,16 +67,13 @@ impl Clients {
         let mut left = None;
         while !spans_shards && batch.has_room() && left.is_none() {
             let level = cx.level_for_clients();
-            let caller = self.callers.get_mut(conn)?;
-            let Next::Command(next) = caller.client.next(&cx.options, level) else { break };
-            self.commands.count(next);
-            if self.monitors.has_any() {
-                self.monitors.record(&caller.client, next, caller.client.args(), cx.last_now);
-            }
+            let mut caller = self.connections.connection(conn)?;
+            let next = caller.decode(&cx.options, level, &mut self.stats, cx.last_now);
+            let Next::Command(next) = next else { break };
             left = (!self.try_join(cx, shards, conn, next, &mut batch)).then_some(next);
         }
         let Batch { requests, members, places, is_write, .. } = batch;
-        let caller = self.callers.get_mut(conn)?;
+        let caller = self.connections.get_mut(conn)?;
         let gather = Gather::of_batch(places[0], is_write, members, positions_of(&requests));
         let client = WaitingClient::pause(&mut caller.client, conn, places, is_write);
         if is_write || spans_shards {
@@ -106,7 +103,7 @@ impl Clients {
             return false;
         }
         let mut pool = std::mem::take(&mut cx.pool);
-        let client = self.callers.get(conn).map(|caller| &caller.client);
+        let client = self.connections.get(conn).map(|caller| &caller.client);
         let plan = client
             .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool));
         cx.pool = pool;
@@ -118,7 +115,7 @@ impl Clients {
         {
             return false;
         }
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(caller) = self.connections.get_mut(conn) else { return false };
         batch.places.push(caller.client.defer_with_command());
         batch.members.push(Member::Parts(requests.len(), combine));
         batch.bytes += bytes_of(&requests);

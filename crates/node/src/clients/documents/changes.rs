@@ -100,10 +100,10 @@ impl Clients {
     }
 
     fn answer_change(&mut self, Change { conn, place, .. }: &Change, reply: &[u8]) {
-        let Some(caller) = self.callers.get_mut(*conn) else { return };
+        let Some(caller) = self.connections.get_mut(*conn) else { return };
         (caller.changes_documents, caller.has_written) = (false, true);
         self.answer_combined(*conn, *place, reply);
-        self.answered.insert(*conn);
-        self.ready.insert(*conn);
+        self.connections.schedule_flush(*conn);
+        self.connections.wake(*conn);
     }
 }

@@ -9,7 +9,7 @@ use flotilla_raft::Time;
 
 use super::{DocumentState, Freshness};
 use crate::clients::Clients;
-use crate::clients::callers::Caller;
+use crate::clients::connection::Caller;
 use crate::clients::dispatch::needs_cluster;
 use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::context::Context;
@@ -39,8 +39,7 @@ impl DocumentState {
     /// Makes a client wait with its input, if the node is catching up. Returns whether it waits.
     #[cold]
     pub(crate) fn holds_input(&mut self, cx: &Context, conn: ConnId, caller: &mut Caller) -> bool {
-        let has_input = caller.parked.is_some() || caller.client.unread() > 0;
-        has_input && self.freshness == Freshness::CatchingUp && self.hold(cx, conn, caller)
+        caller.has_input() && self.freshness == Freshness::CatchingUp && self.hold(cx, conn, caller)
     }
 
     /// Decides on a client's decoded command.
@@ -113,7 +112,7 @@ impl Clients {
     pub(super) fn release_held(&mut self, until: Time) {
         while let Some(&(_, conn)) = self.documents.held.first().filter(|(at, _)| *at <= until) {
             self.documents.held.pop_first();
-            self.ready.insert(conn);
+            self.connections.wake(conn);
         }
     }
 }

@@ -45,7 +45,7 @@ impl Clients {
         conn: ConnId,
         spec: &Spec,
     ) -> Reload {
-        let (Some(caller), Some(documents)) = (self.callers.get_mut(conn), documents(shards))
+        let (Some(caller), Some(documents)) = (self.connections.get_mut(conn), documents(shards))
         else {
             return Reload::Changes;
         };
@@ -81,9 +81,10 @@ impl Clients {
     /// Handles meta's reply to a client's check. Returns false for any other reply.
     pub(super) fn on_check_reply(&mut self, number: u64, reply: &[u8]) -> bool {
         let Some(conn) = self.documents.version_checks.remove(&number) else { return false };
-        if let Some(check) = self.callers.get_mut(conn).and_then(|it| it.version_check.as_mut()) {
+        if let Some(check) = self.connections.get_mut(conn).and_then(|it| it.version_check.as_mut())
+        {
             check.version = Some(version_in(reply).unwrap_or(u64::MAX));
-            self.ready.insert(conn);
+            self.connections.wake(conn);
         }
         true
     }

@@ -19,7 +19,7 @@ use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::clients::callers::OpenRequests;
+use crate::clients::connection::OpenRequests;
 use crate::context::Context;
 use crate::event::ConnId;
 

@@ -20,7 +20,7 @@ use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, padding};
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
-use crate::clients::callers::OpenRequests;
+use crate::clients::connection::OpenRequests;
 use crate::clients::requests::ReplyTo;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;

@@ -6,7 +6,7 @@
 //! command since it was last idle has changed data or still may. Otherwise the code becomes
 //! `UNAVAILABLE`, which no library retries automatically.
 
-use crate::clients::callers::Caller;
+use crate::clients::connection::Caller;
 use crate::clients::stats::timing::TimedCommand;
 
 /// The error codes on which client libraries resend the whole pipeline.

@@ -268,10 +268,9 @@ impl Clients {
 
     /// Resumes the clients for which this node has caught up with the meta shard.
     pub(crate) fn wake_for_scripts(&mut self, shards: &Shards) {
-        let callers = &self.callers;
-        self.catalog.missing.retain(|conn, _| callers.get(*conn).is_some());
+        self.catalog.missing.retain(|conn, _| self.connections.get(*conn).is_some());
         for (conn, _) in self.catalog.missing.iter().filter(|(_, it)| it.is_done(shards)) {
-            self.ready.insert(*conn);
+            self.connections.wake(*conn);
         }
     }
 }

@@ -46,7 +46,7 @@ impl Clients {
         asker: Asker,
     ) {
         self.scripts.asking.push(Asking { conn, questions, asker });
-        self.ready.insert(conn);
+        self.connections.wake(conn);
     }
 
     /// Answers the queued questions, and restarts their scripts.
@@ -93,11 +93,11 @@ impl Clients {
             return Some(receivers(&self.channels, topic, args.get(1)?));
         };
         // The client's next command may be decoded already.
-        let client = &mut self.callers.get_mut(conn)?.client;
+        let client = &mut self.connections.get_mut(conn)?.client;
         let next = (client.timed_command().spec?, ArgsBuf::from(client.args()));
         client.put_command(Queued { spec, args: question.clone(), denied: None });
         let answered = self.answer_local(cx, shards, cluster, conn, spec, now);
-        let client = &mut self.callers.get_mut(conn)?.client;
+        let client = &mut self.connections.get_mut(conn)?.client;
         client.put_command(Queued { spec: next.0, args: next.1, denied: None });
         answered.map(|(_, reply)| reply)
     }

@@ -26,14 +26,26 @@ pub struct Traffic {
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     /// Bytes received from clients.
-    pub(crate) input_bytes: u64,
+    input_bytes: u64,
     /// Bytes sent to clients.
-    pub(crate) output_bytes: u64,
+    output_bytes: u64,
     samples: VecDeque<(Time, Traffic)>,
     sampled_at: Time,
 }
 
 impl Activity {
+    /// Counts bytes received from a client.
+    #[inline]
+    pub(crate) fn add_input(&mut self, bytes: usize) {
+        self.input_bytes += bytes as u64;
+    }
+
+    /// Counts bytes sent to a client.
+    #[inline]
+    pub(crate) fn add_output(&mut self, bytes: usize) {
+        self.output_bytes += bytes as u64;
+    }
+
     /// Takes a sample at the end of a turn, if one is due. `commands` is the total so far.
     #[inline]
     pub(crate) fn note_turn(&mut self, now: Time, commands: u64) {

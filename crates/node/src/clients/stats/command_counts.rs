@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use flotilla_kv::command::{Spec, by_full_name};
 use flotilla_kv::scripts::ScriptCalls;
 
-use crate::clients::connection::{ErrorCounter, Errors};
+use super::errors::{ErrorCounter, Errors};
 
 /// The statistics of all commands received.
 #[derive(Debug, Default)]

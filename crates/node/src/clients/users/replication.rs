@@ -131,7 +131,7 @@ impl Clients {
 
     /// Starts a client's change of users. The client has no other commands in flight.
     pub(crate) fn change_users(&mut self, cx: &mut Context, conn: ConnId, change: UserChange) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else { return };
         if cx.map.is_none() {
             return caller.client.reply(NOT_FOUNDED);
         }
@@ -187,7 +187,7 @@ impl Clients {
         let due: Vec<_> = changes.extract_if(.., is_due).collect();
         for (_, PendingChange { client, change, .. }) in due {
             // The overtaking change may have taken the right to this one.
-            let caller = self.callers.get_mut(client.conn);
+            let caller = self.connections.get_mut(client.conn);
             match caller.map(|caller| caller.client.recheck()) {
                 Some(Ok(())) => self.write_users(cx, client, change),
                 Some(Err(error)) => self.answer_waiting(cx, &client, &[], &[error]),

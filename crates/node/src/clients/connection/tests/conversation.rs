@@ -2,8 +2,9 @@
 
 use flotilla_resp::encode_command;
 
-use super::super::{ErrorCounter, Protocol, REPLY_BYTES_MAX};
+use super::super::{Protocol, REPLY_BYTES_MAX};
 use super::*;
+use crate::clients::stats::errors::ErrorCounter;
 
 #[test]
 fn ready_and_deferred_replies_keep_the_order_of_requests() {

@@ -14,9 +14,8 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::Spec;
 use flotilla_raft::Time;
 
-use crate::clients::callers::Callers;
-use crate::clients::connection::Settings;
 use crate::clients::scripts::is_script;
+use crate::clients::settings::Settings;
 use crate::durations::Durations;
 use crate::event::{ConnId, Now};
 
@@ -183,13 +182,13 @@ impl Timing {
         }
     }
 
-    /// Records the latencies of the turn that began at `now` and took `micros`. Passes the stored
-    /// arguments to `recycle`.
+    /// Records the latencies of the turn that began at `now` and took `micros`. `client_of` returns a
+    /// client's address and name. Passes the stored arguments to `recycle`.
     pub(crate) fn end_turn(
         &mut self,
         now: Now,
         micros: u64,
-        callers: &Callers,
+        client_of: impl Fn(ConnId) -> Option<(String, Vec<u8>)>,
         mut recycle: impl FnMut(ArgsBuf),
     ) {
         self.end_group();
@@ -206,9 +205,8 @@ impl Timing {
             }
             let Some(Example { conn, args, is_short }) = example else { continue };
             if self.slow_log.reaches_threshold(waited) {
-                let client = callers.get(conn).map(|caller| &caller.client);
                 let shown = if is_short { args.clone() } else { shortened(args.as_args()) };
-                self.slow_log.add(now, waited, shown, client);
+                self.slow_log.add(now, waited, shown, client_of(conn).unwrap_or_default());
             }
             recycle(args);
         }

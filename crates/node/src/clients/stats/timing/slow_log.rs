@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use flotilla_kv::ArgsBuf;
 
-use crate::clients::connection::{Client, Settings};
+use crate::clients::settings::Settings;
 use crate::event::Now;
 
 /// Beyond this total size the oldest entries are dropped, whatever `slowlog-max-len` allows.
@@ -57,15 +57,9 @@ impl SlowLog {
     }
 
     /// Adds an entry.
-    pub(super) fn add(&mut self, now: Now, micros: u64, args: ArgsBuf, client: Option<&Client>) {
-        let client = client.map(|client| (client.remote().to_owned(), client.name().to_owned()));
-        let entry = Entry {
-            id: self.next_id,
-            unix_seconds: now.wall_ms / 1_000,
-            micros,
-            args,
-            client: client.unwrap_or_default(),
-        };
+    pub(super) fn add(&mut self, now: Now, micros: u64, args: ArgsBuf, client: (String, Vec<u8>)) {
+        let entry =
+            Entry { id: self.next_id, unix_seconds: now.wall_ms / 1_000, micros, args, client };
         self.next_id += 1;
         self.bytes += entry.bytes();
         self.entries.push_front(entry);

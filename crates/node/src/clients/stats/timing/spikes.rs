@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::Spec;
 
-use crate::clients::connection::Settings;
+use crate::clients::settings::Settings;
 use crate::event::Now;
 
 /// The number of one-second samples kept per event.

@@ -23,13 +23,13 @@ pub(crate) struct Errors(Vec<(ErrorCounter, u64)>);
 impl Errors {
     /// Whether any error was counted.
     #[inline]
-    pub(super) fn has_any(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Counts a command that was rejected before it started.
     #[cold]
-    pub(super) fn add_rejected(&mut self, spec: &'static Spec) {
+    pub(crate) fn add_rejected(&mut self, spec: &'static Spec) {
         let is_same =
             |it: &ErrorCounter| matches!(it, ErrorCounter::Rejected(it) if std::ptr::eq(*it, spec));
         self.add(is_same, || ErrorCounter::Rejected(spec));
@@ -37,7 +37,7 @@ impl Errors {
 
     /// Counts a command that failed.
     #[cold]
-    pub(super) fn add_failed(&mut self, spec: &'static Spec) {
+    pub(crate) fn add_failed(&mut self, spec: &'static Spec) {
         let is_same =
             |it: &ErrorCounter| matches!(it, ErrorCounter::Failed(it) if std::ptr::eq(*it, spec));
         self.add(is_same, || ErrorCounter::Failed(spec));
@@ -45,7 +45,7 @@ impl Errors {
 
     /// Counts an error reply by its code.
     #[cold]
-    pub(super) fn add_code(&mut self, reply: &[u8]) {
+    pub(crate) fn add_code(&mut self, reply: &[u8]) {
         let start = &reply[1..reply.len().min(CODE_MAX)];
         let end = start.iter().position(|byte| *byte == b' ');
         let code = end.map_or(&b"ERR"[..], |end| &start[..end]);

@@ -9,8 +9,7 @@
 
 use std::collections::VecDeque;
 
-use crate::clients::Clients;
-use crate::clients::callers::Caller;
+use super::{Caller, Connections};
 use crate::event::ConnId;
 
 /// A request of at least this many bytes is long.
@@ -22,7 +21,7 @@ const RESUMED_MAX: usize = 4;
 
 /// The clients with long requests.
 #[derive(Debug, Default)]
-pub(crate) struct LongRequests {
+pub(super) struct LongRequests {
     /// The total bytes of all long requests.
     bytes: usize,
     /// The number of clients with a long request that are not paused.
@@ -37,7 +36,7 @@ pub(crate) struct LongRequests {
 
 /// One client's long request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LongRequest {
+pub(super) struct LongRequest {
     /// Bytes received; 0 if the client has no long request.
     bytes: usize,
     /// Whether the node reads from the client.
@@ -57,7 +56,7 @@ enum ReadState {
 
 impl LongRequest {
     /// Whether the client is paused.
-    pub(crate) fn is_paused(self) -> bool {
+    pub(super) fn is_paused(self) -> bool {
         self.state == ReadState::Paused
     }
 }
@@ -65,19 +64,8 @@ impl LongRequest {
 impl LongRequests {
     /// Records that a client has `unread` undecoded bytes after a receive.
     #[inline]
-    pub(crate) fn note(&mut self, unread: usize) {
+    pub(super) fn note(&mut self, unread: usize) {
         self.needs_accounting |= unread >= LONG_BYTES;
-    }
-
-    /// Whether any client may have a long request. Usually none has, and accounting is skipped.
-    #[inline]
-    pub(crate) fn has_any(&self) -> bool {
-        self.needs_accounting || self.bytes > 0
-    }
-
-    /// Records that all clients with new bytes are accounted for.
-    pub(crate) fn mark_accounted(&mut self) {
-        self.needs_accounting = false;
     }
 
     /// Sets the size of a client's long request; 0 means none.
@@ -127,7 +115,19 @@ impl LongRequests {
     }
 }
 
-impl Clients {
+impl Connections {
+    /// Whether any client may have a long request. Usually none has, and accounting is skipped.
+    #[inline]
+    pub(crate) fn has_long_requests(&self) -> bool {
+        self.long_requests.needs_accounting || self.long_requests.bytes > 0
+    }
+
+    /// Records that the turn has accounted for every client that it has served.
+    #[inline]
+    pub(crate) fn mark_accounted(&mut self) {
+        self.long_requests.needs_accounting &= self.has_ready();
+    }
+
     /// Accounts for a change in a client's buffered requests; may pause or resume clients.
     pub(crate) fn account_long_request(&mut self, conn: ConnId) {
         let Some(caller) = self.callers.get_mut(conn) else { return };
@@ -138,13 +138,13 @@ impl Clients {
         }
         self.long_requests.count(&mut caller.long_request, bytes);
         if self.long_requests.pause_if_over_budget(conn, &mut caller.long_request) {
-            self.answered.insert(conn);
+            self.schedule.flush(conn);
         }
         self.resume_paused();
     }
 
     /// Releases the budget of a client that has disconnected.
-    pub(crate) fn release_long_request(&mut self, caller: &mut Caller) {
+    pub(super) fn release_long_request(&mut self, caller: &mut Caller) {
         self.long_requests.count(&mut caller.long_request, 0);
         self.resume_paused();
     }
@@ -155,7 +155,7 @@ impl Clients {
                 && caller.long_request.is_paused()
             {
                 self.long_requests.resume(&mut caller.long_request);
-                self.answered.insert(next);
+                self.schedule.flush(next);
             }
         }
     }
@@ -216,7 +216,7 @@ mod tests {
                 let sender = senders.iter_mut().find(|sender| sender.conn == *conn);
                 sender.expect("a known sender").paused = paused;
             }
-            most = most.max(host.node.clients.long_requests.bytes);
+            most = most.max(host.node.clients.connections.long_requests.bytes);
             host.carry_out_all(outputs, write);
             if senders.iter().all(|sender| sender.left == 0) {
                 break;
@@ -226,7 +226,7 @@ mod tests {
         assert!(most <= 2 * BUDGET_BYTES, "{most}");
         host.wait(1_000_000);
         assert_eq!(host.sent.len(), CLIENTS as usize, "every client is answered");
-        let requests = &host.node.clients.long_requests;
+        let requests = &host.node.clients.connections.long_requests;
         assert_eq!((requests.bytes, requests.reading, requests.resumed), (0, 0, 0));
     }
 }

@@ -8,7 +8,7 @@ use crate::event::ConnId;
 
 /// Connections that wait for a turn. May include connections that have since closed.
 #[derive(Debug, Default)]
-pub(crate) struct ReadyQueue {
+pub(super) struct ReadyQueue {
     /// The connections for the next pass, in insertion order.
     waiting: Vec<ConnId>,
     /// Whether `waiting` is unsorted.
@@ -21,7 +21,7 @@ pub(crate) struct ReadyQueue {
 
 impl ReadyQueue {
     /// Queues a connection for the next pass.
-    pub(crate) fn insert(&mut self, conn: ConnId) {
+    pub(super) fn insert(&mut self, conn: ConnId) {
         match self.waiting.last() {
             Some(last) if *last == conn => return,
             Some(last) => self.is_unsorted |= *last > conn,
@@ -31,13 +31,13 @@ impl ReadyQueue {
     }
 
     /// Whether no connection waits.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.served == self.pass.len()
     }
 
     /// The next connection. A new pass starts at `first` or the next higher id, and wraps around.
     #[inline]
-    pub(crate) fn next(&mut self, first: ConnId) -> Option<ConnId> {
+    pub(super) fn next(&mut self, first: ConnId) -> Option<ConnId> {
         if self.served == self.pass.len() {
             if self.waiting.is_empty() {
                 return None;

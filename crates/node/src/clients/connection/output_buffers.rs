@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
 
-use crate::clients::Clients;
+use super::{Caller, Closing, Connections};
+use crate::clients::settings::Settings;
 use crate::context::Context;
-use crate::event::{ConnId, Notice, Now, Output};
-use crate::shards::Shards;
+use crate::event::ConnId;
 use crate::transport::peers::SILENT_MICROS;
 
 /// By default the buffers of all clients may take one part in this many of the memory limit.
@@ -31,9 +31,13 @@ const LINK_CONGESTED_BYTES: usize = 4 << 20;
 /// The most bytes of messages for a link that stays congested.
 const LINK_MESSAGE_BYTES_MAX: usize = 32 << 20;
 
+const OVER_SOFT_LIMIT: Closing = Closing::Abort("see the soft limit of client-output-buffer-limit");
+const OVER_TOTAL_LIMIT: Closing =
+    Closing::Abort("all clients' unread bytes exceed maxmemory-clients, or a quarter of maxmemory");
+
 /// The connections whose sockets have not taken all bytes.
 #[derive(Debug, Default)]
-pub(crate) struct OutputBuffers {
+pub(super) struct OutputBuffers {
     clients: BTreeMap<ConnId, Backlog>,
     /// The sum over `clients`, bytes.
     total: usize,
@@ -57,32 +61,53 @@ struct Backlog {
 
 impl OutputBuffers {
     /// Forgets a connection that has closed.
-    pub(crate) fn remove(&mut self, conn: ConnId) {
+    pub(super) fn remove(&mut self, conn: ConnId) {
         self.total -= self.clients.remove(&conn).map_or(0, |backlog| backlog.bytes);
-    }
-
-    /// Counts a message for a link.
-    pub(crate) fn note_message(&mut self, link: ConnId, bytes: usize) {
-        if let Some(backlog) = self.links.get_mut(&link) {
-            backlog.bytes += bytes;
-            self.has_grown = true;
-        }
-    }
-
-    /// Whether any connection has a backlog.
-    #[inline]
-    pub(crate) fn has_any(&self) -> bool {
-        !self.clients.is_empty() || !self.links.is_empty()
     }
 }
 
-impl Clients {
+/// The connections whose buffers are beyond their limits.
+#[derive(Debug, Default)]
+pub(crate) struct Excess {
+    pub(crate) clients: Vec<(ConnId, Closing)>,
+    pub(crate) links: Vec<ConnId>,
+}
+
+impl Caller {
+    /// Whether this many unsent bytes are beyond the hard limit of the client's class.
+    pub(super) fn exceeds_hard_limit(&self, settings: &Settings, bytes: usize) -> bool {
+        let limit = settings.output_limit(self.subscriptions.has_any()).hard_bytes;
+        limit > 0 && bytes as u64 >= limit
+    }
+}
+
+impl Connections {
+    /// Whether any connection has unsent bytes.
+    #[inline]
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.output_buffers.clients.is_empty() || !self.output_buffers.links.is_empty()
+    }
+
+    /// Whether publishers must wait for a congested link.
+    pub(crate) fn has_congested_link(&self) -> bool {
+        !self.output_buffers.links.is_empty()
+    }
+
+    /// Counts a published message for a link.
+    pub(crate) fn note_message(&mut self, link: ConnId, bytes: usize) {
+        if let Some(backlog) = self.output_buffers.links.get_mut(&link) {
+            backlog.bytes += bytes;
+            self.output_buffers.has_grown = true;
+        }
+    }
+
     /// Records the driver's report of a connection's unsent bytes.
     pub(crate) fn on_unsent(
         &mut self,
         cx: &Context,
         conn: ConnId,
-        (bytes, has_progressed): (usize, bool),
+        bytes: usize,
+        has_progressed: bool,
         now: Time,
     ) {
         let buffers = &mut self.output_buffers;
@@ -111,62 +136,56 @@ impl Clients {
         }
     }
 
-    /// Whether a publisher must wait for a congested link. If so, the client resumes later.
-    pub(crate) fn delays_publisher(&mut self, conn: ConnId) -> bool {
-        let is_congested = !self.output_buffers.links.is_empty();
-        if is_congested {
-            self.throttle(conn);
+    /// Returns the connections to close. `max_memory` is the node's memory limit, bytes.
+    pub(crate) fn check_output_buffers(
+        &mut self,
+        cx: &Context,
+        settings: &Settings,
+        max_memory: u64,
+        now: Time,
+    ) -> Excess {
+        let (buffers, mut excess) = (&mut self.output_buffers, Excess::default());
+        let is_due = now.since(buffers.checked_at) >= CHECK_MICROS;
+        if !std::mem::take(&mut buffers.has_grown) && !is_due {
+            return excess;
         }
-        is_congested
-    }
-
-    /// Whether `bytes` more would take a client beyond the hard limit of its class.
-    pub(crate) fn exceeds_hard_limit(&self, conn: ConnId, bytes: usize) -> bool {
-        self.callers.get(conn).is_some_and(|caller| {
-            let limit = self.settings.output_limit(caller.subscriptions.has_any()).hard_bytes;
-            limit > 0 && (caller.client.unsent() + bytes) as u64 >= limit
-        })
-    }
-
-    /// Closes a client at once, and drops its unsent bytes.
-    pub(crate) fn abort(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId, why: &str) {
-        if let Some(caller) = self.callers.get(conn) {
-            let (remote, bytes) = (caller.client.remote(), caller.client.unsent());
-            cx.notice(Notice::Warning(format!(
-                "closing client {remote}, which has not read {bytes} bytes: {why}"
-            )));
+        if is_due {
+            buffers.checked_at = now;
+            excess.clients = self.take_over_soft_limit(settings, now);
         }
-        self.on_closed(cx, shards, conn);
-        cx.outputs.push(Output::Abort { conn });
+        let limit = settings.clients_memory(max_memory).unwrap_or(max_memory / MEMORY_SHARE);
+        excess.clients.extend(self.take_over_total_limit(limit, now));
+        excess.links = self.take_stalled_links(cx, now);
+        excess
     }
 
-    /// Closes the clients that have exceeded their soft limit for too long.
-    fn enforce_soft_limits(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+    /// Forgets and returns the clients that have exceeded their soft limit for too long.
+    fn take_over_soft_limit(&mut self, settings: &Settings, now: Time) -> Vec<(ConnId, Closing)> {
         let mut late = Vec::new();
         for (conn, backlog) in &mut self.output_buffers.clients {
             let is_subscriber =
                 self.callers.get(*conn).is_some_and(|it| it.subscriptions.has_any());
-            let limit = self.settings.output_limit(is_subscriber);
+            let limit = settings.output_limit(is_subscriber);
             if limit.soft_bytes == 0 || (backlog.bytes as u64) < limit.soft_bytes {
                 backlog.over_since = None;
             } else if now.since(*backlog.over_since.get_or_insert(now))
                 > limit.soft_seconds.saturating_mul(1_000_000)
             {
-                late.push(*conn);
+                late.push((*conn, OVER_SOFT_LIMIT));
             }
         }
-        for conn in late {
-            self.abort(cx, shards, conn, "see the soft limit of client-output-buffer-limit");
+        for (conn, _) in &late {
+            self.output_buffers.remove(*conn);
         }
+        late
     }
 
-    /// Closes clients, the largest buffer first, until all buffers fit into their share of memory.
-    fn enforce_total_limit(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
-        let max_memory = shards.growth.memory.map_or(0, |memory| memory.max_bytes);
-        let limit = self.settings.clients_memory(max_memory).unwrap_or(max_memory / MEMORY_SHARE);
-        let fits = |clients: &Self| limit == 0 || clients.output_buffers.total as u64 <= limit;
-        if fits(self) {
-            return;
+    /// Forgets and returns clients, the largest buffer first, until all buffers fit into `limit`.
+    fn take_over_total_limit(&mut self, limit: u64, now: Time) -> Vec<(ConnId, Closing)> {
+        let fits = |buffers: &OutputBuffers| limit == 0 || buffers.total as u64 <= limit;
+        let mut largest = Vec::new();
+        if fits(&self.output_buffers) {
+            return largest;
         }
         let may_grow = |(conn, backlog): &(&ConnId, &Backlog)| {
             now.since(backlog.progress_at) >= STUCK_MICROS
@@ -176,36 +195,20 @@ impl Clients {
         let mut behind: Vec<_> = behind.map(|(conn, it)| (Reverse(it.bytes), *conn)).collect();
         behind.sort_unstable();
         for (_, conn) in behind {
-            if !fits(self) {
-                let why =
-                    "all clients' unread bytes exceed maxmemory-clients, or a quarter of maxmemory";
-                self.abort(cx, shards, conn, why);
+            if !fits(&self.output_buffers) {
+                self.output_buffers.remove(conn);
+                largest.push((conn, OVER_TOTAL_LIMIT));
             }
         }
+        largest
     }
-}
 
-impl Clients {
-    /// Closes the clients whose buffers are beyond their limits, and returns such links.
-    pub(crate) fn limit_output_buffers(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        now: Now,
-    ) -> Vec<ConnId> {
-        let (buffers, mut stalled) = (&mut self.output_buffers, Vec::new());
-        let is_due = now.time.since(buffers.checked_at) >= CHECK_MICROS;
-        if !std::mem::take(&mut buffers.has_grown) && !is_due {
-            return stalled;
-        }
-        if is_due {
-            buffers.checked_at = now.time;
-            self.enforce_soft_limits(cx, shards, now.time);
-        }
-        self.enforce_total_limit(cx, shards, now.time);
+    /// Forgets and returns the links whose peers have stopped, or whose messages pile up.
+    fn take_stalled_links(&mut self, cx: &Context, now: Time) -> Vec<ConnId> {
+        let mut stalled = Vec::new();
         for (conn, backlog) in self.output_buffers.links.clone() {
             if let Some(peer) = cx.peers.map.values().find(|peer| peer.link == Some(conn)) {
-                let idle = now.time.since(backlog.progress_at.max(peer.heard_at));
+                let idle = now.since(backlog.progress_at.max(peer.heard_at));
                 if idle < SILENT_MICROS && backlog.bytes <= LINK_MESSAGE_BYTES_MAX {
                     continue;
                 }
@@ -253,7 +256,7 @@ mod tests {
         assert_eq!(host.closed, READERS[..1]);
         host.wait(300_000);
         assert_eq!(host.closed, READERS[..2]);
-        assert_eq!(host.node.clients.output_buffers.total, 0);
+        assert_eq!(host.node.clients.connections.output_buffers.total, 0);
     }
 
     #[test]

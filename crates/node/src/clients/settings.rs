@@ -108,11 +108,11 @@ pub struct Settings {
 }
 
 /// A setting's name and new value.
-pub(super) type Changed = (&'static str, String);
+pub(crate) type Changed = (&'static str, String);
 
 impl Settings {
     /// All settings and their values, some under two names.
-    pub(super) fn all(&self) -> impl Iterator<Item = Changed> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = Changed> {
         let value =
             |name, first: &str| self.changed.get(name).cloned().unwrap_or_else(|| first.to_owned());
         let known = KNOWN.iter().flat_map(move |(name, first, _)| {
@@ -156,7 +156,7 @@ impl Settings {
     }
 
     /// Parses and validates a new value. Returns `None` if there is no such setting.
-    pub(super) fn read(&self, name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
+    pub(crate) fn read(&self, name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
         if name == OUTPUT_LIMITS {
             let limits = self.output_limits.with(&String::from_utf8_lossy(value));
             return Some(limits.map(|it| (OUTPUT_LIMITS, it.to_string())).map_err(str::to_owned));

@@ -1,21 +1,16 @@
 //! `CLIENT PAUSE`: delays the start of commands from this node's clients.
 
-use std::collections::BTreeSet;
-
 use flotilla_kv::command::Spec;
 use flotilla_raft::Time;
 
-use crate::clients::connection::Client;
-use crate::event::ConnId;
+use super::Client;
 
 /// The state of `CLIENT PAUSE`.
 #[derive(Debug, Default)]
-pub(crate) struct Pause {
+pub(super) struct Pause {
     /// The end of the pause; `None` without a pause.
     until: Option<Time>,
     paused: Paused,
-    /// The clients with a paused command.
-    waiting: BTreeSet<ConnId>,
 }
 
 /// The commands that a pause delays; each kind includes those before it.
@@ -30,38 +25,29 @@ pub(crate) enum Paused {
 
 impl Pause {
     /// Begins a pause. Overlapping pauses take the later end and the stricter mode.
-    pub(crate) fn begin(&mut self, until: Time, paused: Paused) {
+    pub(super) fn begin(&mut self, until: Time, paused: Paused) {
         self.paused = self.paused.max(paused);
         self.until = self.until.max(Some(until));
     }
 
-    /// Ends the pause and returns the clients to resume.
-    pub(crate) fn end(&mut self) -> BTreeSet<ConnId> {
-        std::mem::take(self).waiting
-    }
-
     /// Whether a pause is in force.
     #[inline]
-    pub(crate) fn is_on(&self) -> bool {
+    pub(super) fn is_on(&self) -> bool {
         self.until.is_some()
     }
 
     /// The end of the pause.
-    pub(crate) fn deadline(&self) -> Time {
+    pub(super) fn deadline(&self) -> Time {
         self.until.unwrap_or(Time::NEVER)
     }
 
-    /// Whether a client's command must wait. If so, records the client.
-    pub(crate) fn delays(&mut self, conn: ConnId, client: &Client, spec: &Spec) -> bool {
-        let delays = match self.paused {
+    /// Whether a client's command must wait.
+    pub(super) fn delays(&self, client: &Client, spec: &Spec) -> bool {
+        match self.paused {
             Paused::Writes => may_write(client, spec),
             Paused::Data => may_write(client, spec) || spec.has_keys() || spec.name == "exec",
             Paused::All => spec.name != "client|unpause",
-        };
-        if delays {
-            self.waiting.insert(conn);
         }
-        delays
     }
 }
 
@@ -107,6 +93,6 @@ mod tests {
         assert_eq!(host.take_answer_of(OTHER), "", "no request has reached a shard");
         host.ask("CLIENT UNPAUSE");
         assert_eq!(host.take_answer_of(OTHER), "*1\r\n:1\r\n");
-        assert!(!host.node.clients.pause.is_on());
+        assert!(!host.node.clients.connections.schedule.pause.is_on());
     }
 }

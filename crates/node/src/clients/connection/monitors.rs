@@ -9,8 +9,7 @@ use std::fmt::Write;
 use flotilla_kv::Args;
 use flotilla_kv::command::Spec;
 
-use crate::clients::Clients;
-use crate::clients::connection::Client;
+use super::{Client, Connections};
 use crate::clients::stats::timing::redacted_args;
 use crate::event::{ConnId, Now};
 
@@ -19,7 +18,7 @@ const SHOWN_MAX: usize = 4 << 10;
 
 /// The monitoring clients and the lines not yet sent to them.
 #[derive(Debug, Default)]
-pub(crate) struct Monitors {
+pub(super) struct Monitors {
     conns: BTreeSet<ConnId>,
     lines: String,
 }
@@ -27,12 +26,12 @@ pub(crate) struct Monitors {
 impl Monitors {
     /// Whether any client is monitoring.
     #[inline]
-    pub(crate) fn has_any(&self) -> bool {
+    pub(super) fn has_any(&self) -> bool {
         !self.conns.is_empty()
     }
 
     /// Removes a client that has disconnected or stopped monitoring.
-    pub(crate) fn remove(&mut self, conn: ConnId) {
+    pub(super) fn remove(&mut self, conn: ConnId) {
         self.conns.remove(&conn);
         if !self.has_any() {
             self.lines = String::new();
@@ -41,16 +40,9 @@ impl Monitors {
 
     /// Records the start of a command. As in Redis, admin commands are not shown.
     #[cold]
-    pub(crate) fn record(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
+    pub(super) fn record(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
         if !spec.has_flag("admin") {
             self.add_line(client.remote(), args, now);
-        }
-    }
-
-    /// Records a command of a script, once the script has ended.
-    pub(crate) fn record_of_script(&mut self, args: Args<'_>, now: Now) {
-        if self.has_any() {
-            self.add_line("lua", args, now);
         }
     }
 
@@ -89,7 +81,34 @@ fn quote(word: &[u8], out: &mut String) {
     out.push('"');
 }
 
-impl Clients {
+impl Connections {
+    /// Whether any client is monitoring.
+    pub(crate) fn has_monitors(&self) -> bool {
+        self.monitors.has_any()
+    }
+
+    /// Shows the monitors a transaction that starts: its queued commands, then `EXEC`.
+    pub(crate) fn show_transaction(&mut self, conn: ConnId, now: Now) {
+        if self.monitors.has_any()
+            && let Some(caller) = self.callers.get(conn)
+        {
+            let client = &caller.client;
+            for queued in client.queued().unwrap_or_default() {
+                self.monitors.record(client, queued.spec, queued.args.as_args(), now);
+            }
+            if let Some(exec) = client.timed_command().spec {
+                self.monitors.record(client, exec, client.args(), now);
+            }
+        }
+    }
+
+    /// Shows the monitors a command of a script, once the script has ended.
+    pub(crate) fn show_script_command(&mut self, args: Args<'_>, now: Now) {
+        if self.monitors.has_any() {
+            self.monitors.add_line("lua", args, now);
+        }
+    }
+
     /// Turns `MONITOR` mode on or off for a client.
     pub(crate) fn set_monitor(&mut self, conn: ConnId, is_monitor: bool) {
         if is_monitor {
@@ -103,14 +122,14 @@ impl Clients {
     }
 
     /// Sends this turn's lines to the monitors.
-    pub(crate) fn flush_monitors(&mut self) {
+    pub(super) fn flush_monitors(&mut self) {
         if self.monitors.lines.is_empty() {
             return;
         }
         for conn in &self.monitors.conns {
             if let Some(caller) = self.callers.get_mut(*conn) {
                 caller.client.push_lines(self.monitors.lines.as_bytes());
-                self.answered.insert(*conn);
+                self.schedule.flush(*conn);
             }
         }
         self.monitors.lines.clear();
@@ -182,7 +201,7 @@ mod tests {
             host.ask_as(MONITOR, "RESET");
             assert!(host.take_answer_of(MONITOR).ends_with("+RESET\r\n"));
             assert_eq!(monitor_lines(&mut host, "GET a"), [""; 0]);
-            assert!(!host.node.clients.monitors.has_any());
+            assert!(!host.node.clients.connections.has_monitors());
         }
     }
 
@@ -215,6 +234,6 @@ mod tests {
         host.tell(Event::Overrun { conn: MONITOR });
         assert_eq!(host.closed, [MONITOR]);
         host.ask("GET a");
-        assert!(!host.node.clients.monitors.has_any());
+        assert!(!host.node.clients.connections.has_monitors());
     }
 }

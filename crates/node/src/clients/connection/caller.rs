@@ -1,0 +1,168 @@
+//! One client as the node schedules it: its protocol state, open requests and flow control.
+
+use flotilla_kv::command::Spec;
+use flotilla_shard::ShardId;
+
+use super::long_requests::LongRequest;
+use super::open_requests::OpenByShard;
+use super::{Client, Wait};
+use crate::clients::documents::gate::Hold;
+use crate::clients::documents::reloads::VersionCheck;
+use crate::clients::pubsub::Subscriptions;
+use crate::clients::requests::queue::RequestKind;
+use crate::event::Now;
+use crate::options::Options;
+
+/// A client connection and its scheduling state.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    /// The connection's protocol state.
+    pub(crate) client: Client,
+    /// Why the client's next command cannot start; `None` if nothing holds the client back.
+    pub(super) wait: Option<Wait>,
+    /// The command that waits, if it is decoded already.
+    pub(super) parked: Option<&'static Spec>,
+    /// The client's open requests, by shard.
+    pub(crate) open: OpenByShard,
+    /// Whether a command was refused because the node leaves the cluster.
+    pub(crate) is_refused: bool,
+    /// Whether the node lets the driver read from the socket.
+    is_reading: bool,
+    /// Whether the client has closed its sending side.
+    pub(crate) ended: bool,
+    /// Whether unread replies are piling up.
+    pub(super) is_congested: bool,
+    /// Whether a write was applied, or may have been, since the client was last idle.
+    pub(crate) has_written: bool,
+    /// Whether the client waits for the reply to a change of users, functions or scripts.
+    pub(crate) changes_documents: bool,
+    /// The client's last wait for the node's lease.
+    pub(crate) hold: Option<Hold>,
+    /// The client's last read of the documents' version.
+    pub(crate) version_check: Option<VersionCheck>,
+    /// The state of the client's long request, if any.
+    pub(super) long_request: LongRequest,
+    /// The client's number among the blocked clients, while blocked on a key.
+    pub(crate) blocked_id: Option<u64>,
+    pub(crate) subscriptions: Subscriptions,
+}
+
+impl Caller {
+    /// A client that has not sent anything yet.
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client,
+            parked: None,
+            open: OpenByShard::default(),
+            wait: None,
+            is_refused: false,
+            is_reading: true,
+            ended: false,
+            is_congested: false,
+            has_written: false,
+            changes_documents: false,
+            hold: None,
+            version_check: None,
+            long_request: LongRequest::default(),
+            blocked_id: None,
+            subscriptions: Subscriptions::default(),
+        }
+    }
+
+    /// Buffers received bytes.
+    #[inline(always)]
+    pub(super) fn feed(&mut self, bytes: &[u8], now: Now) {
+        self.has_written &= self.client.pending() > 0 || self.client.unread() > 0;
+        self.client.feed(bytes, now);
+    }
+
+    /// Bytes of the client's requests that are not in a request queue yet.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        let parked = if self.parked.is_some() { self.client.args().bytes().len() } else { 0 };
+        self.client.unread() + parked
+    }
+
+    /// Records that a request to `shard` has completed.
+    #[inline]
+    pub(crate) fn complete(&mut self, shard: ShardId, kind: RequestKind) {
+        if let Some(open) = self.open.get_mut(&shard) {
+            open.complete(kind);
+        }
+    }
+
+    /// Frees an idle client's buffers. A client with a parked command is never idle, because the
+    /// buffers hold that command's arguments.
+    pub(super) fn release_buffers(&mut self) {
+        if !self.is_waiting() {
+            self.client.release_buffers();
+            if self.open.values().all(|open| open.reads + open.logged == 0) {
+                self.open = OpenByShard::default();
+            }
+        }
+    }
+
+    /// Starts no more commands, not even a parked one. The connection closes after its replies.
+    pub(crate) fn stop(&mut self) {
+        (self.parked, self.wait) = (None, None);
+        self.client.close();
+    }
+
+    /// Checks the rights to a parked command again. Returns false after rejecting the command.
+    pub(crate) fn readmit_parked(&mut self) -> bool {
+        self.parked.take_if(|spec| !self.client.readmit(spec)).is_none()
+    }
+
+    /// Decides whether the driver reads from the socket. Returns the decision if it has changed.
+    #[inline]
+    pub(super) fn update_reading(&mut self, options: &Options) -> Option<bool> {
+        let is_full = self.long_request.is_paused()
+            || (self.is_waiting() && self.client.unread() >= options.max_unread_bytes);
+        (std::mem::replace(&mut self.is_reading, !is_full) == is_full).then_some(!is_full)
+    }
+
+    /// The reason why the client may not go on, whichever command comes next.
+    #[inline(always)]
+    pub(super) fn obstacle(&self, options: &Options) -> Option<Wait> {
+        // Many libraries read no reply before they have sent their whole pipeline. Such a client
+        // must be able to finish sending.
+        if self.is_congested && self.client.unread() < options.max_unread_bytes {
+            Some(Wait::Congestion)
+        } else if self.changes_documents {
+            Some(Wait::Documents)
+        } else if self.parked.is_some() && self.client.is_pipeline_paused() {
+            Some(Wait::Replies)
+        } else {
+            None
+        }
+    }
+
+    /// Whether the client's next command waits. A client with a parked command always does.
+    #[inline]
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    /// Whether the client has sent bytes whose command has not started.
+    pub(crate) fn has_input(&self) -> bool {
+        self.parked.is_some() || self.client.unread() > 0
+    }
+
+    /// Whether the client may need an output to the driver at the end of the turn.
+    pub(super) fn has_pending_output(&self) -> bool {
+        self.client.has_output()
+            || self.client.is_closing()
+            || self.is_waiting()
+            || !self.is_reading
+            || self.ended
+    }
+
+    /// Whether a reply may unblock the client: a command or undecoded bytes are waiting.
+    pub(super) fn may_resume(&self) -> bool {
+        self.is_waiting() || self.client.unread() > 0
+    }
+
+    /// Whether the client has stopped sending and awaits no reply. A partial request is ignored.
+    pub(super) fn should_close(&self) -> bool {
+        self.ended && !self.is_waiting() && self.client.pending() == 0
+    }
+}

@@ -1,0 +1,130 @@
+//! The table of a node's clients, and the order in which the node serves them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use flotilla_raft::Time;
+
+use super::caller::Caller;
+use super::callers::Callers;
+use super::idle_clients::IdleClients;
+use super::long_requests::LongRequests;
+use super::monitors::Monitors;
+use super::output_buffers::OutputBuffers;
+use super::schedule::{Connection, Schedule};
+use super::{Client, Conversion};
+use crate::event::{ConnId, Now};
+
+/// All client connections of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Connections {
+    pub(super) callers: Callers,
+    pub(super) schedule: Schedule,
+    pub(super) long_requests: LongRequests,
+    pub(super) output_buffers: OutputBuffers,
+    pub(super) idle: IdleClients,
+    pub(super) monitors: Monitors,
+    /// The clients whose connections broke before all their commands had started, and when.
+    pub(super) gone: BTreeMap<ConnId, Time>,
+    /// The long replies that wait for a job, which converts them to RESP2.
+    pub(super) conversions: VecDeque<(ConnId, Conversion)>,
+}
+
+impl Connections {
+    /// Creates the table of a node that started at `now`.
+    pub(crate) fn new(now: Time) -> Self {
+        Self { idle: IdleClients::new(now), ..Self::default() }
+    }
+
+    /// Adds a client.
+    pub(crate) fn insert(&mut self, conn: ConnId, client: Client) {
+        self.callers.insert(conn, Box::new(Caller::new(client)));
+    }
+
+    /// Removes a client, and releases its share of this table's budgets.
+    pub(crate) fn remove(&mut self, conn: ConnId) -> Option<Box<Caller>> {
+        let mut caller = self.callers.remove(conn)?;
+        self.schedule.remove(conn);
+        self.output_buffers.remove(conn);
+        self.release_long_request(&mut caller);
+        self.monitors.remove(conn);
+        Some(caller)
+    }
+
+    /// Buffers received bytes. Returns false if `conn` is not a client's connection.
+    #[inline(always)]
+    pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) -> bool {
+        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        caller.feed(bytes, now);
+        self.long_requests.note(caller.client.unread());
+        self.schedule.on_input(conn, caller.subscriptions.has_any());
+        true
+    }
+
+    /// The client of a connection, mutably.
+    #[inline]
+    pub(crate) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Caller> {
+        self.callers.get_mut(conn)
+    }
+
+    /// The client of a connection, with access to its scheduling.
+    #[inline]
+    pub(crate) fn connection(&mut self, conn: ConnId) -> Option<Connection<'_>> {
+        let caller = self.callers.get_mut(conn)?;
+        Some(Connection {
+            conn,
+            caller,
+            schedule: &mut self.schedule,
+            monitors: &mut self.monitors,
+        })
+    }
+
+    /// Replies to a client's current command; the reply is given in RESP3.
+    pub(crate) fn reply(&mut self, conn: ConnId, resp3: &[u8]) {
+        if let Some(caller) = self.get_mut(conn) {
+            caller.client.reply(resp3);
+        }
+    }
+
+    /// Takes the next long reply that a job must convert to RESP2.
+    pub(crate) fn take_conversion(&mut self) -> Option<(ConnId, Conversion)> {
+        self.conversions.pop_front()
+    }
+
+    /// Delivers a reply that a job has converted.
+    pub(crate) fn finish_conversion(&mut self, conn: ConnId, conversion: Conversion) {
+        let Some(mut caller) = self.connection(conn) else { return };
+        caller.client.finish_conversion(conversion);
+        caller.on_reply();
+    }
+
+    /// The client of a connection.
+    #[inline]
+    pub(crate) fn get(&self, conn: ConnId) -> Option<&Caller> {
+        self.callers.get(conn)
+    }
+
+    /// All clients, in the order of their ids.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Caller> {
+        self.callers.iter().map(|(_, caller)| caller)
+    }
+
+    /// The ids of the clients that match a filter, in order.
+    pub(crate) fn ids_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
+        self.callers.iter().filter(|(_, caller)| is_wanted(caller)).map(|(conn, _)| conn).collect()
+    }
+
+    /// The number of clients.
+    pub(crate) fn len(&self) -> u64 {
+        self.callers.len()
+    }
+
+    /// Whether a client's connection has broken, although its commands still run.
+    pub(crate) fn is_gone(&self, conn: ConnId) -> bool {
+        self.gone.contains_key(&conn)
+    }
+
+    /// The time of the next timer: the end of a pause, or a sweep for idle clients.
+    pub(crate) fn deadline(&self) -> Time {
+        self.schedule.pause.deadline().min(self.idle.deadline())
+    }
+}

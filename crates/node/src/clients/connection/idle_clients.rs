@@ -1,0 +1,136 @@
+//! Idle clients: frees their buffers, and closes them after the setting `timeout`.
+//!
+//! As in Redis, subscribers, monitors and clients that wait for a reply never time out.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::Time;
+
+use super::{Caller, Connections};
+use crate::clients::settings::Settings;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+
+/// The interval between sweeps for timeouts, microseconds.
+const SWEEP_MICROS: u64 = 500_000;
+/// A client's buffers are freed after this long without input, microseconds.
+const IDLE_MICROS: u64 = 1_000_000;
+/// The least interval between sweeps that free buffers, microseconds.
+const TRIM_INTERVAL_MICROS: u64 = 50_000;
+/// The number of connections per such sweep.
+const TRIM_CONNECTIONS: usize = 256;
+
+/// The state of the sweeps.
+#[derive(Debug, Default)]
+pub(super) struct IdleClients {
+    /// The time of the next sweep; `None` without a timeout.
+    sweep_at: Option<Time>,
+    /// The first sweep that found each connection idle.
+    idle_since: BTreeMap<ConnId, Time>,
+    /// The client that was last checked for unused memory, and the time of that check.
+    last_trimmed: ConnId,
+    trimmed_at: Time,
+}
+
+impl IdleClients {
+    /// Creates the state of a node that started at `now`.
+    pub(super) fn new(now: Time) -> Self {
+        Self { trimmed_at: now, ..Self::default() }
+    }
+
+    /// The time of the next sweep.
+    pub(super) fn deadline(&self) -> Time {
+        self.sweep_at.unwrap_or(Time::NEVER)
+    }
+}
+
+impl Connections {
+    /// Starts the sweeps for timeouts, after a change of the settings.
+    pub(crate) fn watch_timeouts(&mut self, now: Time) {
+        self.idle.sweep_at.get_or_insert(now);
+    }
+
+    /// Frees the buffers of idle clients, a few connections at a time. Otherwise one burst would
+    /// hold memory for the life of the connection.
+    pub(crate) fn release_idle_buffers(&mut self, now: Now) {
+        if now.time.since(self.idle.trimmed_at) < TRIM_INTERVAL_MICROS {
+            return;
+        }
+        self.idle.trimmed_at = now.time;
+        let reached =
+            self.callers.visit_descending(self.idle.last_trimmed, TRIM_CONNECTIONS, |caller| {
+                if now.time.since(caller.client.last_input_at()) >= IDLE_MICROS {
+                    caller.release_buffers();
+                }
+            });
+        self.idle.last_trimmed = reached.unwrap_or(ConnId(u64::MAX));
+    }
+
+    /// Frees the buffers of all clients that have nothing to do, for `MEMORY PURGE`.
+    pub(crate) fn release_all_buffers(&mut self) {
+        self.callers.visit_descending(ConnId(u64::MAX), usize::MAX, Caller::release_buffers);
+    }
+
+    /// Returns the connections to close for the setting `timeout`, if a sweep is due.
+    pub(crate) fn timed_out(
+        &mut self,
+        cx: &mut Context,
+        settings: &Settings,
+        now: Time,
+    ) -> Vec<ConnId> {
+        if self.idle.deadline() > now {
+            return Vec::new();
+        }
+        let timeout_micros = settings.number("timeout").unsigned_abs() * 1_000_000;
+        let before = std::mem::take(&mut self.idle.idle_since);
+        if timeout_micros == 0 {
+            self.idle.sweep_at = None;
+            return Vec::new();
+        }
+        let clients = self.callers.iter().filter(|(_, caller)| {
+            let client = &caller.client;
+            client.pending() == 0 && !caller.is_waiting() && !client.is_listening()
+        });
+        let clients = clients.map(|(conn, caller)| (conn, caller.client.last_input_at()));
+        // A connection to the plain port becomes a client with its first bytes.
+        let silent = cx.links.new_connections.keys().map(|conn| (*conn, Time(0)));
+        let since = |conn, input_at: Time| input_at.max(*before.get(&conn).unwrap_or(&now));
+        let (timed_out, idle_since): (BTreeMap<_, _>, _) = clients
+            .chain(silent)
+            .map(|(conn, input_at)| (conn, since(conn, input_at)))
+            .partition(|(_, since)| now.since(*since) > timeout_micros);
+        (self.idle.sweep_at, self.idle.idle_since) = (Some(now + SWEEP_MICROS), idle_since);
+        for conn in timed_out.keys() {
+            cx.links.new_connections.remove(conn);
+        }
+        timed_out.into_keys().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::event::{ConnId, Event, PortKind};
+    use crate::single_node::{CLIENT, Host};
+
+    #[test]
+    fn only_idle_clients_time_out() {
+        let mut host = Host::start(None, BTreeMap::new());
+        let [idle, silent, subscriber, monitor, blocked] = [2, 3, 4, 5, 6].map(ConnId);
+        host.ask_as(idle, "PING");
+        let (conn, remote, local) = (silent, String::new(), String::new());
+        host.tell(Event::Accepted { conn, port_kind: PortKind::Plain, remote, local });
+        host.ask_as(subscriber, "SUBSCRIBE news");
+        host.ask_as(monitor, "MONITOR");
+        host.ask_as(blocked, "BLPOP queue 3");
+        host.ask("CONFIG SET timeout 2");
+        for closed in [&[][..], &[], &[idle, silent], &[idle, silent]] {
+            host.wait(900_000);
+            host.ask("PING");
+            assert_eq!(host.closed, closed);
+        }
+        host.wait(2_600_000);
+        assert_eq!(host.closed, [idle, silent, CLIENT, blocked]);
+    }
+}

@@ -1,0 +1,71 @@
+//! Counts a client's open requests, to keep the order of its commands in each shard (P8).
+
+use flotilla_shard::ShardId;
+
+use crate::clients::requests::queue::RequestKind;
+use crate::small_map::SmallMap;
+
+/// A client's open requests, by shard. Most clients use few shards and many are idle; an empty map
+/// allocates nothing.
+pub(crate) type OpenByShard = SmallMap<ShardId, OpenRequests>;
+
+/// A client's open requests in one shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OpenRequests {
+    /// Unanswered reads that bypass the log.
+    pub(crate) reads: u32,
+    /// Uncompleted requests for the log: writes and logged reads.
+    pub(crate) logged: u32,
+    /// The number of reads among `logged`.
+    pub(crate) logged_reads: u32,
+    /// The sequence number of the last request for the log.
+    pub(crate) last_logged: u64,
+}
+
+impl OpenRequests {
+    /// Chooses how to execute the next request. If `may_be_logged`, a read behind an open write
+    /// goes through the log, so the next write need not wait for the read. An open unlogged read
+    /// rules this out, because that read might be served after the logged one.
+    #[inline]
+    pub(crate) fn kind_of(&self, is_write: bool, may_be_logged: bool) -> RequestKind {
+        if is_write {
+            RequestKind::Write
+        } else if may_be_logged && self.reads == 0 && self.logged > self.logged_reads {
+            RequestKind::LoggedRead
+        } else {
+            RequestKind::Read
+        }
+    }
+
+    /// Whether a request must wait for the client's earlier reads, so as not to overtake them.
+    #[inline]
+    pub(crate) fn blocks(&self, kind: RequestKind) -> bool {
+        kind == RequestKind::Write && self.reads > 0
+    }
+
+    /// Counts a new request.
+    #[inline]
+    pub(crate) fn begin(&mut self, kind: RequestKind) {
+        match kind {
+            RequestKind::Read => self.reads += 1,
+            RequestKind::Write => self.logged += 1,
+            RequestKind::LoggedRead => {
+                self.logged += 1;
+                self.logged_reads += 1;
+            }
+        }
+    }
+
+    /// Stops counting a request that was answered or abandoned.
+    #[inline]
+    pub(crate) fn complete(&mut self, kind: RequestKind) {
+        match kind {
+            RequestKind::Read => self.reads = self.reads.saturating_sub(1),
+            RequestKind::Write => self.logged = self.logged.saturating_sub(1),
+            RequestKind::LoggedRead => {
+                self.logged = self.logged.saturating_sub(1);
+                self.logged_reads = self.logged_reads.saturating_sub(1);
+            }
+        }
+    }
+}

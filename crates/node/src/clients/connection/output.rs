@@ -1,0 +1,88 @@
+//! Passes the clients' replies to the driver at the end of a turn.
+
+use super::Connections;
+use crate::clients::settings::Settings;
+use crate::clients::stats::Stats;
+use crate::context::Context;
+use crate::event::{ConnId, Output};
+
+/// No limit on a client's unread bytes applies below this many, which every socket takes.
+const SOCKET_BYTES: usize = 4 << 10;
+
+/// The way in which a client's connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Closing {
+    /// The driver has closed the connection already.
+    Broken,
+    /// The driver sends the client's remaining bytes, then closes the connection.
+    Orderly,
+    /// The driver drops the remaining bytes. The node warns with this reason.
+    Abort(&'static str),
+}
+
+/// A client that needs more than its output.
+#[derive(Debug)]
+pub(crate) struct Flushed {
+    pub(crate) conn: ConnId,
+    /// Whether the client has denials for the ACL log.
+    pub(crate) has_denials: bool,
+    /// How to close the client, if it must be closed.
+    pub(crate) closing: Option<Closing>,
+}
+
+impl Connections {
+    /// Prepares the output of a turn: sends the monitors their lines, and wakes the clients that
+    /// wait for the next turn.
+    #[inline]
+    pub(crate) fn begin_flush(&mut self) {
+        self.flush_monitors();
+        self.schedule.end_turn();
+    }
+
+    /// Emits the clients' replies, until a client has denials or must be closed. Returns `None`
+    /// once all replies are out.
+    #[inline]
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut Context,
+        settings: &Settings,
+        stats: &mut Stats,
+    ) -> Option<Flushed> {
+        while let Some(conn) = self.schedule.next_to_flush() {
+            let Some(caller) = self.callers.get_mut(conn) else { continue };
+            while let Some(conversion) = caller.client.take_conversion() {
+                self.conversions.push_back((conn, conversion));
+            }
+            let must_send = caller.client.has_output();
+            let mut bytes = if must_send { cx.pool.short() } else { Vec::new() };
+            let is_over = caller.client.take_output(&mut bytes) || caller.should_close();
+            let mut closing = is_over.then_some(Closing::Orderly);
+            if caller.client.has_errors() {
+                stats.commands.add_errors(caller.client.take_errors());
+            }
+            match caller.update_reading(&cx.options) {
+                Some(true) => cx.outputs.push(Output::Resume { conn }),
+                Some(false) => cx.outputs.push(Output::Pause { conn }),
+                None => {}
+            }
+            if must_send {
+                if caller.is_waiting() {
+                    // The client's reply buffer was full and has capacity again.
+                    self.schedule.wake(conn);
+                }
+                let unsent = caller.client.unsent() + bytes.len();
+                if unsent > SOCKET_BYTES && caller.exceeds_hard_limit(settings, unsent) {
+                    closing = Some(Closing::Abort("see client-output-buffer-limit"));
+                } else {
+                    stats.activity.add_output(bytes.len());
+                    cx.outputs.push(Output::Send { conn, bytes });
+                }
+            }
+            let has_denials = caller.client.has_denials();
+            if has_denials || closing.is_some() {
+                return Some(Flushed { conn, has_denials, closing });
+            }
+        }
+        None
+    }
+}

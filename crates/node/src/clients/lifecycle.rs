@@ -1,0 +1,147 @@
+//! A client's life: its connection, the output of each turn, and its end.
+//!
+//! [`Clients::close`] is the only function that removes a client, and releases what the client
+//! holds in every part.
+
+use flotilla_raft::Time;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Caller, Client, Closing, Connected, Flushed};
+use crate::context::Context;
+use crate::event::{ConnId, Notice, Now, Output};
+use crate::shards::Shards;
+
+impl Clients {
+    /// Registers a new client connection.
+    pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
+        self.stats.accepted += 1;
+        let mut client = Client::new(connected, &cx.options, &self.access.users, now);
+        if now.time >= self.documents.current_until() {
+            client.distrust_default_login();
+        }
+        self.connections.insert(conn, client);
+    }
+
+    /// Buffers received bytes. Returns false if `conn` is not a client's connection.
+    #[inline(always)]
+    pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) -> bool {
+        let is_client = self.connections.on_received(conn, bytes, now);
+        if is_client {
+            self.stats.activity.add_input(bytes.len());
+        }
+        is_client
+    }
+
+    /// Handles the end of a client's input: drops a partial request and answers the complete ones.
+    pub(crate) fn on_ended(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+        if !self.close_if_blocked(cx, shards, conn)
+            && !self.connections.on_ended(conn)
+            && cx.links.forget(conn)
+        {
+            cx.outputs.push(Output::Close { conn });
+        }
+    }
+
+    /// Emits the clients' replies and closes finished connections.
+    pub(crate) fn flush(&mut self, cx: &mut Context, shards: &mut Shards) {
+        self.connections.begin_flush();
+        while let Some(flushed) = self.connections.flush(cx, &self.settings, &mut self.stats) {
+            let Flushed { conn, has_denials, closing } = flushed;
+            if has_denials {
+                self.log_denials(conn, cx.last_now);
+            }
+            if let Some(closing) = closing {
+                self.close(cx, shards, conn, closing);
+            }
+        }
+        if self.connections.has_gone() {
+            let conns = self.connections.drop_output_of_gone(cx);
+            self.close_all(cx, shards, conns, Closing::Broken);
+        }
+    }
+
+    /// Closes a client, and releases everything that the client holds.
+    pub(crate) fn close(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        closing: Closing,
+    ) {
+        if let Some(mut caller) = self.connections.remove(conn) {
+            if let Closing::Abort(why) = closing {
+                let (remote, bytes) = (caller.client.remote(), caller.client.unsent());
+                cx.notice(Notice::Warning(format!(
+                    "closing client {remote}, which has not read {bytes} bytes: {why}"
+                )));
+            }
+            if let Some(number) = caller.blocked_id {
+                self.remove_blocked(cx, shards, number);
+            }
+            self.forget_watches(cx, &mut caller);
+            self.remove_subscriptions(conn, caller.subscriptions);
+        }
+        match closing {
+            Closing::Broken => {}
+            Closing::Orderly => cx.outputs.push(Output::Close { conn }),
+            Closing::Abort(_) => cx.outputs.push(Output::Abort { conn }),
+        }
+    }
+
+    /// Closes several clients in the same way.
+    pub(super) fn close_all(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conns: Vec<ConnId>,
+        closing: Closing,
+    ) {
+        for conn in conns {
+            self.close(cx, shards, conn, closing);
+        }
+    }
+
+    /// Closes the clients that have been idle for longer than the setting `timeout`.
+    pub(crate) fn close_timed_out(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+        let conns = self.connections.timed_out(cx, &self.settings, now);
+        self.close_all(cx, shards, conns, Closing::Orderly);
+    }
+
+    /// Closes the clients whose buffers are beyond their limits, and returns such links.
+    pub(crate) fn limit_output_buffers(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        now: Time,
+    ) -> Vec<ConnId> {
+        let max_memory = shards.growth.memory.map_or(0, |memory| memory.max_bytes);
+        let excess = self.connections.check_output_buffers(cx, &self.settings, max_memory, now);
+        for (conn, closing) in excess.clients {
+            self.close(cx, shards, conn, closing);
+        }
+        excess.links
+    }
+
+    /// On a node that leaves, closes the connections that were refused a command, are blocked on a
+    /// key, or are subscribers, once they have their replies. Their clients try another node.
+    #[cold]
+    pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
+        let conns = self.connections.ids_where(|caller| match caller.blocked_id {
+            Some(number) => self.blocked.is_waiting(number),
+            None => (caller.is_refused || caller.subscriptions.has_any()) && !self.waits(caller),
+        });
+        self.close_all(cx, shards, conns, Closing::Orderly);
+    }
+
+    /// Whether a client waits for a reply, or a transaction of this node has yet to end.
+    pub(crate) fn has_pending_requests(&self) -> bool {
+        self.connections.iter().any(|caller| self.waits(caller))
+            || self.transactions.lowest().is_some()
+    }
+
+    /// Whether a client waits for a reply. A client that is blocked on a key does not count.
+    fn waits(&self, caller: &Caller) -> bool {
+        let is_blocked = caller.blocked_id.is_some_and(|number| self.blocked.is_waiting(number));
+        (caller.client.pending() > 0 && !is_blocked) || caller.is_waiting()
+    }
+}
