@@ -36,7 +36,6 @@ use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::Client;
-use crate::clients::connection::OpenRequests;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::{Request, RequestList};
 use crate::clients::requests::queue::RequestKind;
