@@ -87,7 +87,7 @@ pub(crate) fn read(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         seed = hash_words(seed, 0, 0);
         let done = match admit(&scope, args) {
             Some(spec @ Spec { run: Run::Read(run), .. }) => {
-                run_read(*run, call.keyspace, &scope, spec, args, (seed, call.is_logged), reply)
+                run_read(*run, ReadCall { scope: &scope, spec, args, seed, ..*call }, reply)
             }
             _ => Err(Failure::NotExecutableHere),
         };

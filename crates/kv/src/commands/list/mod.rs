@@ -114,6 +114,15 @@ fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Fa
     pop_many(call, key, side, count, out)
 }
 
+/// The parsed arguments of `LMPOP` and `BLMPOP`.
+#[derive(Clone, Copy)]
+struct MultiPop {
+    /// The number of keys.
+    keys: usize,
+    side: Side,
+    count: usize,
+}
+
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
 pub(crate) fn lmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let arguments = lmpop_arguments(call.args, 1)?;
@@ -125,14 +134,14 @@ pub(crate) fn lmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 fn pop_first(
     call: &mut WriteCall<'_>,
     first: usize,
-    (keys, side, count): (usize, Side, usize),
+    request: MultiPop,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    for key in call.args.iter().skip(first).take(keys) {
+    for key in call.args.iter().skip(first).take(request.keys) {
         if call.list(key)?.is_some() {
             encode::array_header(out, 2);
             encode::bulk(out, key);
-            return pop_many(call, key, side, count, out);
+            return pop_many(call, key, request.side, request.count, out);
         }
     }
     null_array(call.args, out);
@@ -145,7 +154,7 @@ pub(crate) fn lmpop_error(args: Args<'_>) -> Option<Vec<u8>> {
 }
 
 /// Parses the number of keys at argument `at`, the end of the list and the number of elements.
-fn lmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, Side, usize), Failure> {
+fn lmpop_arguments(args: Args<'_>, at: usize) -> Result<MultiPop, Failure> {
     let mut words = args.iter().skip(at);
     let keys = words.next().ok_or(Failure::Syntax)?;
     let keys = at_least(1, keys, Failure::NO_KEYS)?;
@@ -161,7 +170,7 @@ fn lmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, Side, usize), Fa
         }
         _ => return Err(Failure::Syntax),
     };
-    Ok((keys, side, count))
+    Ok(MultiPop { keys, side, count })
 }
 
 /// Answers with up to `count` elements from an end of a list, and removes them.

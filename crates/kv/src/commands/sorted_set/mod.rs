@@ -46,7 +46,7 @@ fn add(call: &mut WriteCall<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), F
     let members = pairs.skip(1).step_by(2);
     if options & zadd_flags::INCR != 0 {
         let member = members.last().expect("there is one pair");
-        return increment(call, options, (scores[0], member), out);
+        return increment(call, options, scores[0], member, out);
     }
     put(call, options, scores.into_iter().zip(members), out)
 }
@@ -79,7 +79,8 @@ pub(super) fn put<'a>(
 fn increment(
     call: &mut WriteCall<'_>,
     options: u8,
-    (number, member): (f64, &[u8]),
+    number: f64,
+    member: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
     let mut result = None;
@@ -306,14 +307,30 @@ fn pop(call: &mut WriteCall<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Fail
             (Shape::of(call.args, true), count)
         }
     };
-    pop_from(call, call.arg(1), (end, count, shape), out)
+    pop_from(call, call.arg(1), Pop { end, count, shape }, out)
+}
+
+/// The members to pop from a sorted set, and their shape in the reply.
+#[derive(Clone, Copy)]
+struct Pop {
+    end: End,
+    count: usize,
+    shape: Shape,
+}
+
+/// The parsed arguments of `ZMPOP` and `BZMPOP`.
+#[derive(Clone, Copy)]
+struct MultiPop {
+    /// The number of keys.
+    keys: usize,
+    pop: Pop,
 }
 
 /// Pops up to `count` members from one end of a sorted set and appends them to the reply.
 fn pop_from(
     call: &mut WriteCall<'_>,
     key: &[u8],
-    (end, count, shape): (End, usize, Shape),
+    Pop { end, count, shape }: Pop,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
     call.edit(key, |set: &mut SortedSetEdit| {
@@ -353,14 +370,14 @@ pub(crate) fn zmpop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 fn pop_first(
     call: &mut WriteCall<'_>,
     first: usize,
-    (keys, end, count): (usize, End, usize),
+    request: MultiPop,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    for key in call.args.iter().skip(first).take(keys) {
+    for key in call.args.iter().skip(first).take(request.keys) {
         if call.sorted_set(key)?.is_some() {
             encode::array_header(out, 2);
             encode::bulk(out, key);
-            return pop_from(call, key, (end, count, Shape::Pairs), out);
+            return pop_from(call, key, request.pop, out);
         }
     }
     null_array(call.args, out);
@@ -368,7 +385,7 @@ fn pop_first(
 }
 
 /// Parses the number of keys at argument `at`, the end of the sorted set and the number of members.
-fn zmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, End, usize), Failure> {
+fn zmpop_arguments(args: Args<'_>, at: usize) -> Result<MultiPop, Failure> {
     let keys = zmpop_keys(args, at)?;
     let mut words = args.iter().skip(at + 1 + keys);
     let end = match words.next().map(Keyword::of).as_ref().map(Keyword::as_slice) {
@@ -384,7 +401,7 @@ fn zmpop_arguments(args: Args<'_>, at: usize) -> Result<(usize, End, usize), Fai
         let number = number.filter(|&number| number > 0);
         count = Some(number.ok_or(Failure::Text(b"ERR count should be greater than 0"))?);
     }
-    Ok((keys, end, count.unwrap_or(1)))
+    Ok(MultiPop { keys, pop: Pop { end, count: count.unwrap_or(1), shape: Shape::Pairs } })
 }
 
 /// Parses a ZMPOP's number of keys at argument `at`. Another argument must follow the keys.

@@ -121,7 +121,8 @@ impl<'a> Span<'a> {
     fn positions(
         self,
         set: SortedSet<'_>,
-        (is_reverse, skipped): (bool, usize),
+        is_reverse: bool,
+        skipped: usize,
         level: u8,
     ) -> Range<usize> {
         let all = match self {
@@ -215,6 +216,13 @@ fn search_lex_bound(set: SortedSet<'_>, end: Member<'_>, is_last: bool) -> usize
     set.position(score, member) + usize::from(exists)
 }
 
+/// The kind and the direction of a range, where a command's name fixes both.
+#[derive(Clone, Copy)]
+struct Order {
+    by: By,
+    is_reverse: bool,
+}
+
 /// The parsed arguments of ZRANGE or one of its variants.
 struct RangeArgs<'a> {
     span: Span<'a>,
@@ -230,10 +238,10 @@ impl<'a> RangeArgs<'a> {
     fn parse(
         args: Args<'a>,
         from: usize,
-        (by, is_reverse): (Option<By>, Option<bool>),
+        named: Option<Order>,
         stores: bool,
     ) -> Result<Self, Failure> {
-        let (mut given_by, mut given_reverse) = (by, is_reverse);
+        let (mut given_by, mut given_reverse) = named.map(|it| (it.by, it.is_reverse)).unzip();
         let (mut has_scores, mut limit) = (false, (0, -1));
         let mut words = args.iter().skip(from + 2);
         while let Some(word) = words.next() {
@@ -273,7 +281,7 @@ impl<'a> RangeArgs<'a> {
     fn positions(&self, set: SortedSet<'_>, level: u8) -> Range<usize> {
         let (offset, count) = self.limit;
         let all = match usize::try_from(offset) {
-            Ok(skipped) => self.span.positions(set, (self.is_reverse, skipped), level),
+            Ok(skipped) => self.span.positions(set, self.is_reverse, skipped, level),
             Err(_) => 0..0,
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len());
@@ -283,39 +291,35 @@ impl<'a> RangeArgs<'a> {
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(crate) fn zrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (None, None), out)
+    list(call, None, out)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
 pub(crate) fn zrevrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (Some(By::Rank), Some(true)), out)
+    list(call, Some(Order { by: By::Rank, is_reverse: true }), out)
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub(crate) fn zrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (Some(By::Score), Some(false)), out)
+    list(call, Some(Order { by: By::Score, is_reverse: false }), out)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub(crate) fn zrevrangebyscore(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (Some(By::Score), Some(true)), out)
+    list(call, Some(Order { by: By::Score, is_reverse: true }), out)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub(crate) fn zrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (Some(By::Member), Some(false)), out)
+    list(call, Some(Order { by: By::Member, is_reverse: false }), out)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub(crate) fn zrevrangebylex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    list(call, (Some(By::Member), Some(true)), out)
+    list(call, Some(Order { by: By::Member, is_reverse: true }), out)
 }
 
-fn list(
-    call: &ReadCall<'_>,
-    named: (Option<By>, Option<bool>),
-    out: &mut Vec<u8>,
-) -> Result<(), Failure> {
+fn list(call: &ReadCall<'_>, named: Option<Order>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let parsed = RangeArgs::parse(call.args, 2, named, false)?;
     let Some(set) = call.sorted_set(call.arg(1))? else {
         encode::array_header(out, 0);
@@ -332,7 +336,7 @@ fn list(
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
 pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let parsed = RangeArgs::parse(call.args, 3, (None, None), true)?;
+    let parsed = RangeArgs::parse(call.args, 3, None, true)?;
     let found = match call.sorted_set(call.arg(2))? {
         None => SortedSetEdit::empty(call.keyspace.hasher()),
         Some(set) => {
@@ -359,7 +363,7 @@ pub(crate) fn zlexcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 fn count(call: &ReadCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let span = Span::parse(by, call.arg(2), call.arg(3))?;
     let set = call.sorted_set(call.arg(1))?;
-    let positions = set.map(|set| span.positions(set, (false, 0), call.keyspace.level));
+    let positions = set.map(|set| span.positions(set, false, 0, call.keyspace.level));
     encode::integer(out, positions.unwrap_or_default().len() as i64);
     Ok(())
 }
@@ -383,7 +387,7 @@ fn remove(call: &mut WriteCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Fai
     let (key, span) = (call.arg(1), Span::parse(by, call.arg(2), call.arg(3))?);
     let (set, level) = (call.sorted_set(key)?, call.keyspace.level);
     let (len, positions) =
-        set.map_or((0, 0..0), |set| (set.len(), span.positions(set, (false, 0), level)));
+        set.map_or((0, 0..0), |set| (set.len(), span.positions(set, false, 0, level)));
     let removed = positions.len();
     if removed == len {
         // Removing the key frees the whole set incrementally.

@@ -59,7 +59,8 @@ impl Claim<'_> {
     /// Transfers an entry to the consumer with this number, if the options allow it.
     fn claim(
         &self,
-        (entries, group): (&Entries, &mut Group),
+        entries: &Entries,
+        group: &mut Group,
         number: u64,
         id: StreamId,
         list: &mut List,
@@ -127,9 +128,7 @@ pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
             group.last_id = group.last_id.max(last_id);
             let number = claim.begin(group);
             for id in ids {
-                if let Claimed::ReplyFull =
-                    claim.claim((entries, &mut *group), number, id, &mut list)
-                {
+                if let Claimed::ReplyFull = claim.claim(entries, group, number, id, &mut list) {
                     break;
                 }
             }
@@ -224,7 +223,7 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
                     next = id;
                     break;
                 }
-                match claim.claim((entries, &mut *group), number, id, &mut claimed) {
+                match claim.claim(entries, group, number, id, &mut claimed) {
                     Claimed::Yes => left -= 1,
                     Claimed::No => {}
                     Claimed::Gone => {

@@ -1,0 +1,261 @@
+//! The subcommands of `FLOTILLA`: some for operators, most for the nodes among themselves.
+
+use super::transactions::{two_phase, watch};
+use super::{NODE, READ, generic, stream};
+use crate::command::{Cost, Family, Flag, FlotillaVerb, Local, Role, Route, Run, Spec};
+use crate::machine::eval;
+use crate::{documents, functions};
+
+/// The commands by which a node registers a client's `WATCH` with a shard.
+const UNWATCH: Spec = Spec {
+    name: "",
+    arity: 5,
+    flag_list: &[Flag::Admin, Flag::Write, Flag::NoScript],
+    // Not in `@write`: these commands change users and run scripts without their permissions.
+    acl_categories: &["@admin", "@slow", "@dangerous"],
+    first_key: 0,
+    last_key: 0,
+    key_step: 0,
+    key_flags: &[],
+    summary: "Ends a watch on behalf of a node's client.",
+    syntax: "node incarnation client",
+    family: Family::Server,
+    level: 1,
+    complexity: "O(N) in the number of keys",
+    difference: "Not in Redis. Nodes ask shards to run this command for `WATCH`.",
+    run: Run::Write(watch::unwatch),
+    route: Route::Meta,
+    ..NODE
+};
+
+const WATCH: Spec = Spec {
+    name: "flotilla|watch",
+    arity: -6,
+    first_key: 5,
+    last_key: -1,
+    key_step: 1,
+    key_flags: &["RO"],
+    summary: "Watches keys on behalf of a node's client.",
+    syntax: "node incarnation client key [key ...]",
+    run: Run::Write(watch::watch),
+    route: Route::Keyed,
+    role: Role::ChangeWatch,
+    ..UNWATCH
+};
+
+/// The commands with which nodes run a cross-shard transaction.
+const TRANSACTION: Spec = Spec {
+    arity: 5,
+    syntax: "node incarnation number",
+    complexity: "O(1)",
+    difference: "Not in Redis. Nodes ask shards to run this command for transactions.",
+    run: Run::Write(two_phase::done),
+    ..UNWATCH
+};
+
+pub(super) const SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "flotilla|attempt",
+        summary: "Starts a batch of commands and scripts that takes effect entirely or not at all.",
+        syntax: "node incarnation client",
+        complexity: "O(N) in the number of keys that the client watches",
+        run: Run::Write(two_phase::attempt),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|change",
+        arity: -4,
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        acl_categories: &["@admin", "@slow", "@dangerous"],
+        family: Family::Server,
+        summary: "Starts or cancels the removal of nodes, or changes a cluster setting, like \
+                  `flotilla leave`, `stay` and `set`. Only the leader of shard 0 accepts this \
+                  command.",
+        complexity: "O(N) in the number of shards",
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Change)),
+        ..NODE
+    },
+    Spec {
+        name: "flotilla|close",
+        summary: "Discards the commit record of a cross-shard transaction.",
+        run: Run::Write(two_phase::close),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|digest",
+        arity: 3,
+        flag_list: &[Flag::ReadOnly],
+        first_key: 2,
+        last_key: 2,
+        key_flags: &["RO", "access"],
+        acl_categories: &["@read", "@slow"],
+        summary: "Returns a digest of a key's value.",
+        family: Family::Server,
+        level: 1,
+        complexity: "O(N) in the length of the value",
+        difference: "Not in Redis.",
+        cost: Cost::Values,
+        run: Run::Read(generic::digest),
+        ..READ
+    },
+    Spec {
+        name: "flotilla|documents",
+        arity: -5,
+        summary: "Changes the metadata that all nodes share.",
+        syntax: "kind version|* SET name value | DELETE name | CLEAR [...]",
+        complexity: "O(N) in the number of documents of that kind",
+        difference: "Not in Redis. Nodes ask shard 0 to run this command for functions and \
+                     scripts.",
+        run: Run::Write(documents::change),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|eval",
+        arity: -7,
+        summary: "Runs a script or a function.",
+        syntax: "W|R sha1 text function numkeys [key ...] [arg ...]",
+        complexity: "That of the script",
+        difference: "Not in Redis. Nodes ask shards to run this command for `EVAL` and `FCALL`.",
+        cost: Cost::Script,
+        options_level: Some(crate::scripts::level_of_call),
+        run: Run::Write(eval),
+        role: Role::RunScript,
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|finish",
+        arity: 6,
+        summary: "Ends a cross-shard transaction on this shard and releases its locks.",
+        syntax: "node incarnation number COMMIT|ABORT",
+        complexity: "That of the commands it has held",
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|help",
+        arity: 2,
+        flag_list: &[Flag::Loading, Flag::Stale],
+        acl_categories: &["@slow"],
+        family: Family::Server,
+        summary: "Lists the subcommands.",
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Help),
+        ..NODE
+    },
+    Spec {
+        name: "flotilla|hold",
+        arity: 8,
+        summary: "Locks keys for a cross-shard transaction and returns the replies to its \
+                  commands.",
+        syntax: "node incarnation number home WAIT|TRY client",
+        complexity: "That of the commands it holds keys for",
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|lastid",
+        arity: 3,
+        flag_list: &[Flag::ReadOnly, Flag::Fast],
+        first_key: 2,
+        last_key: 2,
+        key_flags: &["RO"],
+        acl_categories: &["@read", "@fast"],
+        summary: "Returns the ID of the last entry that was added to a stream.",
+        syntax: "key",
+        family: Family::Server,
+        level: 1,
+        difference: "Not in Redis.",
+        run: Run::Read(stream::lastid),
+        ..READ
+    },
+    Spec {
+        name: "flotilla|mark",
+        arity: -3,
+        flag_list: &[Flag::ReadOnly],
+        first_key: 2,
+        last_key: -1,
+        key_step: 1,
+        key_flags: &["RO"],
+        acl_categories: &["@read", "@slow"],
+        summary: "Returns a number that changes whenever any of the keys changes.",
+        syntax: "key [key ...]",
+        family: Family::Server,
+        level: 1,
+        complexity: "O(N) in the number of keys",
+        difference: "Not in Redis. Nodes ask shards to run this command for cross-shard reads.",
+        run: Run::Read(two_phase::mark),
+        role: Role::Mark,
+        ..READ
+    },
+    Spec {
+        name: "flotilla|resolve",
+        summary: "Returns whether a cross-shard transaction has committed, and aborts it if not.",
+        run: Run::Write(two_phase::resolve),
+        role: Role::Resolve,
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|run",
+        arity: -6,
+        summary: "Commits a cross-shard transaction.",
+        syntax: "node incarnation number client [shard ...]",
+        complexity: "O(N) in the number of shards",
+        run: Run::Write(two_phase::run),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|status",
+        arity: 2,
+        flag_list: &[Flag::Loading, Flag::Stale],
+        acl_categories: &["@slow"],
+        tips: &["nondeterministic_output"],
+        family: Family::Server,
+        summary: "Describes nodes, shards, leaders, terms, commit indexes and lag.",
+        complexity: "O(N) in the number of nodes and shards",
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Status)),
+        ..NODE
+    },
+    Spec {
+        name: "flotilla|untouched",
+        summary: "Ends a watch, and returns null if a watched key was modified.",
+        run: Run::Write(watch::untouched),
+        role: Role::CheckWatch,
+        ..UNWATCH
+    },
+    Spec { name: "flotilla|unwatch", role: Role::ChangeWatch, ..UNWATCH },
+    Spec {
+        name: "flotilla|upgrade",
+        arity: 2,
+        flag_list: &[Flag::Admin, Flag::Loading, Flag::Stale],
+        acl_categories: &["@admin", "@slow", "@dangerous"],
+        family: Family::Server,
+        summary: "Requests the next feature level, like `flotilla upgrade --finish`, and reports \
+                  what the upgrade is waiting for. Repeat the command until the level has risen.",
+        complexity: "O(N) in the number of nodes",
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Upgrade)),
+        ..NODE
+    },
+    WATCH,
+    Spec {
+        name: "flotilla|watchmore",
+        summary: "Adds keys to a watch, unless the shard has dropped that watch.",
+        level: 2,
+        run: Run::Write(watch::watch_more),
+        ..WATCH
+    },
+    Spec {
+        name: "flotilla|versions",
+        arity: 2,
+        flag_list: &[Flag::ReadOnly],
+        acl_categories: &["@read", "@slow"],
+        family: Family::Server,
+        // A node with a new disk asks this before it knows the cluster's level.
+        level: 0,
+        summary: "Returns how many times the cluster's functions and scripts have changed.",
+        difference: "Not in Redis. Nodes ask shard 0 to run this command.",
+        run: Run::Read(functions::versions),
+        route: Route::Meta,
+        ..NODE
+    },
+];

@@ -1,0 +1,291 @@
+//! The context in which a command's function runs.
+//!
+//! Functions read values through the methods of `Lookup`, one per value type, and change
+//! collections through `WriteCall::edit`. Both answer `WRONGTYPE` if the key holds another type.
+
+use flotilla_resp::encode;
+use flotilla_shard::{Slot, slot_of};
+
+use super::random::Random;
+use super::{Failure, reply_max};
+use crate::args::Args;
+use crate::command::Spec;
+use crate::documents::Documents;
+use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
+use crate::scope::Scope;
+use crate::values::{
+    self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
+};
+
+/// The context of a read command.
+pub(crate) struct ReadCall<'a> {
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) scope: &'a Scope<'a>,
+    pub(crate) args: Args<'a>,
+    pub(crate) spec: &'static Spec,
+    /// The seed of random choices: equal on all replicas for a read in the log.
+    pub(super) seed: u64,
+    /// Whether the read is in the log, so that every replica executes the read.
+    pub(crate) is_logged: bool,
+    pub(crate) has_several_slots: bool,
+}
+
+impl<'a> ReadCall<'a> {
+    /// The context of a read outside the log, with the seed 0.
+    #[inline]
+    pub(super) fn new(
+        keyspace: &'a Keyspace,
+        scope: &'a Scope<'a>,
+        spec: &'static Spec,
+        args: Args<'a>,
+    ) -> Self {
+        Self { keyspace, scope, args, spec, seed: 0, is_logged: false, has_several_slots: false }
+    }
+
+    /// The argument at `index`, which the arity check guarantees.
+    pub(crate) fn arg(&self, index: usize) -> &'a [u8] {
+        argument(self.args, index)
+    }
+
+    /// Name and arguments.
+    pub(crate) fn args(&self) -> Args<'a> {
+        self.args
+    }
+
+    /// The cluster-wide documents that this shard stores.
+    pub(crate) fn documents(&self) -> Option<&'a Documents> {
+        self.keyspace.documents.as_deref()
+    }
+
+    /// A source of random choices.
+    pub(crate) fn random(&self) -> Random {
+        Random::new(self.seed)
+    }
+}
+
+/// Value lookups. Each typed method returns an error if the key holds a value of another type.
+pub(crate) trait Lookup {
+    /// The keyspace that holds the values.
+    fn keyspace(&self) -> &Keyspace;
+
+    /// The time at which the command is executed.
+    fn now_ms(&self) -> u64;
+
+    /// Returns the table that holds, or would hold, the key.
+    fn table_of(&self, key: &[u8]) -> TableId;
+
+    /// The key's value and expiry, if the key exists and has not expired.
+    fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
+        self.keyspace().find(self.table_of(key), key, self.now_ms())
+    }
+
+    /// A string and its expiry.
+    fn string(&self, key: &[u8]) -> Result<Option<Found<'_>>, Failure> {
+        match self.entry(key) {
+            None => Ok(None),
+            Some(Entry { value: Value::String(value), expires_at_ms }) => {
+                Ok(Some(Found { value, expires_at_ms }))
+            }
+            Some(_) => Err(Failure::WrongType),
+        }
+    }
+
+    /// A hash.
+    fn hash(&self, key: &[u8]) -> Result<Option<Hash<'_>>, Failure> {
+        self.collection(key, |value| Hash::of(self.keyspace().hasher(), value, self.now_ms()))
+    }
+
+    /// A list, indexed by position.
+    fn list(&self, key: &[u8]) -> Result<Option<Rows<'_, 1>>, Failure> {
+        self.collection(key, values::list::rows_of)
+    }
+
+    /// A set.
+    fn set(&self, key: &[u8]) -> Result<Option<Set<'_>>, Failure> {
+        self.collection(key, |value| Set::of(self.keyspace().hasher(), value))
+    }
+
+    /// A sorted set.
+    fn sorted_set(&self, key: &[u8]) -> Result<Option<SortedSet<'_>>, Failure> {
+        self.collection(key, |value| SortedSet::of(self.keyspace().hasher(), value))
+    }
+
+    /// A stream.
+    fn stream(&self, key: &[u8]) -> Result<Option<&StreamTree>, Failure> {
+        self.collection(key, values::stream::stream_of)
+    }
+
+    /// The key's value, converted to a collection by `of`.
+    fn collection<'a, T>(
+        &'a self,
+        key: &[u8],
+        of: impl FnOnce(Value<'a>) -> Option<T>,
+    ) -> Result<Option<T>, Failure> {
+        let Some(entry) = self.entry(key) else { return Ok(None) };
+        of(entry.value).map(Some).ok_or(Failure::WrongType)
+    }
+}
+
+impl Lookup for ReadCall<'_> {
+    fn keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.scope.now_ms
+    }
+
+    #[inline]
+    fn table_of(&self, key: &[u8]) -> TableId {
+        let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
+        self.keyspace.table(slot, self.args.database())
+    }
+
+    fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
+        let found = self.keyspace.find(self.table_of(key), key, self.now_ms());
+        self.keyspace.note_lookup(found.is_some());
+        found
+    }
+}
+
+impl Lookup for WriteCall<'_> {
+    fn keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.scope.now_ms
+    }
+
+    #[inline]
+    fn table_of(&self, key: &[u8]) -> TableId {
+        let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
+        self.keyspace.table(slot, self.args.database())
+    }
+}
+
+/// The context of a write command.
+pub(crate) struct WriteCall<'a> {
+    pub(crate) keyspace: &'a mut Keyspace,
+    pub(crate) scope: &'a Scope<'a>,
+    pub(crate) args: Args<'a>,
+    pub(crate) spec: &'static Spec,
+    pub(crate) has_several_slots: bool,
+}
+
+impl<'a> WriteCall<'a> {
+    /// The argument at `index`, which the arity check guarantees.
+    pub(crate) fn arg(&self, index: usize) -> &'a [u8] {
+        argument(self.args, index)
+    }
+
+    /// Name and arguments.
+    pub(crate) fn args(&self) -> Args<'a> {
+        self.args
+    }
+
+    /// Returns the slot and the clock of the command's execution.
+    pub(crate) fn scope(&self) -> &'a Scope<'a> {
+        self.scope
+    }
+
+    /// Returns the keyspace of the whole shard.
+    pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        self.keyspace
+    }
+
+    /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
+    pub(crate) fn edit<T: Collection, R>(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut T) -> R,
+    ) -> Result<R, Failure> {
+        let (at, now_ms) = (self.table_of(key), self.scope.now_ms);
+        self.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
+    }
+
+    /// Edits a hash, after purging its expired fields.
+    pub(crate) fn edit_hash<R>(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut HashEdit) -> R,
+    ) -> Result<R, Failure> {
+        let now_ms = self.scope.now_ms;
+        self.edit(key, |hash: &mut HashEdit| {
+            hash.purge(now_ms, usize::MAX);
+            edit(hash)
+        })
+    }
+
+    /// Stores a collection at a key, replacing any value. An empty collection only removes the key.
+    pub(crate) fn store<T: Collection>(&mut self, key: &[u8], made: T) {
+        self.remove(key);
+        if made.is_empty() {
+            return;
+        }
+        let at = self.table_of(key);
+        match made.close().0 {
+            Form::Packed(packed) => self.keyspace.set_flat(at, key, Flat::packed(&packed), None),
+            Form::Tree(tree) => self.keyspace.set_large(at, key, tree.into(), None),
+        }
+    }
+
+    /// Sets a string, or removes the key if the expiry has already passed.
+    pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
+        if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
+            self.remove(key);
+        } else {
+            self.keyspace.set(self.table_of(key), key, value, expires_at_ms);
+        }
+    }
+
+    /// A source of random choices that are the same on all replicas.
+    pub(crate) fn random(&mut self) -> Random {
+        Random::new(self.keyspace.next_seed())
+    }
+
+    /// Removes a key; returns whether it existed.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        self.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
+    }
+
+    /// Sets or clears the expiry of a key; an expiry in the past removes the key.
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
+        if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
+            self.remove(key);
+        } else {
+            self.keyspace.set_expiry(self.table_of(key), key, expires_at_ms, self.scope.now_ms);
+        }
+    }
+}
+
+/// Writes elements, if they fit into a reply.
+pub(crate) fn write_all<'a>(
+    mut elements: impl Iterator<Item = Element<'a>>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let end = out.len() + reply_max();
+    elements.try_for_each(|element| {
+        element.write_to(out);
+        if out.len() > end { Err(Failure::ReplyTooLong) } else { Ok(()) }
+    })
+}
+
+/// Appends a null array, which RESP2 encodes differently from a null.
+pub(crate) fn null_array(args: Args<'_>, out: &mut Vec<u8>) {
+    if args.is_resp2() {
+        out.extend_from_slice(b"*-1\r\n");
+    } else {
+        encode::null(out);
+    }
+}
+
+pub(crate) fn argument(args: Args<'_>, index: usize) -> &[u8] {
+    args.get(index).expect(ARITY_CHECKED)
+}
+
+const ARITY_CHECKED: &str = "the arity was checked before the function was called";
+
+pub(crate) fn keyed_slot(scope: &Scope<'_>) -> Slot {
+    scope.slot.expect("a command with keys was admitted with its slot")
+}
