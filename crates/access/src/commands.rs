@@ -100,7 +100,7 @@ impl Commands {
         let (command, first) = name.split_at(bar.ok_or(RuleError::UnknownCommand)?);
         let spec = by_full_name(command).ok_or(RuleError::UnknownCommand)?;
         match &first[1..] {
-            _ if spec.name.contains('|') => return Err(RuleError::FirstArgumentOfSubcommand),
+            _ if spec.container().is_some() => return Err(RuleError::FirstArgumentOfSubcommand),
             [] => return Err(RuleError::Syntax),
             _ if !spec.subcommands.is_empty() => return Err(RuleError::UnknownCommand),
             first => self.allowed.allow_first_argument(spec, first),

@@ -15,7 +15,7 @@ use anyhow::{anyhow, bail};
 use flotilla_cli::client::Client;
 use flotilla_cli::login::{Login, Refused};
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{blocking_timeout, resolve};
+use flotilla_kv::command::{Local, Route, blocking_timeout, resolve};
 use flotilla_resp::{Limits, RequestDecoder, Value};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
@@ -76,9 +76,10 @@ impl Door<'_> {
 /// or `MONITOR`, prints every message and returns only on an error.
 fn execute(client: &mut Client, args: &[&[u8]]) -> anyhow::Result<Value> {
     let command = ArgsBuf::from_slices(args);
-    let name = resolve(command.as_args()).map_or("", |spec| spec.name);
-    let listens = matches!(name, "subscribe" | "psubscribe" | "ssubscribe" | "monitor");
-    if !listens && !name.ends_with("unsubscribe") && blocking_timeout(command.as_args()).is_none() {
+    let route = resolve(command.as_args()).ok().map(|spec| spec.route);
+    let listens = matches!(route, Some(Route::Subscribe(_) | Route::Local(Local::Monitor)));
+    let unsubscribes = matches!(route, Some(Route::Unsubscribe(_)));
+    if !listens && !unsubscribes && blocking_timeout(command.as_args()).is_none() {
         return client.command(args);
     }
     client.send(args)?;

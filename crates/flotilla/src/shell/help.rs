@@ -28,10 +28,10 @@ pub(super) fn asked(args: &[Vec<u8>]) -> Option<String> {
 /// Every command, by group.
 fn overview() -> String {
     let mut text = String::from("help COMMAND describes one, Tab completes, exit ends.\n");
-    let mut group = "";
+    let mut family = None;
     for spec in all() {
-        if spec.group != group {
-            group = spec.group;
+        if family.replace(spec.family) != Some(spec.family) {
+            let group = spec.family.name();
             write!(text, "\n{group}:").expect("a string takes everything");
         }
         write!(text, " {}", spec.name.to_ascii_uppercase()).expect("a string takes everything");
