@@ -42,7 +42,7 @@ impl Node {
             return Some(Job(Work::Conversion(conn, conversion)));
         }
         let table = shards.take_job().map(Work::Table);
-        table.or_else(|| clients.transactions.take_job().map(Work::Computation)).map(Job)
+        table.or_else(|| clients.coordinator.take_job().map(Work::Computation)).map(Job)
     }
 
     /// Handles a job that has run, like an event of the present turn.

@@ -22,8 +22,8 @@ impl Node {
             .due
             .min(work)
             .min(clients.requests.deadline())
-            .min(clients.next_second_phase_at())
-            .min(clients.next_recovery_at(shards))
+            .min(clients.coordinator.next_second_phase_at())
+            .min(clients.coordinator.next_recovery_at(shards))
             .min(clients.blocked.deadline())
             .min(clients.next_pubsub_work_at(cx))
             .min(clients.connections.deadline())
@@ -62,8 +62,7 @@ impl Node {
         shards.retry_lost_states(cx, now);
         cluster.request_replicas(cx, shards, now);
         clients.expire_requests(cx, shards, now);
-        clients.retry_second_phases(cx, now);
-        clients.recover_transactions(cx, shards, now);
+        clients.run_coordinator_timers(cx, shards, now);
         clients.expire_blocked(cx, shards, now.time);
         clients.close_timed_out(cx, shards, now.time);
         clients.connections.expire_pause(now.time);

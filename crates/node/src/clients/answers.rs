@@ -39,7 +39,7 @@ impl Clients {
                 Due::Send(node) => node,
             };
             let mark = *low_water_mark
-                .get_or_insert_with(|| self.requests.low_water_mark(self.transactions.lowest()));
+                .get_or_insert_with(|| self.requests.low_water_mark(self.coordinator.lowest()));
             if node == cx.me {
                 self.requests.send_local(cx, shards, shard, mark, now.time);
             } else {
@@ -237,8 +237,10 @@ impl Clients {
                 self.on_part_reply(cx, shards, conn, gather, part, reply);
             }
             ReplyTo::Coordinator { number, request } => {
-                let reply = ShardReply::parse(reply);
-                self.on_coordinator_reply(cx, shards, number, shard, request, reply);
+                let reply = ShardReply::parse(shard, reply);
+                self.coordinate(cx, |coordinator, io| {
+                    coordinator.on_reply(io, shards, number, request, reply);
+                });
             }
             ReplyTo::Blocked { number, request } => self.blocked.on_reply(number, request, reply),
             ReplyTo::Documents { number } => _ = self.on_documents_reply(cx, number, reply),

@@ -29,7 +29,8 @@ use crate::clients::Clients;
 use crate::clients::blocking::stream_ends::StreamEnds;
 use crate::clients::connection::Closing;
 use crate::clients::connection::Protocol;
-use crate::clients::coordinator::WaitingClient;
+use crate::clients::connection::WaitingClient;
+use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::plan::{RequestList, positions_of, whole_request};
 use crate::clients::requests::queue::{RequestKind, Submission};
@@ -302,7 +303,7 @@ impl Clients {
             let members = vec![Member::Parts(1, None)];
             let positions = positions_of(&requests);
             let gather = Gather::of_batch(client.places[0], client.is_write, members, positions);
-            return self.begin_cross_shard(cx, client, requests, &[], gather);
+            return self.begin_cross_shard(cx, Commands::new(cx, client, requests, gather));
         }
         let (shard, slot) = (request.shard, request.slot);
 

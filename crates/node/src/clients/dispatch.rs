@@ -184,7 +184,7 @@ impl Clients {
                         .map_or(Start::Done, Start::Next);
                 }
                 if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
-                    return done_if(self.start_scan(cx, conn, spec, requests));
+                    return self.start_scan(cx, conn, spec, requests);
                 }
                 self.send_requests(cx, conn, spec, requests, combine, now);
                 Start::Done

@@ -136,7 +136,7 @@ impl Clients {
     /// Whether a client waits for a reply, or a transaction of this node has yet to end.
     pub(crate) fn has_pending_requests(&self) -> bool {
         self.connections.iter().any(|caller| self.waits(caller))
-            || self.transactions.lowest().is_some()
+            || self.coordinator.lowest().is_some()
     }
 
     /// Whether a client waits for a reply. A client that is blocked on a key does not count.

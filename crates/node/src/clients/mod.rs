@@ -15,6 +15,7 @@ pub(crate) mod requests;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod stats;
+mod transactions;
 pub(crate) mod users;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use flotilla_shard::NodeId;
 
 use crate::clients::blocking::BlockedClients;
 use crate::clients::connection::Connections;
-use crate::clients::coordinator::Transactions;
+use crate::clients::coordinator::Coordinator;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::Channels;
@@ -44,7 +45,7 @@ pub(crate) struct Clients {
     pub(crate) requests: Requests,
     pub(crate) gathers: BTreeMap<u64, Gather>,
     pub(crate) last_gather: u64,
-    pub(crate) transactions: Transactions,
+    pub(crate) coordinator: Coordinator,
     pub(crate) blocked: BlockedClients,
     pub(crate) channels: Channels,
     pub(crate) catalog: ScriptCatalog,
@@ -67,7 +68,7 @@ impl Clients {
             requests: Requests::default(),
             gathers: BTreeMap::new(),
             last_gather: 0,
-            transactions: Transactions::default(),
+            coordinator: Coordinator::default(),
             blocked: BlockedClients::default(),
             channels: Channels::default(),
             catalog: ScriptCatalog::default(),

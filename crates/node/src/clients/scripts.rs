@@ -33,13 +33,14 @@ use flotilla_kv::scripts::{Message, Named, ScriptCall, ScriptNeeds, ScriptNotes,
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_lua::Flags;
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, META, NodeId, ShardId, slot_of};
+use flotilla_shard::{LEVEL_2, META, ShardId, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::connection::Caller;
 use crate::clients::connection::Client;
-use crate::clients::coordinator::WaitingClient;
+use crate::clients::connection::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::coordinator::{Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 use crate::clients::plan::{Request, RequestList};
 use crate::clients::requests::commands;
 use crate::clients::requests::errors::NOT_FOUNDED;
@@ -54,38 +55,16 @@ pub(super) use questions::Asker;
 use questions::Asking;
 use setting::{NodeKnowledge, growth_error};
 
-/// After this many restarts, a message to a further channel counts no receivers.
-pub(super) const RESTARTS_FOR_RECEIVERS: u32 = 3;
-
-pub(super) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
-    many different commands such as INFO, which only a node can answer; pass their results as \
-    arguments\r\n";
-
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
 /// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
     shard that KEYS does not name, and the client has sent other commands behind it\r\n";
-
-/// Node-local commands with their replies.
-pub(super) type Answers = Vec<(ArgsBuf, Vec<u8>)>;
 
 /// A node's state of the scripts that its clients run.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     history: History,
     asking: Vec<Asking>,
-    /// The latest time that a script on this node may have seen, in microseconds.
-    clock_micros: u64,
-}
-
-impl Scripts {
-    /// Returns a time after which `count` scripts on this node see times that no earlier one has
-    /// seen. Shards begin at the first microsecond of a millisecond, and each node at another.
-    pub(super) fn reserve_times(&mut self, node: NodeId, now_ms: u64, count: usize) -> u64 {
-        let after = self.clock_micros.max(now_ms * 1_000 + (u64::from(node.0) % 9 + 1) * 100);
-        self.clock_micros = after + count as u64;
-        after
-    }
 }
 
 /// Commands with scripts that were sent to their shard.
@@ -527,7 +506,8 @@ impl Clients {
         match self.localize_scripts((cx, shards), &client.user, requests) {
             Ok(requests) => {
                 gather.remove_leading_check();
-                self.begin_computation_with(cx, client, (requests, watched), gather, more_keys);
+                let commands = Commands::new(cx, client, requests, gather).watching(watched);
+                self.begin_computation(cx, commands.with_extra_keys(more_keys));
             }
             Err(reply) => self.answer_waiting(cx, &client, &watched, &[reply]),
         }

@@ -72,6 +72,7 @@ mod tracking;
 mod transaction;
 mod view;
 mod wait;
+mod waiting_client;
 mod watch;
 
 use std::sync::Arc;
@@ -95,6 +96,7 @@ use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
 pub(crate) use config::Reconfigured;
 pub use local::{Change, answer as answer_local};
 pub use view::View;
+pub(crate) use waiting_client::WaitingClient;
 
 use crate::clients::stats::errors::Errors;
 pub(crate) use caller::Caller;

@@ -20,10 +20,11 @@ use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::connection::Caller;
+use crate::clients::connection::WaitingClient;
 use crate::clients::connection::{Client, Queued};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
-use crate::clients::coordinator::{WaitingClient, shards_of};
+use crate::clients::coordinator::{Commands, shards_of};
 use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
 use crate::clients::pubsub::publication_of;
 use crate::clients::requests::commands;
@@ -170,9 +171,11 @@ impl Clients {
                 let asked = (Some(client), requests, watched);
                 self.submit_with_scripts(cx, shards, conn, asked, gather, now);
             } else if is_write || is_locking {
-                self.begin_cross_shard(cx, client, requests, &watched, gather);
+                let commands = Commands::new(cx, client, requests, gather).watching(watched);
+                self.begin_cross_shard(cx, commands);
             } else {
-                self.begin_optimistic_read(cx, client, requests, gather);
+                let commands = Commands::new(cx, client, requests, gather);
+                self.coordinate(cx, |coordinator, io| coordinator.begin_read(io, commands));
             }
         } else if is_done {
             let mut reply = Vec::new();
@@ -386,13 +389,13 @@ impl Clients {
     pub(crate) fn end_watch(&mut self, cx: &mut Context, conn: ConnId) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let (number, shards) = caller.client.watch.end();
-        self.unwatch(cx, cx.transaction_id(number), &shards);
+        self.requests.unwatch(cx, number, &shards);
     }
 
     /// Cancels the watches of a client that has disconnected.
     pub(crate) fn forget_watches(&mut self, cx: &mut Context, caller: &mut Caller) {
         let (number, shards) = caller.client.watch.end();
-        self.unwatch(cx, cx.transaction_id(number), &shards);
+        self.requests.unwatch(cx, number, &shards);
     }
 
     /// Executes a queued node-local command and returns its reply.
@@ -624,7 +627,7 @@ mod tests {
             let failed = answers(&mut host, "RENAME nosuch a\nLPUSH b x\nSMOVE s l x\nGET b");
             assert!(failed.starts_with("-ERR no such key -WRONGTYPE "), "{failed}");
             assert!(
-                failed.ends_with(" $1 2 ") && host.node.clients.transactions.is_idle(),
+                failed.ends_with(" $1 2 ") && host.node.clients.coordinator.is_idle(),
                 "{failed}"
             );
         }
@@ -750,7 +753,7 @@ mod tests {
                             can't be negative -ERR Number of keys can't be greater than number of \
                             args ";
             assert_eq!(unknown, expected);
-            assert!(host.node.clients.transactions.is_idle());
+            assert!(host.node.clients.coordinator.is_idle());
         }
     }
 }

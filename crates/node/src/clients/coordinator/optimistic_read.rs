@@ -5,19 +5,16 @@
 //! current at the last reply of the first round. This takes no locks and writes nothing. If the
 //! keys keep changing, the read falls back to a locking transaction.
 
+use std::collections::btree_map::Entry;
+
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
-use flotilla_raft::Time;
 use flotilla_shard::{ShardId, slot_of};
 
-use super::WaitingClient;
-use crate::clients::Clients;
-use crate::clients::coordinator::gather::Gather;
+use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
 use crate::clients::plan::RequestList;
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::refusals::is_refusal;
-use crate::clients::requests::{CoordinatorRequest, ReplyTo, commands};
-use crate::context::Context;
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
 
 /// The number of optimistic attempts before the keys are locked.
 const ATTEMPTS_MAX: u32 = 3;
@@ -25,16 +22,13 @@ const ATTEMPTS_MAX: u32 = 3;
 /// A read over several shards.
 #[derive(Debug)]
 pub(super) struct OptimisticRead {
-    client: WaitingClient,
-    gather: Gather,
-    requests: RequestList,
+    commands: Commands,
     marks: Vec<Mark>,
     /// The number of marks still unanswered in this round.
     missing: usize,
     /// Whether this is the validation round.
     is_validating: bool,
     attempts: u32,
-    deadline: Time,
 }
 
 /// The last change of some keys in one shard.
@@ -48,13 +42,62 @@ struct Mark {
     last_reply: Option<Vec<u8>>,
 }
 
-/// A request: shard, purpose, slot and arguments.
-type ShardRead = (ShardId, CoordinatorRequest, u16, ArgsBuf);
+/// The state of a read after a reply.
+enum Progress {
+    /// The round still lacks replies.
+    Pending,
+    /// The first round is complete.
+    Read,
+    /// A key has changed since the first round.
+    Changed,
+    /// The marks are unchanged, so the replies count.
+    Validated,
+}
 
 impl OptimisticRead {
-    fn mark_requests(&self) -> impl Iterator<Item = ShardRead> {
-        let marks = self.marks.iter().zip((0..).map(CoordinatorRequest::Mark));
-        marks.map(|(mark, part)| (mark.shard, part, mark.slot, mark.args.clone()))
+    /// Stores the reply to a command or a mark.
+    fn on_reply(&mut self, request: CoordinatorRequest, reply: &[u8]) -> Progress {
+        if let CoordinatorRequest::Read(part) = request {
+            self.commands.gather.answer(part as usize, reply);
+        } else if let CoordinatorRequest::Mark(index) = request {
+            let last_reply = &mut self.marks[index as usize].last_reply;
+            if self.is_validating && last_reply.as_deref() != Some(reply) {
+                return Progress::Changed;
+            }
+            *last_reply = Some(reply.to_vec());
+            self.missing -= 1;
+        }
+        if self.missing > 0 || !self.commands.gather.is_complete() {
+            Progress::Pending
+        } else if self.is_validating {
+            Progress::Validated
+        } else {
+            Progress::Read
+        }
+    }
+
+    /// Sends the marks, and in the first round also the commands.
+    fn send_round(&mut self, io: &mut CoordinatorIo<'_>, number: u64, is_validating: bool) {
+        (self.missing, self.is_validating) = (self.marks.len(), is_validating);
+        let marks = self.marks.iter().zip(0..).map(|(mark, index)| {
+            (mark.shard, (CoordinatorRequest::Mark(index), mark.slot, mark.args.clone()))
+        });
+        let mut reads: Vec<(ShardId, Outgoing)> = Vec::new();
+        if is_validating {
+            reads.extend(marks);
+        } else {
+            let requests = self.commands.requests.iter().zip(0..).map(|(it, part)| {
+                (it.shard, (CoordinatorRequest::Read(part), it.slot, it.args().into()))
+            });
+            reads.extend(requests.chain(marks));
+            // Group the parts by shard, so that each shard serves them from one state.
+            reads.sort_by_key(|(shard, _)| *shard);
+        }
+        let mut reads = reads.into_iter().peekable();
+        while let Some(&(shard, _)) = reads.peek() {
+            let own = std::iter::from_fn(|| Some(reads.next_if(|(of, _)| *of == shard)?.1));
+            io.submit(RequestKind::Read, shard, number, own, self.commands.deadline);
+        }
     }
 }
 
@@ -79,98 +122,51 @@ fn marks_of(requests: &RequestList) -> Vec<Mark> {
     marks
 }
 
-impl Clients {
+impl Coordinator {
     /// Begins a cross-shard read.
-    pub(crate) fn begin_optimistic_read(
-        &mut self,
-        cx: &mut Context,
-        client: WaitingClient,
-        requests: RequestList,
-        gather: Gather,
-    ) {
-        let marks = marks_of(&requests);
-        let deadline = cx.request_deadline();
-        let (missing, is_validating, attempts) = (0, false, 0);
-        let optimistic_read = OptimisticRead {
-            client,
-            gather,
-            requests,
-            marks,
-            missing,
-            is_validating,
-            attempts,
-            deadline,
-        };
-        self.start_read_attempt(cx, optimistic_read);
+    pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let marks = marks_of(&commands.requests);
+        let read =
+            OptimisticRead { commands, marks, missing: 0, is_validating: false, attempts: 0 };
+        self.attempt_read(io, read);
     }
 
     /// Starts an attempt under a new number, since replies to earlier attempts may still arrive.
-    fn start_read_attempt(&mut self, cx: &mut Context, mut read: OptimisticRead) {
+    fn attempt_read(&mut self, io: &mut CoordinatorIo<'_>, mut read: OptimisticRead) {
         read.attempts += 1;
         if read.attempts > ATTEMPTS_MAX {
-            return self.begin_cross_shard(cx, read.client, read.requests, &[], read.gather);
+            let deadline = io.cx.request_deadline();
+            return self.begin(io, Commands { deadline, ..read.commands });
         }
-        read.gather.reset();
-        (read.missing, read.is_validating) = (read.marks.len(), false);
-        let requests = read.requests.iter().zip((0..).map(CoordinatorRequest::Read));
-        let reads = requests.map(|(request, part)| {
-            (request.shard, part, request.slot, ArgsBuf::from(request.args()))
-        });
-        let mut reads: Vec<ShardRead> = reads.chain(read.mark_requests()).collect();
-        // Group the parts by shard, so that each shard serves them from one state.
-        reads.sort_by_key(|(shard, ..)| *shard);
-        let (number, deadline) = (self.requests.next_number(), read.deadline);
-        self.transactions.optimistic_read.insert(number, read);
-        self.submit_reads(number, reads, deadline);
+        read.commands.gather.reset();
+        let number = io.requests.next_number();
+        read.send_round(io, number, false);
+        self.reads.insert(number, read);
     }
 
-    fn submit_reads(&mut self, number: u64, reads: Vec<ShardRead>, deadline: Time) {
-        let shards: Vec<ShardId> = reads.iter().map(|(shard, ..)| *shard).collect();
-        for (at, (shard, request, slot, args)) in reads.into_iter().enumerate() {
-            let joined = shards.get(at + 1) == Some(&shard);
-            let reply_to = ReplyTo::Coordinator { number, request };
-            let submission = Submission { slot, joined, args, reply_to, deadline };
-            self.requests.submit_own(shard, RequestKind::Read, submission);
-        }
-    }
-
-    /// Handles a shard's reply to a read or a mark query.
+    /// Handles a shard's reply to a command or a mark.
     pub(super) fn on_read_reply(
         &mut self,
-        cx: &mut Context,
+        io: &mut CoordinatorIo<'_>,
         number: u64,
         request: CoordinatorRequest,
-        reply: &[u8],
+        reply: ShardReply<'_>,
     ) {
-        let Some(read) = self.transactions.optimistic_read.get_mut(&number) else { return };
-        if is_refusal(reply) {
-            let client = read.client.clone();
-            self.transactions.optimistic_read.remove(&number);
-            return self.answer_waiting(cx, &client, &[], &[reply.to_vec()]);
+        let Entry::Occupied(mut entry) = self.reads.entry(number) else { return };
+        if reply.kind == ReplyKind::Refused {
+            return io.fail(entry.remove().commands, reply.bytes);
         }
-        let mut has_changed = false;
-        match request {
-            CoordinatorRequest::Read(part) => _ = read.gather.answer(part as usize, reply),
-            CoordinatorRequest::Mark(at) => {
-                let last_reply = &mut read.marks[at as usize].last_reply;
-                has_changed = read.is_validating && last_reply.as_deref() != Some(reply);
-                *last_reply = Some(reply.to_vec());
-                read.missing -= 1;
+        match entry.get_mut().on_reply(request, reply.bytes) {
+            Progress::Pending => {}
+            Progress::Read => entry.get_mut().send_round(io, number, true),
+            Progress::Changed => {
+                let read = entry.remove();
+                self.attempt_read(io, read);
             }
-            _ => {}
+            Progress::Validated => {
+                let replies = entry.get().commands.gather.answers();
+                io.answer(entry.remove().commands, replies);
+            }
         }
-        if !has_changed && (read.missing > 0 || !read.gather.is_complete()) {
-            return;
-        }
-        if !has_changed && !read.is_validating {
-            (read.missing, read.is_validating) = (read.marks.len(), true);
-            let (reads, deadline) = (read.mark_requests().collect(), read.deadline);
-            return self.submit_reads(number, reads, deadline);
-        }
-        let Some(read) = self.transactions.optimistic_read.remove(&number) else { return };
-        if has_changed {
-            return self.start_read_attempt(cx, read);
-        }
-        self.answer_waiting(cx, &read.client, &[], &read.gather.answers());
     }
 }

@@ -7,44 +7,54 @@
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
-use super::SuspendedCommands;
-use crate::clients::Clients;
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::refusals::is_refusal;
-use crate::clients::requests::{CoordinatorRequest, ReplyTo, commands};
-use crate::context::Context;
+use super::{Commands, Coordinator, CoordinatorIo};
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
+
+/// A function that begins commands.
+type Begin = fn(&mut Coordinator, &mut CoordinatorIo<'_>, Commands);
 
 /// Commands that wait for a shard, and the function that begins them again.
 #[derive(Debug)]
 pub(super) struct Delayed {
-    pub(super) commands: SuspendedCommands,
-    pub(super) begin: fn(&mut Clients, &mut Context, SuspendedCommands),
+    commands: Commands,
+    begin: Begin,
 }
 
-impl Clients {
+impl CoordinatorIo<'_> {
     /// One of these shards whose leader was out of reach at the last request.
     pub(super) fn unreachable_among(&self, shards: &[ShardId]) -> Option<ShardId> {
-        let is_lost = |shard: &ShardId| self.requests.is_lost(*shard);
-        shards.iter().copied().find(is_lost)
+        shards.iter().copied().find(|shard| self.requests.is_lost(*shard))
     }
+}
 
-    /// Begins the commands once `shard` has answered a read.
-    pub(super) fn delay(&mut self, shard: ShardId, delayed: Delayed) {
-        let (number, deadline) =
-            (self.requests.next_number(), delayed.commands.retry_state.deadline);
-        let reply_to = ReplyTo::Coordinator { number, request: CoordinatorRequest::Reachability };
-        let read = Submission::single(WHOLE_SHARD, commands::quorum_read(), reply_to, deadline);
-        self.requests.submit_own(shard, RequestKind::Read, read);
-        self.transactions.delayed.insert(number, delayed);
+impl Coordinator {
+    /// Calls `begin` once `shard` has answered a read.
+    pub(super) fn delay(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shard: ShardId,
+        commands: Commands,
+        begin: Begin,
+    ) {
+        let number = io.requests.next_number();
+        let read = (CoordinatorRequest::Reachability, WHOLE_SHARD, commands::quorum_read());
+        io.submit(RequestKind::Read, shard, number, [read], commands.deadline);
+        self.delayed.insert(number, Delayed { commands, begin });
     }
 
     /// Begins delayed commands, or passes the shard's refusal to their client.
-    pub(super) fn end_delay(&mut self, cx: &mut Context, delayed: Delayed, reply: &[u8]) {
-        let Delayed { commands, begin } = delayed;
-        if is_refusal(reply) {
-            self.answer_waiting(cx, &commands.client, &commands.watched, &[reply]);
+    pub(super) fn on_reachability_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(Delayed { commands, begin }) = self.delayed.remove(&number) else { return };
+        if reply.kind == ReplyKind::Refused {
+            io.fail(commands, reply.bytes);
         } else {
-            begin(self, cx, commands);
+            begin(self, io, commands);
         }
     }
 }

@@ -12,8 +12,8 @@ use flotilla_kv::{OpenTransaction, TransactionId, TransactionRole};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
-use super::second_phase::SecondPhase;
-use crate::clients::Clients;
+use super::second_phase::{Decision, SecondPhase};
+use super::{Coordinator, CoordinatorIo};
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
@@ -23,38 +23,26 @@ use crate::transport::peers::Peer;
 /// The interval between checks, microseconds.
 const CHECK_MICROS: u64 = 100_000;
 
-impl Clients {
+/// A transaction that a shard's leader must end.
+struct Orphan {
+    shard: ShardId,
+    transaction: OpenTransaction,
+    /// Whether the shard holds locks and has a full disk, so that only its own leader can unlock.
+    is_stuck: bool,
+}
+
+impl Coordinator {
     /// Resolves orphaned transactions in the shards led here.
-    pub(crate) fn recover_transactions(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn recover(&mut self, io: &mut CoordinatorIo<'_>, shards: &mut Shards, now: Now) {
         if now.time < self.next_recovery_at(shards) {
             return;
         }
-        self.transactions.check_at = now.time + CHECK_MICROS;
-        // By then the coordinator has given up, but a deaf one can't find the leader to tell.
-        let age_ms_max = cx.options.request_timeout_ms + cx.options.election_timeout_ms;
-        let mut orphans: Vec<(ShardId, OpenTransaction, bool)> = Vec::new();
-        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
-            let Some(replica) = shards.replicas.get(shard) else { continue };
-            let Some(machine) = replica.machine() else { continue };
-            let is_full = replica.lead.as_ref().is_some_and(LeaderState::is_refusing);
-            let clock_ms = machine.clock_ms();
-            let is_orphaned = |open: &OpenTransaction| {
-                let age_ms = clock_ms.saturating_sub(open.since_ms);
-                let is_silent =
-                    age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
-                let is_stuck = is_full && matches!(open.role, TransactionRole::Prepared(_));
-                age_ms >= age_ms_max || is_silent || is_stuck || self.is_gone(cx, open.id)
-            };
-            orphans.extend(
-                machine.open_transactions().filter(is_orphaned).map(|it| (shard, it, is_full)),
-            );
-        }
-        for (shard, OpenTransaction { id, role, .. }, is_full) in orphans {
-            let needs_own = is_full && matches!(role, TransactionRole::Prepared(_));
-            let is_ended = |second_phase: &SecondPhase| {
-                second_phase.id == id && (second_phase.is_for_participant() || !needs_own)
-            };
-            if self.transactions.second_phase.values().any(is_ended) {
+        self.check_at = now.time + CHECK_MICROS;
+        for Orphan { shard, transaction, is_stuck } in self.orphans(io.cx, shards, now) {
+            let OpenTransaction { id, role, .. } = transaction;
+            let is_ending =
+                |phase: &SecondPhase| phase.id() == id && (phase.is_for_participant() || !is_stuck);
+            if self.second_phases.values().any(is_ending) {
                 continue;
             }
             let second_phase = match role {
@@ -63,18 +51,40 @@ impl Clients {
                 }
                 TransactionRole::Committed(shards) => {
                     let shards = shards.into_iter().map(ShardId).collect();
-                    SecondPhase::new(id, shard, Some(true), shards)
+                    SecondPhase::new(id, shard, Decision::Commit, shards)
                 }
             };
-            let number = self.requests.next_number();
-            self.begin_second_phase(cx, number, second_phase);
+            let number = io.requests.next_number();
+            self.begin_second_phase(io, number, second_phase);
         }
+    }
+
+    /// The open transactions of the shards led here whose coordinators will not end them.
+    fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
+        // By then the coordinator has given up, but a deaf one can't find the leader to tell.
+        let age_ms_max = cx.options.request_timeout_ms + cx.options.election_timeout_ms;
+        let mut orphans = Vec::new();
+        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
+            let Some(replica) = shards.replicas.get(shard) else { continue };
+            let Some(machine) = replica.machine() else { continue };
+            let is_full = replica.lead.as_ref().is_some_and(LeaderState::is_refusing);
+            for open in machine.open_transactions() {
+                let age_ms = machine.clock_ms().saturating_sub(open.since_ms);
+                let is_silent =
+                    age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
+                let is_stuck = is_full && matches!(open.role, TransactionRole::Prepared(_));
+                if age_ms >= age_ms_max || is_silent || is_stuck || self.is_gone(cx, open.id) {
+                    orphans.push(Orphan { shard, transaction: open, is_stuck });
+                }
+            }
+        }
+        orphans
     }
 
     /// Whether a transaction's coordinator is disconnected, has restarted or has forgotten it.
     fn is_gone(&self, cx: &Context, id: TransactionId) -> bool {
         if id.node == cx.me.0 {
-            let is_known = self.transactions.knows(id.number);
+            let is_known = self.knows(id.number);
             return id.incarnation != cx.origin.incarnation || !is_known;
         }
         let node = NodeId(id.node);
@@ -83,13 +93,9 @@ impl Clients {
             || origin.is_none_or(|origin| origin.incarnation != id.incarnation)
     }
 
-    /// When [`Clients::recover_transactions`] next has work to do.
+    /// When [`Coordinator::recover`] next has work to do.
     pub(crate) fn next_recovery_at(&self, shards: &Shards) -> Time {
-        if shards.replicas.summary().has_transactions {
-            self.transactions.check_at
-        } else {
-            Time::NEVER
-        }
+        if shards.replicas.summary().has_transactions { self.check_at } else { Time::NEVER }
     }
 }
 

@@ -12,11 +12,11 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId};
 
-use super::WaitingClient;
-use crate::clients::Clients;
+use super::{Coordinator, CoordinatorIo, Effect};
+use crate::clients::connection::{Client, WaitingClient};
 use crate::clients::plan::{Plan, Planner, RequestList};
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::{CoordinatorRequest, ReplyTo};
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ShardReply};
 use crate::context::Context;
 use crate::event::{ConnId, PortKind};
 use crate::shards::Shards;
@@ -28,7 +28,7 @@ const COUNT: usize = 10;
 
 /// A page that is being assembled.
 #[derive(Debug)]
-pub(super) struct Scan {
+pub(crate) struct Scan {
     client: WaitingClient,
     port_kind: PortKind,
     spec: &'static Spec,
@@ -47,6 +47,25 @@ pub(super) struct Scan {
 }
 
 impl Scan {
+    /// Takes a client's `SCAN`, and pauses that client's pipeline.
+    pub(crate) fn new(client: &mut Client, conn: ConnId, spec: &'static Spec) -> Self {
+        let args = ArgsBuf::from(client.args());
+        let places = vec![client.defer_with_command()];
+        Self {
+            client: WaitingClient::pause(client, conn, places, false),
+            port_kind: client.port_kind(),
+            spec,
+            wanted: count_of(args.as_args()).unwrap_or(COUNT),
+            args,
+            found: Vec::new(),
+            rounds: 0,
+            asked: Vec::new(),
+            replies: Vec::new(),
+            merge: None,
+            share: 0,
+        }
+    }
+
     /// Plans the round that continues at `cursor`, unless the page is complete. The last round has
     /// added `added` keys.
     fn next_round(
@@ -80,6 +99,12 @@ impl Scan {
         Some(planner.plan_wide_scan((self.spec, args), self.port_kind, (self.share, missing)))
     }
 
+    /// Sends the client its page, or an error.
+    fn answer(self, io: &mut CoordinatorIo<'_>, reply: Vec<u8>) {
+        let (client, watched, replies) = (self.client, Vec::new(), vec![reply]);
+        io.effects.push(Effect::Reply { client, watched, replies });
+    }
+
     /// Takes the replies of a complete round, as one reply.
     fn take_reply(&mut self) -> Vec<u8> {
         let mut replies = std::mem::take(&mut self.replies);
@@ -91,50 +116,22 @@ impl Scan {
     }
 }
 
-impl Clients {
-    /// Starts a `SCAN`. Returns false if the client must wait.
-    pub(crate) fn start_scan(
+impl Coordinator {
+    /// Sends the requests of a page's next round.
+    pub(crate) fn begin_scan_round(
         &mut self,
-        cx: &mut Context,
-        conn: ConnId,
-        spec: &'static Spec,
+        io: &mut CoordinatorIo<'_>,
+        mut scan: Scan,
         requests: RequestList,
-    ) -> bool {
-        let Some(caller) = self.connections.get_mut(conn) else { return true };
-        if caller.client.pending() > 0 {
-            return false;
-        }
-        let args = ArgsBuf::from(caller.client.args());
-        let places = vec![caller.client.defer_with_command()];
-        let scan = Scan {
-            client: WaitingClient::pause(&mut caller.client, conn, places, false),
-            port_kind: caller.client.port_kind(),
-            spec,
-            wanted: count_of(args.as_args()).unwrap_or(COUNT),
-            args,
-            found: Vec::new(),
-            rounds: 0,
-            asked: Vec::new(),
-            replies: Vec::new(),
-            merge: None,
-            share: 0,
-        };
-        self.begin_scan_round(cx, scan, requests);
-        true
-    }
-
-    fn begin_scan_round(&mut self, cx: &mut Context, mut scan: Scan, requests: RequestList) {
+    ) {
         scan.rounds += 1;
         scan.asked = requests.iter().map(|request| request.shard).collect();
-        let (number, deadline) = (self.requests.next_number(), cx.request_deadline());
-        self.transactions.scan.insert(number, scan);
+        let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
+        self.scans.insert(number, scan);
         for request in requests {
-            let (shard, slot) = (request.shard, request.slot);
-
-            let reply_to = ReplyTo::Coordinator { number, request: CoordinatorRequest::ScanPage };
-            let submission =
-                Submission { slot, joined: false, args: request.into_args(), reply_to, deadline };
-            self.requests.submit_own(shard, RequestKind::Read, submission);
+            let shard = request.shard;
+            let read = (CoordinatorRequest::ScanPage, request.slot, request.into_args());
+            io.submit(RequestKind::Read, shard, number, [read], deadline);
         }
     }
 
@@ -142,27 +139,27 @@ impl Clients {
     /// replies.
     pub(super) fn on_scan_reply(
         &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
+        io: &mut CoordinatorIo<'_>,
+        shards: &Shards,
         number: u64,
-        reply: &[u8],
+        reply: ShardReply<'_>,
     ) {
-        let Some(mut scan) = self.transactions.scan.remove(&number) else { return };
-        scan.replies.push(reply.to_vec());
+        let Some(mut scan) = self.scans.remove(&number) else { return };
+        scan.replies.push(reply.bytes.to_vec());
         if scan.replies.len() < scan.asked.len() {
-            self.transactions.scan.insert(number, scan);
+            self.scans.insert(number, scan);
             return;
         }
         let reply = scan.take_reply();
         let Some((mut cursor, keys)) = page_of(&reply) else {
-            return self.answer_waiting(cx, &scan.client, &[], std::slice::from_ref(&reply));
+            return scan.answer(io, reply.clone());
         };
         let before = scan.found.len();
         scan.found.extend(keys);
-        match scan.next_round(cx, shards, &cursor, scan.found.len() - before) {
+        match scan.next_round(io.cx, shards, &cursor, scan.found.len() - before) {
             Some(Plan::Requests(requests, merge)) if !requests.is_empty() => {
                 scan.merge = merge;
-                return self.begin_scan_round(cx, scan, requests);
+                return self.begin_scan_round(io, scan, requests);
             }
             // The port serves no further slot.
             Some(_) => cursor = b"0".to_vec(),
@@ -173,7 +170,7 @@ impl Clients {
         encode::bulk(&mut page, &cursor);
         encode::array_header(&mut page, scan.found.len());
         scan.found.iter().for_each(|key| encode::bulk(&mut page, key));
-        self.answer_waiting(cx, &scan.client, &[], &[page]);
+        scan.answer(io, page);
     }
 }
 

@@ -1,14 +1,14 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 
-use flotilla_kv::TransactionId;
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::Clients;
+use super::first_phase::FirstPhase;
+use super::{Coordinator, CoordinatorIo};
+use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
-use crate::context::Context;
-use crate::event::Now;
 
 /// The delay before a retry to a shard that has not answered, microseconds.
 const PAUSE_MICROS: u64 = 50_000;
@@ -17,18 +17,28 @@ const PAUSE_MICROS: u64 = 50_000;
 /// leaders resolve those transactions themselves.
 const PENDING_MAX: usize = 1_000;
 
+/// The outcome of a transaction, as far as this node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Commit,
+    Abort,
+    /// Only the primary knows.
+    Unknown,
+}
+
 /// A transaction whose decision must still reach some shards.
 #[derive(Debug)]
 pub(super) struct SecondPhase {
-    pub(super) id: TransactionId,
+    id: TransactionId,
     primary: ShardId,
-    /// Whether the transaction committed. If unknown, the node queries the primary first.
-    outcome: Option<bool>,
+    decision: Decision,
     /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
-    /// Whether `shards` began as all participants, so that the primary may drop its commit record
-    /// at the end.
-    has_all_participants: bool,
+    /// Whether a participant's leader resolves the transaction for its own shard only. Other shards
+    /// may then still need the primary's commit record.
+    is_for_participant: bool,
+    /// Whether the primary has dropped its commit record.
+    is_closed: bool,
     /// The shards with a request in flight.
     asked: Vec<ShardId>,
     /// The time of the next retry.
@@ -36,184 +46,130 @@ pub(super) struct SecondPhase {
 }
 
 impl SecondPhase {
+    /// Sends a decision to `shards`, which are all participants that may hold locks.
     pub(super) fn new(
         id: TransactionId,
         primary: ShardId,
-        outcome: Option<bool>,
+        decision: Decision,
         shards: Vec<ShardId>,
     ) -> Self {
-        let (has_all_participants, asked, next_at) = (true, Vec::new(), Time(0));
-        Self { id, primary, outcome, shards, has_all_participants, asked, next_at }
+        let (is_for_participant, is_closed, asked, next_at) = (false, false, Vec::new(), Time(0));
+        Self { id, primary, decision, shards, is_for_participant, is_closed, asked, next_at }
     }
 
     /// Resolves a transaction for a single participant.
     pub(super) fn for_participant(id: TransactionId, primary: ShardId, shard: ShardId) -> Self {
-        Self { has_all_participants: false, ..Self::new(id, primary, None, vec![shard]) }
+        Self { is_for_participant: true, ..Self::new(id, primary, Decision::Unknown, vec![shard]) }
+    }
+
+    /// Begins a round: returns its command and the shards to ask, or `None` at the phase's end.
+    pub(super) fn next_round(&mut self) -> Option<(ArgsBuf, Vec<ShardId>)> {
+        let is_committed = self.decision == Decision::Commit;
+        let (args, shards) = if self.decision == Decision::Unknown {
+            (commands::resolve(self.id), vec![self.primary])
+        } else if !self.shards.is_empty() {
+            (commands::finish(self.id, is_committed), self.shards.clone())
+        } else if is_committed && !self.is_for_participant && !self.is_closed {
+            (commands::close(self.id), vec![self.primary])
+        } else {
+            return None;
+        };
+        self.asked.clone_from(&shards);
+        Some((args, shards))
+    }
+
+    /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
+    pub(super) fn on_reply(&mut self, reply: ShardReply<'_>, now: Time) {
+        self.asked.retain(|shard| *shard != reply.shard);
+        if reply.is_error() {
+            self.next_at = now + PAUSE_MICROS;
+        } else if self.decision == Decision::Unknown {
+            let is_committed = reply.kind == ReplyKind::Integer(1);
+            self.decision = if is_committed { Decision::Commit } else { Decision::Abort };
+        } else if self.shards.is_empty() {
+            self.is_closed = true;
+        } else {
+            self.shards.retain(|shard| *shard != reply.shard);
+        }
+    }
+
+    /// The time of the next round; never while requests are in flight.
+    pub(super) fn deadline(&self) -> Time {
+        if self.asked.is_empty() { self.next_at } else { Time::NEVER }
+    }
+
+    pub(super) fn id(&self) -> TransactionId {
+        self.id
     }
 
     /// Whether a participant's leader resolves the transaction for its own shard.
     pub(super) fn is_for_participant(&self) -> bool {
-        !self.has_all_participants
-    }
-
-    /// The next verb to send, and the shards to send it to.
-    fn next(&self) -> (&'static [u8], Vec<ShardId>) {
-        match self.outcome {
-            None => (b"RESOLVE", vec![self.primary]),
-            Some(_) if !self.shards.is_empty() => (b"FINISH", self.shards.clone()),
-            Some(true) if self.has_all_participants => (b"CLOSE", vec![self.primary]),
-            Some(_) => (b"", Vec::new()),
-        }
-    }
-
-    /// The time of the next retry; never while requests are in flight.
-    pub(super) fn deadline(&self) -> Time {
-        if self.asked.is_empty() { self.next_at } else { Time::NEVER }
+        self.is_for_participant
     }
 }
 
-impl Clients {
+impl Coordinator {
+    /// Ends an attempt: sends its decision, which releases its locks.
+    pub(super) fn send_decision(&mut self, io: &mut CoordinatorIo<'_>, attempt: &FirstPhase) {
+        self.begin_second_phase(io, attempt.number(), attempt.second_phase());
+    }
+
     /// Begins the second phase under `number`: the attempt's number or a new one.
     pub(super) fn begin_second_phase(
         &mut self,
-        cx: &mut Context,
+        io: &mut CoordinatorIo<'_>,
         number: u64,
         second_phase: SecondPhase,
     ) {
-        self.transactions.second_phase.insert(number, second_phase);
-        self.advance_second_phase(cx, number);
+        self.second_phases.insert(number, second_phase);
+        self.advance_second_phase(io, number);
     }
 
-    fn advance_second_phase(&mut self, cx: &mut Context, number: u64) {
-        let deadline = cx.request_deadline();
-        let Some(second_phase) = self.transactions.second_phase.get_mut(&number) else { return };
-        let (verb, shards) = second_phase.next();
-        if shards.is_empty() {
-            self.transactions.second_phase.remove(&number);
+    fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+        let Some((args, shards)) = second_phase.next_round() else {
+            self.second_phases.remove(&number);
             return;
-        }
-        second_phase.asked.clone_from(&shards);
-        let args = match verb {
-            b"RESOLVE" => commands::resolve(second_phase.id),
-            b"FINISH" => commands::finish(second_phase.id, second_phase.outcome == Some(true)),
-            _ => commands::close(second_phase.id),
         };
-        let part = if second_phase.is_for_participant() {
+        let request = if second_phase.is_for_participant {
             CoordinatorRequest::Recovery
         } else {
             CoordinatorRequest::Decision
         };
+        let deadline = io.cx.request_deadline();
         for shard in shards {
-            let command = vec![(part, WHOLE_SHARD, args.clone())];
-            self.submit_joined(shard, number, command, deadline);
+            let requests = [(request, WHOLE_SHARD, args.clone())];
+            io.submit(RequestKind::Write, shard, number, requests, deadline);
         }
     }
 
-    /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
-    pub(super) fn on_second_phase_reply(
+    /// Handles a shard's reply in the second phase.
+    pub(super) fn on_decision_reply(
         &mut self,
-        cx: &mut Context,
+        io: &mut CoordinatorIo<'_>,
         number: u64,
-        shard: ShardId,
         reply: ShardReply<'_>,
     ) {
-        let now = cx.last_now.time;
-        let Some(second_phase) = self.transactions.second_phase.get_mut(&number) else { return };
-        let Some(at) = second_phase.asked.iter().position(|asked| *asked == shard) else { return };
-        second_phase.asked.swap_remove(at);
-        if reply.is_error() {
-            second_phase.next_at = now + PAUSE_MICROS;
-            let is_aborted = second_phase.outcome == Some(false);
-            if is_aborted && self.transactions.second_phase.len() > PENDING_MAX {
-                self.transactions.second_phase.remove(&number);
-            }
-            return;
-        }
-        match second_phase.outcome {
-            None => second_phase.outcome = Some(reply.kind == ReplyKind::Integer(1)),
-            Some(_) if !second_phase.shards.is_empty() => {
-                second_phase.shards.retain(|it| *it != shard);
-            }
-            Some(_) => {
-                self.transactions.second_phase.remove(&number);
-                return;
-            }
-        }
-        if second_phase.asked.is_empty() && second_phase.next_at <= now {
-            self.advance_second_phase(cx, number);
+        let (now, has_too_many) = (io.cx.last_now.time, self.second_phases.len() > PENDING_MAX);
+        let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+        second_phase.on_reply(reply, now);
+        if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
+            self.second_phases.remove(&number);
+        } else if second_phase.deadline() <= now {
+            self.advance_second_phase(io, number);
         }
     }
 
     /// Retries the shards that were unreachable.
-    pub(crate) fn retry_second_phases(&mut self, cx: &mut Context, now: Now) {
-        let second_phases = self.transactions.second_phase.iter();
-        let due = second_phases.filter(|(_, second_phase)| second_phase.deadline() <= now.time);
+    pub(crate) fn retry_second_phases(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+        let due = self.second_phases.iter().filter(|(_, phase)| phase.deadline() <= now);
         for number in due.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.advance_second_phase(cx, number);
+            self.advance_second_phase(io, number);
         }
     }
 
-    /// When [`Clients::retry_second_phases`] next has work to do.
+    /// When [`Coordinator::retry_second_phases`] next has work to do.
     pub(crate) fn next_second_phase_at(&self) -> Time {
-        self.transactions
-            .second_phase
-            .values()
-            .map(SecondPhase::deadline)
-            .min()
-            .unwrap_or(Time::NEVER)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-    use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
-
-    #[test]
-    fn a_shard_that_refuses_to_commit_borrowed_values_is_told_to_unlock() {
-        let mut host = Host::with_shards(3, None, BTreeMap::new());
-        let store = Event::Received { conn: CLIENT, bytes: b"SUNIONSTORE a b c d\n" };
-        host.node.handle(host.now, store);
-        let mut turns = 0..100;
-        while host.node.clients.transactions.open.is_empty() {
-            turns.next().expect("the values arrive");
-            let mut outputs = Vec::new();
-            let write = host.node.end_turn(host.now, &mut outputs);
-            host.carry_out_all(outputs, write);
-        }
-        let crate::Node { cx, shards, clients, .. } = &mut host.node;
-        let (&number, attempt) = clients.transactions.open.first_key_value().expect("not empty");
-        let primary = attempt.primary();
-        let refusal = b"-CLUSTERDOWN no leader\r\n";
-        clients.on_coordinator_reply(
-            cx,
-            shards,
-            number,
-            primary,
-            CoordinatorRequest::Commit,
-            ShardReply::parse(refusal),
-        );
-        assert!(clients.transactions.second_phase[&number].shards.contains(&primary));
-    }
-
-    /// If the primary dropped the commit record after the first of two shards had asked, the second
-    /// shard would abort its part.
-    #[test]
-    fn the_primary_forgets_a_transaction_only_when_all_participants_know() {
-        let id = TransactionId { node: 1, incarnation: 1, number: 1 };
-        let [primary, one] = [ShardId(3), ShardId(1)];
-        let mut for_participant = SecondPhase::for_participant(id, primary, one);
-        let mut of_all = SecondPhase::new(id, primary, Some(true), vec![one]);
-        assert_eq!(for_participant.next(), (&b"RESOLVE"[..], vec![primary]));
-        for_participant.outcome = Some(true);
-        for second_phase in [&mut for_participant, &mut of_all] {
-            assert_eq!(second_phase.next(), (&b"FINISH"[..], vec![one]));
-            second_phase.shards.clear();
-        }
-        assert!(for_participant.next().1.is_empty());
-        assert_eq!(of_all.next(), (&b"CLOSE"[..], vec![primary]));
+        self.second_phases.values().map(SecondPhase::deadline).min().unwrap_or(Time::NEVER)
     }
 }

@@ -6,9 +6,10 @@
 
 use flotilla_kv::command::{Merge, Reach, Spec};
 
-use super::WaitingClient;
+use super::Commands;
 use crate::clients::Clients;
 use crate::clients::connection::Next;
+use crate::clients::connection::WaitingClient;
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
 use crate::context::Context;
@@ -77,9 +78,10 @@ impl Clients {
         let gather = Gather::of_batch(places[0], is_write, members, positions_of(&requests));
         let client = WaitingClient::pause(&mut caller.client, conn, places, is_write);
         if is_write || spans_shards {
-            self.begin_cross_shard(cx, client, requests, &[], gather);
+            self.begin_cross_shard(cx, Commands::new(cx, client, requests, gather));
         } else {
-            self.begin_optimistic_read(cx, client, requests, gather);
+            let commands = Commands::new(cx, client, requests, gather);
+            self.coordinate(cx, |coordinator, io| coordinator.begin_read(io, commands));
         }
         left
     }

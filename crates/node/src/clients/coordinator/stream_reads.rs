@@ -4,7 +4,6 @@
 //! streams returns an error. So the shards first lock the keys and report whether the group exists;
 //! then the node commits either all commands or only the first one that fails.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{StreamRead, StreamReads, stream_reads};
 use flotilla_shard::{SlotMap, slot_of};
 
@@ -44,11 +43,10 @@ impl GroupRead {
         [vec![b"EXISTS", key], vec![b"XPENDING", key, &self.group, b"-", b"+", b"1"]]
     }
 
-    /// The commands to commit, with their keys: the first one that will fail, or else all.
-    pub(super) fn commands(self, lacks_group: impl Fn(&[u8]) -> bool) -> Vec<(Vec<u8>, ArgsBuf)> {
-        let failing = self.each.iter().position(|it| !it.is_id_valid || lacks_group(&it.key));
-        let (first, count) = failing.map_or((0, usize::MAX), |at| (at, 1));
-        self.each.into_iter().skip(first).take(count).map(|it| (it.key, it.args)).collect()
+    /// The reads to commit: the first one that will fail, or else all.
+    pub(super) fn to_commit(&self, lacks_group: impl Fn(&[u8]) -> bool) -> &[StreamRead] {
+        let failing = self.each.iter().find(|it| !it.is_id_valid || lacks_group(&it.key));
+        failing.map_or(&self.each, std::slice::from_ref)
     }
 }
 

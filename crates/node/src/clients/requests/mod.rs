@@ -15,6 +15,7 @@ mod reply_to;
 mod shard_reply;
 mod window;
 
+use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
@@ -91,6 +92,16 @@ impl Requests {
         while let Some((slot, args, reply_to)) = commands.next() {
             let joined = commands.peek().is_some();
             self.submit_own(shard, kind, Submission { slot, joined, args, reply_to, deadline });
+        }
+    }
+
+    /// Cancels the watch with this number in these shards.
+    pub(crate) fn unwatch(&mut self, cx: &Context, watch: u64, shards: &[ShardId]) {
+        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
+        for shard in shards {
+            let args = commands::unwatch(cx.transaction_id(watch));
+            let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+            self.submit_own(*shard, RequestKind::Write, write);
         }
     }
 

@@ -22,8 +22,10 @@ pub(crate) enum ReplyTo {
 /// A request of the coordinator (P16).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CoordinatorRequest {
-    /// `HOLD`: the shard locks the keys of the commands that follow.
-    Lock,
+    /// `HOLD`: the shard locks the keys of the queries that follow, and lends their values.
+    Borrow,
+    /// `HOLD`: a secondary locks the keys of the commands that follow, and prepares.
+    Prepare,
     /// `RUN`: the primary executes the commands that follow, and so commits.
     Commit,
     /// The transaction's command with this index.

@@ -1,12 +1,14 @@
 //! A shard's reply, classified once by its RESP type and error code.
 
 use flotilla_resp::encode;
+use flotilla_shard::ShardId;
 
 use crate::clients::requests::refusals::is_refusal;
 
 /// The reply to a request: from the shard, or from this node if the request has failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardReply<'a> {
+    pub(crate) shard: ShardId,
     pub(crate) kind: ReplyKind,
     /// The reply in RESP3, as a client would get it.
     pub(crate) bytes: &'a [u8],
@@ -33,7 +35,7 @@ pub(crate) enum ReplyKind {
 
 impl<'a> ShardReply<'a> {
     /// Classifies a reply.
-    pub(crate) fn parse(bytes: &'a [u8]) -> Self {
+    pub(crate) fn parse(shard: ShardId, bytes: &'a [u8]) -> Self {
         let kind = match bytes {
             encode::OK => ReplyKind::Ok,
             [b':', digits @ .., b'\r', b'\n'] => {
@@ -49,7 +51,7 @@ impl<'a> ShardReply<'a> {
             },
             _ => ReplyKind::Value,
         };
-        Self { kind, bytes }
+        Self { shard, kind, bytes }
     }
 
     /// Whether the reply is an error of any kind.
@@ -75,7 +77,11 @@ mod tests {
             ("-MISCONF x", ReplyKind::Refused),
             ("-ERR BUSY x", ReplyKind::Error),
         ] {
-            assert_eq!(ShardReply::parse(format!("{reply}\r\n").as_bytes()).kind, kind, "{reply}");
+            assert_eq!(
+                ShardReply::parse(ShardId(1), format!("{reply}\r\n").as_bytes()).kind,
+                kind,
+                "{reply}"
+            );
         }
     }
 }

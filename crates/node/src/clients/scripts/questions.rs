@@ -10,7 +10,7 @@ use super::ScriptJob;
 use super::setting::receivers;
 use crate::clients::Clients;
 use crate::clients::connection::Queued;
-use crate::clients::coordinator::SuspendedCommands;
+use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -34,7 +34,7 @@ pub(in crate::clients) enum Asker {
     /// Commands that run in their shard.
     InShard(Box<(ScriptJob, Gather)>),
     /// Commands that run on this node, on borrowed values.
-    OnNode(Box<SuspendedCommands>),
+    OnNode(Box<Commands>),
 }
 
 impl Clients {
@@ -65,7 +65,10 @@ impl Clients {
             };
             let answers = questions.into_iter().map(answer).collect();
             match asker {
-                Asker::OnNode(commands) => self.resume_computation(cx, *commands, answers),
+                Asker::OnNode(mut commands) => {
+                    commands.add_answers(answers);
+                    self.begin_computation(cx, *commands);
+                }
                 Asker::InShard(waiting) => {
                     let (mut job, gather) = *waiting;
                     job.answers.extend(answers);

@@ -12,7 +12,7 @@ use flotilla_kv::{DocumentChange, DocumentKind, Documents, change_documents};
 use flotilla_resp::encode;
 
 use crate::clients::Clients;
-use crate::clients::coordinator::WaitingClient;
+use crate::clients::connection::WaitingClient;
 use crate::clients::dispatch::LEAVING;
 use crate::clients::documents::documents;
 use crate::clients::requests::errors::NOT_FOUNDED;

@@ -58,7 +58,7 @@ impl Move {
     /// keys, and `found` is the result of the element query on the source.
     pub(super) fn plan(
         &self,
-        (from, to): (&[u8], &[u8]),
+        [from, to]: [&[u8]; 2],
         kinds: [&[u8]; 2],
         found: &[u8],
     ) -> (Vec<u8>, Option<[ArgsBuf; 2]>) {

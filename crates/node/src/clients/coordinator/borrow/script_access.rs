@@ -1,7 +1,7 @@
 //! Key access for scripts that run on this node, on values borrowed from the shards.
 //!
 //! A script that uses a key that was not borrowed has no effect, and restarts with that key
-//! borrowed too ([`super::computed`]).
+//! borrowed too ([`super`]).
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use flotilla_kv::command::Spec;
 use flotilla_kv::scripts::{ScriptAccess, ScriptNotes, Stop};
 use flotilla_kv::{Args, ArgsBuf, Keyspace};
 
-use super::query::KeyspaceQuery;
+use crate::clients::coordinator::query::KeyspaceQuery;
 
 /// The keys that a script may use.
 pub(super) struct BorrowedKeys<'a> {
@@ -67,7 +67,7 @@ impl ScriptAccess for BorrowedKeys<'_> {
         };
         let known = self.known.iter().find(|(asked, _)| asked.as_args() == args);
         if known.is_none() {
-            self.missing.query.get_or_insert_with(|| KeyspaceQuery::new(args.into(), combine));
+            self.missing.query.get_or_insert_with(|| KeyspaceQuery { args: args.into(), combine });
         }
         known.map(|(_, answer)| answer.clone())
     }

@@ -1,0 +1,40 @@
+//! A client whose pipeline is paused until another part of the node has a reply for it.
+
+use std::sync::Arc;
+
+use flotilla_access::User;
+
+use super::Client;
+use crate::event::ConnId;
+
+/// A client that waits for a transaction, a script or a key.
+#[derive(Clone, Debug)]
+pub(crate) struct WaitingClient {
+    /// The client's connection.
+    pub(crate) conn: ConnId,
+    /// The places in the reply queue, one per command of the batch.
+    pub(crate) places: Vec<u64>,
+    /// The client's id, as in `CLIENT ID`.
+    pub(crate) number: u64,
+    /// The number of the watch that the transaction checks, if the client watches keys.
+    pub(crate) watch: u64,
+    /// The expected reply size to restore afterwards, bytes.
+    pub(crate) usual_bytes: usize,
+    /// Whether the transaction writes.
+    pub(crate) is_write: bool,
+    /// The client's user, for the ACL checks of scripts.
+    pub(crate) user: Arc<User>,
+}
+
+impl WaitingClient {
+    /// Pauses a client's pipeline until these places of its reply queue are filled.
+    pub(crate) fn pause(
+        client: &mut Client,
+        conn: ConnId,
+        places: Vec<u64>,
+        is_write: bool,
+    ) -> Self {
+        let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
+        Self { conn, places, number: client.id(), watch: 0, usual_bytes, is_write, user }
+    }
+}

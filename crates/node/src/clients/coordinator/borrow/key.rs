@@ -1,0 +1,112 @@
+//! The keys that a computation borrows, and the commands that write them back.
+
+use std::collections::BTreeSet;
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::entry_of;
+use flotilla_kv::scripts::{ScriptCall, key_in_other_database};
+use flotilla_resp::{Value, parse_value};
+use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
+
+use crate::clients::coordinator::Commands;
+use crate::clients::plan::Request;
+
+/// A borrowed key, with the replies to the two queries about it.
+#[derive(Debug)]
+pub(super) struct BorrowedKey {
+    pub(super) shard: ShardId,
+    pub(super) database: u8,
+    pub(super) key: Vec<u8>,
+    /// The reply to `DUMP`, or to the first query of a [`Method`](super::method::Method).
+    pub(super) value: Option<Vec<u8>>,
+    /// The reply to `PEXPIRETIME`, or to the second query.
+    pub(super) detail: Option<Vec<u8>>,
+}
+
+impl BorrowedKey {
+    /// Whether the key exists, by the reply to `TYPE`.
+    pub(super) fn exists(&self) -> bool {
+        self.value.as_deref() != Some(b"+none\r\n")
+    }
+
+    /// The key's expiry, in Unix milliseconds.
+    pub(super) fn expires_at_ms(&self) -> Option<u64> {
+        number(self.detail.as_ref()?)
+    }
+
+    /// Builds a command on this key, with its slot and database.
+    pub(super) fn command(&self, words: &[&[u8]]) -> Request {
+        self.request(ArgsBuf::from_slices(words), false)
+    }
+
+    /// Addresses a command to this key. A quiet command has no keyspace events.
+    pub(super) fn request(&self, mut args: ArgsBuf, is_quiet: bool) -> Request {
+        args.set_database(self.database);
+        if is_quiet {
+            args.set_quiet();
+        }
+        Request::whole(self.shard, slot_of(&self.key).0, args)
+    }
+
+    /// Whether both queries about this key have their replies.
+    pub(super) fn is_fetched(&self) -> bool {
+        self.value.is_some() && self.detail.is_some()
+    }
+
+    /// Builds a write that breaks the watches of an absent key, if writing the key back may not:
+    /// by this `PEXPIRETIME` reply the key was deleted again, or may expire before it arrives.
+    pub(super) fn touch(&self, expires_at: &[u8], level: u8) -> Option<Request> {
+        if self.detail.as_deref() != Some(b":-2\r\n") || expires_at == b":-1\r\n" {
+            return None;
+        }
+        Some(self.request(ArgsBuf::from_slices(&[b"SET", &self.key, b""]), level >= LEVEL_2))
+    }
+
+    /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
+    pub(super) fn write(&self, value: &[u8], expires_at: &[u8], is_quiet: bool) -> Request {
+        let args = match parse_value(value) {
+            Ok(Some((Value::Bulk(payload), _))) => {
+                let at = number(expires_at).unwrap_or(0).to_string();
+                let at = at.as_bytes();
+                ArgsBuf::from_slices(&[b"RESTORE", &self.key, at, &payload, b"REPLACE", b"ABSTTL"])
+            }
+            _ => ArgsBuf::from_slices(&[b"DEL", &self.key]),
+        };
+        self.request(args, is_quiet)
+    }
+}
+
+/// The distinct keys of the commands and their scripts, in the order of their first use.
+pub(super) fn keys_of(commands: &Commands, map: &SlotMap) -> Vec<BorrowedKey> {
+    let (mut keys, mut known) = (Vec::new(), BTreeSet::new());
+    let mut add_key = |database: u8, key: &[u8]| {
+        let owner = map.owner(slot_of(key));
+        if let Some(shard) = owner.filter(|_| known.insert((database, key.to_vec()))) {
+            keys.push(BorrowedKey {
+                shard,
+                database,
+                key: key.to_vec(),
+                value: None,
+                detail: None,
+            });
+        }
+    };
+    for request in &commands.requests {
+        let args = request.args();
+        if let Some(script) = ScriptCall::of(args) {
+            script.keys.iter().for_each(|key| add_key(args.database(), key));
+        }
+        let named = entry_of(args).and_then(|spec| spec.keys(args).ok());
+        named.into_iter().flatten().for_each(|(_, key)| add_key(args.database(), key));
+        if let Some((database, key)) = key_in_other_database(args) {
+            add_key(database, key);
+        }
+    }
+    commands.scripts.extra_keys.iter().for_each(|(database, key)| add_key(*database, key));
+    keys
+}
+
+/// Parses a non-negative integer reply.
+fn number(reply: &[u8]) -> Option<u64> {
+    str::from_utf8(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).ok()?.parse().ok()
+}

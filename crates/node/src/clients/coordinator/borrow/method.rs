@@ -1,0 +1,117 @@
+//! Chooses how much of its values a computation borrows. Some single commands need only a few facts
+//! about each key, and so cost the same whatever the values' size.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::command::Merge;
+use flotilla_shard::slot_of;
+
+use super::element::{Move, pops_first_nonempty, with_single_key};
+use super::key::BorrowedKey;
+use crate::clients::coordinator::Commands;
+use crate::clients::coordinator::gather::Gather;
+use crate::clients::coordinator::stream_reads::{GroupRead, is_without_group};
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::ShardReply;
+
+/// The way in which a computation finds its writes.
+#[derive(Debug)]
+pub(super) enum Method {
+    /// The node borrows whole values, and executes the commands.
+    Execute,
+    /// A single command that moves one element.
+    Move(Move),
+    /// A single command that pops from its first non-empty key.
+    Pop,
+    /// A single `XREADGROUP`.
+    GroupRead(GroupRead),
+}
+
+impl Method {
+    /// The cheapest method for these requests.
+    pub(super) fn of(requests: &RequestList) -> Self {
+        if pops_first_nonempty(requests) {
+            return Self::Pop;
+        }
+        let group_read = || GroupRead::of(requests).map(Self::GroupRead);
+        Move::of(requests).map(Self::Move).or_else(group_read).unwrap_or(Self::Execute)
+    }
+
+    /// The index of the key whose shard is the primary. Most commands that store a result store it
+    /// in their first key. The primary's events come first, and Redis announces a moved element's
+    /// push before its pop.
+    pub(super) fn primary_key(&self) -> usize {
+        usize::from(matches!(self, Self::Move(Move::List { .. })))
+    }
+
+    /// The two queries about the key with this index.
+    pub(super) fn queries(&self, index: usize, borrowed: &BorrowedKey) -> [Request; 2] {
+        let key = &borrowed.key[..];
+        let queries = match self {
+            Self::Execute => [vec![b"DUMP", key], vec![b"PEXPIRETIME", key]],
+            Self::Move(moves) => moves.key_queries(index == 0, key),
+            Self::Pop => [vec![b"TYPE", key], vec![b"EXISTS", key]],
+            Self::GroupRead(read) => read.key_queries(key),
+        };
+        queries.map(|words| borrowed.command(&words))
+    }
+
+    /// Whether the reply to a query ends the computation. Some errors only describe the key.
+    pub(super) fn is_failure(&self, reply: ShardReply<'_>) -> bool {
+        match self {
+            Self::Move(_) if reply.bytes.starts_with(b"-WRONGTYPE ") => false,
+            Self::GroupRead(_) if is_without_group(reply.bytes) => false,
+            _ => reply.is_error(),
+        }
+    }
+
+    /// The writes that follow from the queries, or `None` if the node must execute the commands.
+    pub(super) fn plan(
+        &self,
+        keys: &[BorrowedKey],
+        commands: &mut Commands,
+    ) -> Option<Vec<Request>> {
+        match self {
+            Self::Execute => None,
+            Self::Move(moves) => plan_move(moves, keys, &mut commands.gather),
+            Self::Pop => plan_pop(commands.requests.first()?, keys),
+            Self::GroupRead(read) => plan_group_read(read, keys, &mut commands.gather),
+        }
+    }
+}
+
+/// Computes the reply and the writes of a single-element move.
+fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<Vec<Request>> {
+    let [from, to] = keys else { return None };
+    let kinds = [from.value.as_deref()?, to.value.as_deref()?];
+    let (reply, writes) = moves.plan([&from.key, &to.key], kinds, from.detail.as_deref()?);
+    gather.answer(0, &reply);
+    let writes = keys.iter().zip(writes.into_iter().flatten());
+    Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
+}
+
+/// Reduces a pop over several keys to the same command on the first non-empty key.
+fn plan_pop(pop: &Request, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
+    // A shard checks the arguments also if all keys are empty.
+    let borrowed = keys.iter().find(|key| key.exists()).or(keys.first())?;
+    let args = with_single_key(pop.args(), &borrowed.key)?;
+    Some(vec![Request::whole(borrowed.shard, slot_of(&borrowed.key).0, args)])
+}
+
+/// Splits an `XREADGROUP` into one command per stream.
+fn plan_group_read(
+    read: &GroupRead,
+    keys: &[BorrowedKey],
+    gather: &mut Gather,
+) -> Option<Vec<Request>> {
+    let keys: BTreeMap<&[u8], &BorrowedKey> = keys.iter().map(|it| (&it.key[..], it)).collect();
+    let pending = |key: &[u8]| keys.get(key).and_then(|borrowed| borrowed.detail.as_deref());
+    let reads = read.to_commit(|key| pending(key).is_none_or(is_without_group));
+    let writes = reads.iter().map(|read| {
+        let shard = keys.get(&read.key[..])?.shard;
+        Some(Request::whole(shard, slot_of(&read.key).0, read.args.clone()))
+    });
+    let writes: Vec<Request> = writes.collect::<Option<_>>()?;
+    gather.split_only_request(writes.len(), Merge::Streams);
+    Some(writes)
+}

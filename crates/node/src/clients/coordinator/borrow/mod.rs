@@ -1,0 +1,305 @@
+//! Cross-shard commands that cannot be split, such as `RENAME` or `SUNIONSTORE` (P16).
+//!
+//! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
+//! on a small temporary keyspace, then writes the changed keys back in a transaction that already
+//! holds the locks. The cost is proportional to the total size of the values. The meta shard itself
+//! executes its commands in that transaction, such as `FUNCTION LOAD`.
+
+mod element;
+mod execute;
+mod key;
+mod method;
+mod script_access;
+
+use std::collections::btree_map::Entry;
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::scripts::Stop;
+use flotilla_shard::{LEVEL_2, META, NodeId, ShardId};
+
+use super::first_phase::{FirstPhase, Step};
+use super::transaction::{Results, Transaction};
+use super::{Commands, Coordinator, CoordinatorIo, Effect};
+use crate::clients::plan::Request;
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ShardReply, commands, errors};
+use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
+use crate::shards::Shards;
+use execute::{Computed, Setting, execute};
+use key::{BorrowedKey, keys_of};
+use method::Method;
+use script_access::MissingInput;
+
+/// After this many restarts, a message to a further channel counts no receivers.
+pub(crate) const RESTARTS_FOR_RECEIVERS: u32 = 3;
+
+/// The error for a script that has used up its restarts on node-local commands.
+pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
+    many different commands such as INFO, which only a node can answer; pass their results as \
+    arguments\r\n";
+
+const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
+    from several shards\r\n";
+
+/// A serialized element takes at least about this many bytes.
+const ELEMENT_BYTES: usize = 5;
+
+const ALL_KEYS: &[u8] =
+    b"-ERR the script was not executed: it swaps databases, which a script can \
+    do only if one shard has all keys\r\n";
+const TOO_MANY_KEYS: &[u8] =
+    b"-ERR the script was not executed: it uses too many keys that KEYS does \
+    not name\r\n";
+
+/// Commands that wait for the values of their keys.
+#[derive(Debug)]
+pub(super) struct Computation {
+    attempt: FirstPhase,
+    commands: Commands,
+    method: Method,
+    keys: Vec<BorrowedKey>,
+    /// Bytes borrowed so far.
+    bytes: usize,
+    /// Whether any client wants keyspace events.
+    records_events: bool,
+}
+
+/// A computation on values that are too large for the event loop (P15).
+#[derive(Debug)]
+pub(crate) struct ComputationJob {
+    computation: Computation,
+    setting: Setting,
+    computed: Computed,
+}
+
+impl ComputationJob {
+    /// Executes the commands.
+    pub(crate) fn run(&mut self) {
+        let Computation { commands, keys, .. } = &mut self.computation;
+        self.computed = execute(commands, keys, Setting { is_job: true, ..self.setting });
+    }
+}
+
+impl Computation {
+    /// Asks a shard to lock its keys and to answer the queries about them.
+    fn borrow_from(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+        let hold = self.attempt.hold(self.commands.watch_in(shard));
+        let mut requests = vec![(CoordinatorRequest::Borrow, WHOLE_SHARD, hold)];
+        if shard == META {
+            requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));
+        }
+        for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
+            let [value, detail] = self.method.queries(index as usize, borrowed);
+            requests.push((CoordinatorRequest::KeyValue(index), value.slot, value.into_args()));
+            requests.push((CoordinatorRequest::KeyDetail(index), detail.slot, detail.into_args()));
+        }
+        let (number, deadline) = (self.attempt.number(), self.commands.deadline);
+        io.submit(RequestKind::Write, shard, number, requests, deadline);
+    }
+
+    /// Handles a shard's reply to `HOLD` or to a query about a key.
+    fn on_reply<'a>(&mut self, request: CoordinatorRequest, reply: ShardReply<'a>) -> Step<'a> {
+        let fetched = match request {
+            CoordinatorRequest::KeyValue(index) => &mut self.keys[index as usize].value,
+            CoordinatorRequest::KeyDetail(index) => &mut self.keys[index as usize].detail,
+            _ => return self.attempt.on_reply(reply),
+        };
+        *fetched = Some(reply.bytes.to_vec());
+        self.bytes += reply.bytes.len();
+        if self.method.is_failure(reply) {
+            Step::Failed(reply.bytes)
+        } else if self.bytes > BORROWED_BYTES_MAX {
+            Step::Failed(TOO_MUCH)
+        } else {
+            Step::Wait
+        }
+    }
+
+    /// Whether all keys are locked and all queries are answered.
+    fn is_ready(&self) -> bool {
+        self.attempt.is_locked() && self.keys.iter().all(BorrowedKey::is_fetched)
+    }
+
+    /// Computes the writes, unless that needs a job.
+    fn compute_inline(&mut self, setting: Setting, elements_max: usize) -> Option<Computed> {
+        if let Some(writes) = self.method.plan(&self.keys, &mut self.commands) {
+            return Some(Computed { writes, ..Computed::default() });
+        }
+        let is_small = self.bytes / ELEMENT_BYTES <= elements_max;
+        let computed = is_small.then(|| execute(&mut self.commands, &self.keys, setting));
+        computed.filter(|it| !matches!(it.missing.stop, Some((Stop::IsLong, _))))
+    }
+
+    /// The transaction that commits the writes and the meta shard's commands. That transaction runs
+    /// even without writes: the primary confirms that all locks were held throughout.
+    fn into_transaction(self, computed: Computed) -> Transaction {
+        let Self { attempt, commands, method, keys, .. } = self;
+        let Computed { writes, to_publish, events, .. } = computed;
+        // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
+        let replies = commands.gather.is_complete().then(|| commands.gather.answers());
+        let expects_element = matches!(method, Method::Pop) && keys.iter().any(BorrowedKey::exists);
+        let is_split = matches!(method, Method::GroupRead(_));
+        let computed_part = commands.requests.iter().take_while(|it| is_of_meta(it)).count() as u32;
+        let writes = (0..).zip(writes);
+        let writes = writes.map(|(at, write)| (if is_split { at } else { computed_part }, write));
+        let of_meta = (0..).zip(&commands.requests).filter(|(_, request)| is_of_meta(request));
+        let of_meta = of_meta.map(|(at, it)| (at, Request::whole(META, it.slot, it.args().into())));
+        let parts: Vec<(u32, Request)> = writes.chain(of_meta).collect();
+        let attempt = attempt.write_back(|shard| parts.iter().any(|(_, it)| it.shard == shard));
+        let results = Results { replies, expects_element, to_publish, events };
+        Transaction::new(attempt, commands, parts, Some(results))
+    }
+}
+
+impl Coordinator {
+    /// Begins a computation: commands of which at least one has keys in several shards.
+    pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        let keys = io.cx.map.as_ref().map(|map| keys_of(&commands, map)).unwrap_or_default();
+        let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
+        let method = Method::of(&commands.requests);
+        let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
+        shards.extend(&commands.watched);
+        shards.extend(commands.requests.iter().any(is_of_meta).then_some(META));
+        shards.sort_unstable();
+        shards.dedup();
+        if let Some(shard) = io.unreachable_among(&shards) {
+            return self.delay(io, shard, commands, Self::begin_computation);
+        }
+        commands.gather.reset();
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::borrow(id, primary, shards, commands.is_sequential);
+        let records_events = io.cx.level >= LEVEL_2 && io.wants_key_events;
+        let mut computation =
+            Computation { attempt, commands, method, keys, bytes: 0, records_events };
+        let Step::Lock(shards) = computation.attempt.advance() else {
+            return self.compute(io, computation, io.cx.last_now.wall_ms);
+        };
+        shards.iter().for_each(|shard| computation.borrow_from(io, *shard));
+        self.computations.insert(id.number, computation);
+    }
+
+    /// Handles a shard's reply to `HOLD` or to a query about a key.
+    pub(super) fn on_borrow_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shards: &Shards,
+        number: u64,
+        request: CoordinatorRequest,
+        reply: ShardReply<'_>,
+    ) {
+        let Entry::Occupied(mut entry) = self.computations.entry(number) else { return };
+        let computation = entry.get_mut();
+        let error = match computation.on_reply(request, reply) {
+            Step::Lock(next) => return next.iter().for_each(|it| computation.borrow_from(io, *it)),
+            Step::Retry => None,
+            Step::TimedOut(shard) => Some(errors::not_locked(io.cx, shard).into_bytes()),
+            Step::Failed(error) => Some(error.to_vec()),
+            _ if computation.is_ready() => {
+                let computation = entry.remove();
+                return self.compute(io, computation, shards.clock.of_cluster_ms(io.cx));
+            }
+            _ => return,
+        };
+        let Computation { attempt, commands, .. } = entry.remove();
+        self.send_decision(io, &attempt);
+        match error {
+            Some(error) => io.fail(commands, error),
+            None => self.begin_computation(io, Commands { is_sequential: true, ..commands }),
+        }
+    }
+
+    /// Continues a computation whose commands a job has executed.
+    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
+        self.offloaded.remove(&job.computation.attempt.number());
+        self.write_back(io, job.computation, job.computed);
+    }
+
+    /// Executes the commands at `now_ms`, here or in a job.
+    fn compute(&mut self, io: &mut CoordinatorIo<'_>, mut computation: Computation, now_ms: u64) {
+        let (cx, count) = (&mut *io.cx, computation.commands.requests.len());
+        let setting = Setting {
+            hash_seed: cx.record.as_ref().map_or(0, |record| record.hash_seed),
+            seed: cx.jitter(u64::MAX),
+            now_ms,
+            after_micros: self.reserve_times(cx.me, now_ms, count),
+            level: cx.level,
+            records_events: computation.records_events,
+            is_job: false,
+        };
+        if let Some(computed) = computation.compute_inline(setting, cx.options.max_inline_elements)
+        {
+            return self.write_back(io, computation, computed);
+        }
+        self.offloaded.insert(computation.attempt.number());
+        self.jobs.push_back(ComputationJob { computation, setting, computed: Computed::default() });
+    }
+
+    /// Returns a time after which `count` scripts on this node see times that no earlier one has
+    /// seen. Shards begin at the first microsecond of a millisecond, and each node at another.
+    fn reserve_times(&mut self, node: NodeId, now_ms: u64, count: usize) -> u64 {
+        let earliest = now_ms * 1_000 + (u64::from(node.0) % 9 + 1) * 100;
+        let after = self.script_clock_micros.max(earliest);
+        self.script_clock_micros = after + count as u64;
+        after
+    }
+
+    /// Commits a computation's writes, or restarts the computation with the input that it lacks.
+    fn write_back(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        computation: Computation,
+        mut computed: Computed,
+    ) {
+        if !computed.missing.is_empty() {
+            self.send_decision(io, &computation.attempt);
+            return self.restart(io, computation.commands, computed.missing);
+        }
+        let notes = std::mem::take(&mut computed.missing.notes);
+        io.effects.push(Effect::Notes(computation.commands.client.conn, notes));
+        if computation.attempt.takes_locks() {
+            return self.begin_transaction(io, computation.into_transaction(computed));
+        }
+        io.effects.push(Effect::Publish(computed.to_publish));
+        let replies = computation.commands.gather.answers();
+        io.answer(computation.commands, replies);
+    }
+
+    /// Fetches the input that a run has lacked, and begins the commands again. A run that lacked
+    /// nothing was stopped at a limit.
+    fn restart(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut commands: Commands,
+        missing: MissingInput,
+    ) {
+        let MissingInput { keys, query, all_keys, stop, notes } = missing;
+        let (lacks_keys, asks) = (!keys.is_empty(), !notes.questions.is_empty());
+        let scripts = &mut commands.scripts;
+        scripts.extra_keys.extend(keys);
+        *(if query.is_some() { &mut scripts.queries } else { &mut scripts.restarts }) += 1;
+        let error = match &stop {
+            _ if all_keys => Some(ALL_KEYS),
+            Some((_, error)) if !lacks_keys && !asks && query.is_none() => Some(&error[..]),
+            _ if scripts.restarts > RESTARTS_MAX && !lacks_keys => Some(TOO_MANY_QUESTIONS),
+            _ if scripts.restarts > RESTARTS_MAX || scripts.queries > QUERIES_MAX => {
+                Some(TOO_MANY_KEYS)
+            }
+            _ => None,
+        };
+        if let Some(error) = error {
+            io.fail(commands, error);
+        } else if let Some(query) = query {
+            self.query_all_shards(io, query, commands);
+        } else if asks {
+            let (conn, questions) = (commands.client.conn, notes.questions);
+            io.effects.push(Effect::Ask { conn, questions, commands: Box::new(commands) });
+        } else {
+            self.begin_computation(io, Commands { is_sequential: true, ..commands });
+        }
+    }
+}
+
+/// Whether a request is a command of the meta shard, which the node can't execute.
+fn is_of_meta(request: &Request) -> bool {
+    request.shard == META && !request.spans_shards
+}

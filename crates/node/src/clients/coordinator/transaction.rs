@@ -1,0 +1,210 @@
+//! Drives a transaction whose writes are known through its [first phase](super::first_phase).
+
+use flotilla_kv::KeyEvent;
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::scripts::Message;
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::commands::ScriptInput;
+use super::first_phase::{FirstPhase, Step};
+use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
+use crate::clients::plan::Request;
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ShardReply, errors};
+
+/// A client's transaction and the progress of its current attempt.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    attempt: FirstPhase,
+    commands: Commands,
+    /// The requests that the shards execute, each with the part of the gather that gets its reply.
+    parts: Vec<(u32, Request)>,
+    /// Set if the transaction writes back the results of a computation.
+    results: Option<Results>,
+}
+
+/// The results of a computation that count only once its writes are committed.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    /// The client's replies, unless the shards supply them.
+    pub(super) replies: Option<Vec<Vec<u8>>>,
+    /// Whether the commands are a pop from a key that had a value when it was locked.
+    pub(super) expects_element: bool,
+    /// The messages of scripts.
+    pub(super) to_publish: Vec<Message>,
+    pub(super) events: Vec<KeyEvent>,
+}
+
+impl Transaction {
+    pub(super) fn new(
+        attempt: FirstPhase,
+        mut commands: Commands,
+        parts: Vec<(u32, Request)>,
+        results: Option<Results>,
+    ) -> Self {
+        // The watches end in the order of the participants.
+        let watched = attempt.participants().filter(|shard| commands.watched.contains(shard));
+        commands.watched = watched.collect();
+        Self { attempt, commands, parts, results }
+    }
+
+    /// Sends a shard its commands, behind `HOLD` or `RUN`.
+    fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
+        let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
+        let own = own.map(|(part, request)| {
+            (CoordinatorRequest::Command(*part), request.slot, request.args().into())
+        });
+        let requests = std::iter::once(first).chain(own);
+        io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
+    }
+
+    /// Asks a secondary to prepare.
+    fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+        let hold = self.attempt.hold(self.commands.watch_in(shard));
+        let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
+        self.send(io, shard, hold, self.commands.deadline);
+    }
+
+    /// Asks the primary to commit.
+    fn commit(&self, io: &mut CoordinatorIo<'_>) {
+        // A blocked client must learn the primary's outcome, or a popped element could be lost.
+        let caller = io.connections.get(self.commands.client.conn);
+        let is_blocked = caller.is_some_and(|caller| caller.blocked_id.is_some());
+        let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
+        let primary = self.attempt.primary();
+        let run = self.attempt.run(self.commands.watch_in(primary));
+        self.send(io, primary, (CoordinatorRequest::Commit, WHOLE_SHARD, run), deadline);
+    }
+
+    /// Whether enough time is left to learn whether the primary commits.
+    fn has_time_to_commit(&self, io: &CoordinatorIo<'_>) -> bool {
+        let left_micros = self.commands.deadline.since(io.cx.last_now.time);
+        left_micros >= io.cx.options.request_timeout_ms * 1_000 / 8
+    }
+}
+
+impl Coordinator {
+    /// Begins a transaction in which each shard executes its own commands.
+    pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        let shards = shards_of(&commands.requests, &commands.watched);
+        if let Some(shard) = io.unreachable_among(&shards) {
+            return self.delay(io, shard, commands, Self::begin_split);
+        }
+        let parts = (0..).zip(std::mem::take(&mut commands.requests)).collect();
+        self.attempt_split(io, &shards, commands, parts);
+    }
+
+    /// Begins an attempt of a split transaction, under a new number.
+    fn attempt_split(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shards: &[ShardId],
+        mut commands: Commands,
+        parts: Vec<(u32, Request)>,
+    ) {
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::split(id, shards, commands.is_sequential);
+        commands.gather.reset();
+        self.begin_transaction(io, Transaction::new(attempt, commands, parts, None));
+    }
+
+    /// Takes a transaction's first step.
+    pub(super) fn begin_transaction(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut transaction: Transaction,
+    ) {
+        let (number, step) = (transaction.attempt.number(), transaction.attempt.advance());
+        self.transactions.insert(number, transaction);
+        self.take_step(io, number, step);
+    }
+
+    /// Handles a shard's reply to `HOLD` or `RUN`.
+    pub(super) fn on_vote(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.transactions.get_mut(&number) {
+            let step = transaction.attempt.on_reply(reply);
+            self.take_step(io, number, step);
+        }
+    }
+
+    /// Stores a shard's reply to one of the transaction's commands.
+    pub(super) fn on_command_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        part: u32,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.transactions.get_mut(&number) {
+            transaction.commands.gather.answer(part as usize, reply.bytes);
+            self.conclude(io, number);
+        }
+    }
+
+    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
+        let Some(transaction) = self.transactions.get(&number) else { return };
+        let error = match step {
+            Step::Wait => return,
+            Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
+            Step::Locked if transaction.has_time_to_commit(io) => return transaction.commit(io),
+            Step::Committed => return self.conclude(io, number),
+            Step::Retry => return self.retry(io, number),
+            Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
+            Step::TimedOut(shard) => errors::not_locked(io.cx, shard).into_bytes(),
+            Step::Failed(reply) => reply.to_vec(),
+        };
+        if let Some(transaction) = self.end_attempt(io, number) {
+            io.fail(transaction.commands, error);
+        }
+    }
+
+    /// Answers the client once the transaction is committed and all commands have replies.
+    fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(Transaction { attempt, commands, results, .. }) = self.transactions.get(&number)
+        else {
+            return;
+        };
+        if !attempt.is_committed() || !commands.gather.is_complete() {
+            return;
+        }
+        if results.as_ref().is_some_and(|it| it.expects_element) && commands.gather.is_null() {
+            // The key has expired under its lock, and a later key may have an element.
+            return self.retry(io, number);
+        }
+        let Some(Transaction { commands, results, .. }) = self.end_attempt(io, number) else {
+            return;
+        };
+        let Results { replies, to_publish, events, .. } = results.unwrap_or_default();
+        io.cx.notifications.key_events.extend(events);
+        io.effects.push(Effect::Publish(to_publish));
+        let replies = replies.unwrap_or_else(|| commands.gather.answers());
+        io.answer(commands, replies);
+    }
+
+    /// Releases all locks and retries in shard order, which cannot deadlock.
+    fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(transaction) = self.end_attempt(io, number) else { return };
+        let Transaction { attempt, mut commands, parts, results } = transaction;
+        commands.is_sequential = true;
+        if results.is_some() {
+            // The scripts may take another path on the next values.
+            commands.scripts = ScriptInput::default();
+            return self.begin_computation(io, commands);
+        }
+        let shards: Vec<ShardId> = attempt.participants().collect();
+        self.attempt_split(io, &shards, commands, parts);
+    }
+
+    /// Removes a transaction, and sends the decision of its attempt.
+    fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
+        let transaction = self.transactions.remove(&number)?;
+        self.send_decision(io, &transaction.attempt);
+        Some(transaction)
+    }
+}

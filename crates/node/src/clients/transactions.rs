@@ -1,0 +1,122 @@
+//! Passes commands, replies and timers to the coordinator, and carries out its effects.
+
+use flotilla_kv::command::Spec;
+use flotilla_shard::ShardId;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Start, Wait, WaitingClient};
+use crate::clients::coordinator::scan::Scan;
+use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
+use crate::clients::plan::RequestList;
+use crate::clients::requests::refusals::is_refusal;
+use crate::clients::scripts::Asker;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+
+impl Clients {
+    /// Lets the coordinator do some work, and then carries out the effects of that work.
+    pub(super) fn coordinate(
+        &mut self,
+        cx: &mut Context,
+        work: impl FnOnce(&mut Coordinator, &mut CoordinatorIo<'_>),
+    ) {
+        let mut io = CoordinatorIo {
+            cx,
+            requests: &mut self.requests,
+            connections: &self.connections,
+            wants_key_events: self.channels.want_key_events().0,
+            effects: Vec::new(),
+        };
+        work(&mut self.coordinator, &mut io);
+        for effect in io.effects {
+            self.carry_out(cx, effect);
+        }
+    }
+
+    fn carry_out(&mut self, cx: &mut Context, effect: Effect) {
+        match effect {
+            Effect::Reply { client, watched, replies } => {
+                self.answer_waiting(cx, &client, &watched, &replies);
+            }
+            Effect::Publish(messages) => self.publish_all(cx, messages),
+            Effect::Notes(conn, notes) => self.record_notes(conn, notes, cx.last_now),
+            Effect::Ask { conn, questions, commands } => {
+                self.ask_node(conn, questions, Asker::OnNode(commands));
+            }
+        }
+    }
+
+    /// Begins commands as a cross-shard transaction.
+    pub(super) fn begin_cross_shard(&mut self, cx: &mut Context, commands: Commands) {
+        self.coordinate(cx, |coordinator, io| coordinator.begin(io, commands));
+    }
+
+    /// Begins commands that this node executes on borrowed values.
+    pub(super) fn begin_computation(&mut self, cx: &mut Context, commands: Commands) {
+        self.coordinate(cx, |coordinator, io| coordinator.begin_computation(io, commands));
+    }
+
+    /// Starts a `SCAN` over several shards with the requests of its first round.
+    pub(super) fn start_scan(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        spec: &'static Spec,
+        requests: RequestList,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        if caller.client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        let scan = Scan::new(&mut caller.client, conn, spec);
+        self.coordinate(cx, |coordinator, io| coordinator.begin_scan_round(io, scan, requests));
+        Start::Done
+    }
+
+    /// Continues a computation whose commands a job has executed.
+    pub(crate) fn finish_computation_job(&mut self, cx: &mut Context, job: ComputationJob) {
+        self.coordinate(cx, |coordinator, io| coordinator.finish_job(io, job));
+    }
+
+    /// Resends undelivered decisions, and resolves orphaned transactions, if that is due.
+    pub(crate) fn run_coordinator_timers(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        now: Now,
+    ) {
+        self.coordinate(cx, |coordinator, io| {
+            coordinator.retry_second_phases(io, now.time);
+            coordinator.recover(io, shards, now);
+        });
+    }
+
+    /// Sends a client its replies, cancels its watches and resumes it. A single reply answers every
+    /// command of the batch.
+    pub(super) fn answer_waiting(
+        &mut self,
+        cx: &mut Context,
+        client: &WaitingClient,
+        watched: &[ShardId],
+        replies: &[impl AsRef<[u8]>],
+    ) {
+        let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
+        self.requests.unwatch(cx, watch, watched);
+        self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
+            return;
+        }
+        for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
+            self.answer_combined(conn, *place, reply);
+            if let Some(caller) = self.connections.get_mut(conn) {
+                caller.has_written |= is_write && !is_refusal(reply);
+            }
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let longest = replies.iter().map(|reply| reply.as_ref().len()).max().unwrap_or_default();
+        caller.client.resume_pipeline(usual_bytes.max(longest));
+        self.connections.on_reply(conn);
+    }
+}
