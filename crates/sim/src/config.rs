@@ -5,9 +5,9 @@ use flotilla_shard::Layout;
 use crate::elastic::{COPIES, LATE, LOST_SEED, PLANNING, Play};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
+use crate::layout::META_VOTERS;
 use crate::mixed::families::{CALM, ORDERLY};
 use crate::queue::Micros;
-use crate::world::META_VOTERS;
 
 /// Everything a run is a function of, besides its seed.
 #[derive(Clone, Debug)]

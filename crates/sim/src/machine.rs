@@ -14,7 +14,6 @@ use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
 use crate::clock::Clocks;
 use crate::helper::Helper;
 use crate::queue::Micros;
-use crate::world::mounts::Unmounted;
 
 /// A process that stands still for no longer than this is as well as others.
 const USUAL_PAUSE: Micros = 20_000;
@@ -59,14 +58,8 @@ pub(crate) struct Machine {
     pub(crate) unmet_by: BTreeSet<usize>,
     /// The machine's own disk, while it is not mounted.
     pub(crate) away: Option<Box<Unmounted>>,
-    /// An image of the disk, to be put back, and the boots of all machines when it was taken.
-    pub(crate) image: Option<(Box<MemoryDisk>, Vec<u64>)>,
     /// When the first frame was durable that an image lacks, or that is a lie.
     pub(crate) untold_since: Option<Micros>,
-    /// Whether it hears nobody, since the lie is about to come out.
-    pub(crate) is_deaf: bool,
-    /// The boots of all machines when the disk began to lie.
-    pub(crate) lying_since: Vec<u64>,
     /// The process does nothing before this moment.
     pub(crate) paused_until: Micros,
     /// Every turn takes so long at most, microseconds.
@@ -96,6 +89,14 @@ pub(crate) struct Machine {
     pub(crate) files: BTreeSet<Arc<str>>,
     /// Shards whose cores have asked for writes since the last boot, for the story.
     pub(crate) told_cores: BTreeSet<ShardId>,
+}
+
+/// An unmounted disk, with the fields of its [`Machine`] that describe it.
+#[derive(Debug)]
+pub(crate) struct Unmounted {
+    pub(crate) disk: MemoryDisk,
+    pub(crate) recent: VecDeque<(Arc<str>, u64, usize)>,
+    pub(crate) files: BTreeSet<Arc<str>>,
 }
 
 /// What a disk does to the next operation of a kind.
@@ -135,10 +136,9 @@ impl Machine {
             lying: false,
             recent: VecDeque::new(),
             away: None,
-            image: None,
+
             untold_since: None,
-            is_deaf: false,
-            lying_since: Vec::new(),
+
             paused_until: 0,
             turn_micros: 0,
             founded: false,

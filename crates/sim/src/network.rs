@@ -49,6 +49,17 @@ impl Party {
     }
 }
 
+/// Where a client's connection is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Link {
+    /// Nowhere.
+    None,
+    /// Asked for.
+    Dialing,
+    /// The network's name for it.
+    Up(u64),
+}
+
 /// What travels.
 #[derive(Debug)]
 pub(crate) enum Piece {

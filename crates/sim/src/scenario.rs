@@ -8,13 +8,13 @@ use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::groups;
 use crate::lanes;
+use crate::layout::address;
 use crate::mixed::families::{self, CALM, ORDERLY, RESTARTS};
 use crate::packets;
 use crate::queue::Micros;
 use crate::random::Random;
 use crate::swarm::swarm;
 use crate::transactions::{self, LOCKS, transactions};
-use crate::world::address;
 
 pub(crate) const MILLI: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;

@@ -14,13 +14,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_storage::{Disk as _, MemoryDisk, SnapshotReader, examine};
 
+use crate::check::liveness;
+use crate::event::ClusterEvent;
 use crate::marks::Mark;
+use crate::phases;
+use crate::phases::audits::{ask_every_shard, read_every_key};
 use crate::queue::Micros;
 use crate::run::panic_text;
 use crate::scenario::{SECOND, family};
-use crate::world::{Happening, World};
-
-pub use self::scattered::{Scattered, try_scattered};
+use crate::wait::{await_agreement, await_answers};
+use crate::world::World;
 
 /// Sectors of a disk in memory have this size, bytes.
 const SECTOR: u64 = 512;
@@ -32,6 +35,8 @@ const AT_REST_WITHIN: Micros = 5 * SECOND;
 const HEALED_WITHIN: Micros = 10 * SECOND;
 /// How often that is looked at.
 const LOOK_EVERY: Micros = SECOND / 20;
+
+pub use self::scattered::{Scattered, try_scattered};
 
 /// One sector of one file of one machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +79,7 @@ pub struct Healing {
 pub fn sectors(seed: u64) -> Result<Vec<Sector>, String> {
     let mut world = data_set(seed)?;
     let mut sectors = Vec::new();
-    for (machine, it) in world.machines.iter_mut().enumerate() {
+    for (machine, it) in world.cluster.machines.iter_mut().enumerate() {
         for file in it.disk.list().expect("a disk in memory lists") {
             let size = it.disk.size(&file).expect("it was listed");
             let sector = |number| Sector { machine, file: file.clone(), number };
@@ -88,12 +93,94 @@ pub fn sectors(seed: u64) -> Result<Vec<Sector>, String> {
 pub fn try_sector(seed: u64, sector: &Sector, change: Change) -> Result<Healing, String> {
     try_all(|| {
         let mut world = data_set(seed)?;
-        let mut healing = world.spoil_sector(sector, change)?;
-        world.heal(&mut healing)?;
-        world.judge()?;
+        let mut healing = spoil_sector(&mut world, sector, change)?;
+        heal(&mut world, &mut healing)?;
+        phases::judge(&world)?;
         Ok(healing)
     })
     .map_err(|error| format!("seed {seed}, {sector:?}, {change:?}: {error}"))
+}
+
+fn spoil_sector(world: &mut World, sector: &Sector, change: Change) -> Result<Healing, String> {
+    let Sector { machine, file, number } = sector;
+    let (disk, offset) = (&mut world.cluster.machines[*machine].disk, number * SECTOR);
+    let size = disk.size(file).map_err(|error| error.to_string())?;
+    let length = SECTOR.min(size.saturating_sub(offset)) as usize;
+    let before = disk.read(file, offset, length).map_err(|error| error.to_string())?;
+    let mut after = before.clone();
+    match change {
+        Change::Flip(bit) => {
+            let at = usize::from(bit / 8) % length.max(1);
+            if let Some(byte) = after.get_mut(at) {
+                *byte ^= 1 << (bit % 8);
+            }
+        }
+        Change::Zeros => after.fill(0),
+        Change::Noise(seed) => {
+            let mut random = crate::random::Random::new(seed);
+            for byte in &mut after {
+                *byte = random.word() as u8;
+            }
+        }
+    }
+    disk.write_durable(file, offset, &after).map_err(|error| error.to_string())?;
+    let changed = before != after;
+    world.cluster.machines[*machine].spoiled |= changed;
+    world.cluster.machines[*machine].ever_spoiled |= changed;
+    let mut healing = Healing { changed, ..Healing::default() };
+    let disk = &mut world.cluster.machines[*machine].disk;
+    if changed && let Ok(lane) = examine(disk) {
+        healing.payloads = lane.shards.values().any(|found| !found.damaged.is_empty());
+        healing.state = !lane.lost_snapshots.is_empty() || file.contains(".snap");
+        healing.lost = !lane.lost.is_empty() || lane.incomplete;
+        healing.cut = lane.report.cut.is_some();
+    }
+    Ok(healing)
+}
+
+/// Switches all machines on, and sees that all is well and was well.
+fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
+    let cuts = world.cluster.counters.marks.count(Mark::CutTail);
+    for at in 0..world.cluster.machines.len() {
+        let delay = world.cluster.random.below(SECOND / 50);
+        world.cluster.after(delay, ClusterEvent::SwitchOn { at });
+    }
+    world.cluster.troubled = false;
+    let until = world.now() + HEALED_WITHIN;
+    while let Some(lacks) = lacking_replica(world) {
+        if world.now() >= until {
+            return Err(format!("not healed in time: {lacks}"));
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+    healing.cut |= world.cluster.counters.marks.count(Mark::CutTail) > cuts;
+    let before = liveness::reached(world.view());
+    ask_every_shard(world, &[])?;
+    await_answers(world, 0, until)?;
+    read_every_key(world);
+    await_answers(world, 0, until + HEALED_WITHIN)?;
+    await_agreement(world, until + HEALED_WITHIN)?;
+    liveness::went_beyond(world.view(), &before)?;
+    for at in 0..world.cluster.machines.len() {
+        world.cluster.power_goes(at);
+        let whole = check_disk(&mut world.cluster.machines[at].disk);
+        whole.map_err(|error| format!("node {} at the end: {error}", at + 1))?;
+    }
+    Ok(())
+}
+
+/// What some node still lacks.
+fn lacking_replica(world: &World) -> Option<String> {
+    world.cluster.machines.iter().enumerate().find_map(|(at, machine)| {
+        let Some(process) = &machine.process else {
+            return Some(format!("node {} is off: {:?}", at + 1, machine.refused));
+        };
+        let status = process.node.status(machine.clocks.read(world.now()));
+        if !status.ready {
+            return Some(format!("node {}: {}", at + 1, status.waiting_for.join("; ")));
+        }
+        (!world.cluster.is_whole(at)).then(|| format!("node {} is not whole", at + 1))
+    })
 }
 
 /// A trial; a panic is an error too.
@@ -105,20 +192,20 @@ fn try_all<T>(trial: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
 /// A small cluster that was filled, has come to rest, and is switched off.
 fn data_set(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed, family("sectors", seed), None);
-    world.run_until(world.now() + FILLED_WITHIN)?;
-    for client in &mut world.clients {
-        client.improvises = false;
-    }
+    world.run_for(FILLED_WITHIN)?;
+    world.clients.basic.stop_improvising();
     let until = world.now() + AT_REST_WITHIN;
-    let machines = 0..world.machines.len();
-    while !machines.clone().all(|at| world.is_at_rest(at)) || !world.answered_all() {
+    let machines = 0..world.cluster.machines.len();
+    while !machines.clone().all(|at| world.cluster.is_at_rest(at))
+        || world.clients.basic.first_unanswered(0).is_some()
+    {
         if world.now() >= until {
             return Err("the cluster does not come to rest".into());
         }
-        world.run_until(world.now() + LOOK_EVERY)?;
+        world.run_for(LOOK_EVERY)?;
     }
     for at in machines {
-        world.power_goes(at);
+        world.cluster.power_goes(at);
     }
     Ok(world)
 }
@@ -133,92 +220,4 @@ fn check_disk(disk: &mut MemoryDisk) -> Result<(), String> {
         read.map_err(|error| error.to_string())?;
     }
     Ok(())
-}
-
-impl World {
-    fn answered_all(&self) -> bool {
-        self.clients.iter().all(crate::client::Client::is_done)
-    }
-
-    fn spoil_sector(&mut self, sector: &Sector, change: Change) -> Result<Healing, String> {
-        let Sector { machine, file, number } = sector;
-        let (disk, offset) = (&mut self.machines[*machine].disk, number * SECTOR);
-        let size = disk.size(file).map_err(|error| error.to_string())?;
-        let length = SECTOR.min(size.saturating_sub(offset)) as usize;
-        let before = disk.read(file, offset, length).map_err(|error| error.to_string())?;
-        let mut after = before.clone();
-        match change {
-            Change::Flip(bit) => {
-                let at = usize::from(bit / 8) % length.max(1);
-                if let Some(byte) = after.get_mut(at) {
-                    *byte ^= 1 << (bit % 8);
-                }
-            }
-            Change::Zeros => after.fill(0),
-            Change::Noise(seed) => {
-                let mut random = crate::random::Random::new(seed);
-                for byte in &mut after {
-                    *byte = random.word() as u8;
-                }
-            }
-        }
-        disk.write_durable(file, offset, &after).map_err(|error| error.to_string())?;
-        let changed = before != after;
-        self.machines[*machine].spoiled |= changed;
-        self.machines[*machine].ever_spoiled |= changed;
-        let mut healing = Healing { changed, ..Healing::default() };
-        let disk = &mut self.machines[*machine].disk;
-        if changed && let Ok(lane) = examine(disk) {
-            healing.payloads = lane.shards.values().any(|found| !found.damaged.is_empty());
-            healing.state = !lane.lost_snapshots.is_empty() || file.contains(".snap");
-            healing.lost = !lane.lost.is_empty() || lane.incomplete;
-            healing.cut = lane.report.cut.is_some();
-        }
-        Ok(healing)
-    }
-
-    /// Switches all machines on, and sees that all is well and was well.
-    fn heal(&mut self, healing: &mut Healing) -> Result<(), String> {
-        let cuts = self.counters.marks.count(Mark::CutTail);
-        for at in 0..self.machines.len() {
-            let delay = self.random.below(SECOND / 50);
-            self.after(delay, Happening::SwitchOn { at });
-        }
-        self.troubled = false;
-        let until = self.now() + HEALED_WITHIN;
-        while let Some(lacks) = self.lacking_replica() {
-            if self.now() >= until {
-                return Err(format!("not healed in time: {lacks}"));
-            }
-            self.run_until(self.now() + LOOK_EVERY)?;
-        }
-        healing.cut |= self.counters.marks.count(Mark::CutTail) > cuts;
-        let before = self.reached();
-        self.ask_every_shard(&[])?;
-        self.await_answers(0, until)?;
-        self.read_every_key();
-        self.await_answers(0, until + HEALED_WITHIN)?;
-        self.await_agreement(until + HEALED_WITHIN)?;
-        self.went_beyond(&before)?;
-        for at in 0..self.machines.len() {
-            self.power_goes(at);
-            let whole = check_disk(&mut self.machines[at].disk);
-            whole.map_err(|error| format!("node {} at the end: {error}", at + 1))?;
-        }
-        Ok(())
-    }
-
-    /// What some node still lacks.
-    fn lacking_replica(&self) -> Option<String> {
-        self.machines.iter().enumerate().find_map(|(at, machine)| {
-            let Some(process) = &machine.process else {
-                return Some(format!("node {} is off: {:?}", at + 1, machine.refused));
-            };
-            let status = process.node.status(machine.clocks.read(self.now()));
-            if !status.ready {
-                return Some(format!("node {}: {}", at + 1, status.waiting_for.join("; ")));
-            }
-            (!self.is_whole(at)).then(|| format!("node {} is not whole", at + 1))
-        })
-    }
 }

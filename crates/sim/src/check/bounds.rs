@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use flotilla_node::Now;
 use flotilla_shard::ShardId;
 
+use super::View;
 use crate::machine::Process;
 use crate::queue::Micros;
-use crate::world::World;
 
 /// A log in memory may be so many times what makes snapshots due: snapshots take their turns, and
 /// the log grows meanwhile.
@@ -23,6 +23,71 @@ const SNAPSHOTS_LATE: u64 = 8;
 const WRITTEN_BYTES: u64 = 96 << 10;
 /// Or so many, where the disk had no room for one: another is begun five seconds later.
 const WITHOUT_ROOM_BYTES: u64 = 512 << 10;
+
+/// Every replica, but for those of the machines `out`, has applied what had been committed at
+/// that time. The error names one that has not, although nothing is wrong and its clients go on
+/// as before.
+pub(crate) fn keep_up(
+    view: View<'_>,
+    reached: &BTreeMap<ShardId, u64>,
+    out: &[usize],
+) -> Result<(), String> {
+    for (at, machine) in view.machines.iter().enumerate() {
+        let Some(process) = machine.process.as_ref().filter(|_| !out.contains(&at)) else {
+            continue;
+        };
+        for replica in process.node.inspect() {
+            let committed = reached.get(&replica.shard).copied().unwrap_or(0);
+            if replica.applied.0 < committed {
+                return Err(format!(
+                    "node {} shard {} does not keep up: it has applied {}, and {committed} was \
+                     committed long ago",
+                    at + 1,
+                    replica.shard,
+                    replica.applied
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The time that a replica needs for the entries behind its job, if each is a job too.
+/// A job takes as long as a message here, and a restarted node runs the jobs of its log again.
+pub(crate) fn time_for_jobs(view: View<'_>) -> Micros {
+    let processes = view.machines.iter().filter_map(|machine| machine.process.as_ref());
+    let replicas = processes.flat_map(|process| process.node.inspect());
+    let busy = replicas.filter(|replica| replica.is_offloaded || replica.awaits_job);
+    let entries = busy.map(|replica| replica.commit.0.saturating_sub(replica.applied.0)).max();
+    entries.unwrap_or(0) * view.config.latency * 3 / 2
+}
+
+/// No log is larger than it may be.
+pub(crate) fn check_logs(view: View<'_>) -> Result<(), String> {
+    for (at, machine) in view.machines.iter().enumerate() {
+        let Some(process) = &machine.process else { continue };
+        let now = machine.clocks.read(view.now);
+        let waits = !machine.without_room.is_empty();
+        let more = if waits { WITHOUT_ROOM_BYTES } else { WRITTEN_BYTES };
+        let checked = check_log(view, process, now, more);
+        checked.map_err(|wrong| format!("node {}: {wrong}", at + 1))?;
+    }
+    Ok(())
+}
+
+fn check_log(view: View<'_>, process: &Process, now: Now, more: u64) -> Result<(), String> {
+    let cores = process.node.inspect().filter_map(|it| process.node.core(it.shard));
+    let entries: u64 = cores.map(flotilla_raft::Raft::log_bytes).sum();
+    let data: u64 = process.node.status(now).replicas.iter().map(|it| it.bytes).sum();
+    let due = view.config.node.snapshot_log_bytes.max(data / 2);
+    let entries_max = SNAPSHOTS_LATE * due + more;
+    if entries > entries_max {
+        return Err(format!(
+            "its logs have {entries} bytes above their snapshots, which are due at {due}"
+        ));
+    }
+    Ok(())
+}
 
 /// A log that could not get another file keeps a reserve: for what can't be refused, and for the
 /// next start.
@@ -34,71 +99,4 @@ pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-impl World {
-    /// Every replica, but for those of the machines `out`, has applied what had been committed at
-    /// that time. The error names one that has not, although nothing is wrong and its clients go on
-    /// as before.
-    pub(crate) fn keep_up(
-        &self,
-        reached: &BTreeMap<ShardId, u64>,
-        out: &[usize],
-    ) -> Result<(), String> {
-        for (at, machine) in self.machines.iter().enumerate() {
-            let Some(process) = machine.process.as_ref().filter(|_| !out.contains(&at)) else {
-                continue;
-            };
-            for replica in process.node.inspect() {
-                let committed = reached.get(&replica.shard).copied().unwrap_or(0);
-                if replica.applied.0 < committed {
-                    return Err(format!(
-                        "node {} shard {} does not keep up: it has applied {}, and {committed} was \
-                         committed long ago",
-                        at + 1,
-                        replica.shard,
-                        replica.applied
-                    ));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The time that a replica needs for the entries behind its job, if each is a job too.
-    /// A job takes as long as a message here, and a restarted node runs the jobs of its log again.
-    pub(crate) fn time_for_jobs(&self) -> Micros {
-        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let replicas = processes.flat_map(|process| process.node.inspect());
-        let busy = replicas.filter(|replica| replica.is_offloaded || replica.awaits_job);
-        let entries = busy.map(|replica| replica.commit.0.saturating_sub(replica.applied.0)).max();
-        entries.unwrap_or(0) * self.config.latency * 3 / 2
-    }
-
-    /// No log is larger than it may be.
-    pub(crate) fn check_logs(&self) -> Result<(), String> {
-        for (at, machine) in self.machines.iter().enumerate() {
-            let Some(process) = &machine.process else { continue };
-            let now = machine.clocks.read(self.now);
-            let waits = !machine.without_room.is_empty();
-            let more = if waits { WITHOUT_ROOM_BYTES } else { WRITTEN_BYTES };
-            let checked = self.check_log(process, now, more);
-            checked.map_err(|wrong| format!("node {}: {wrong}", at + 1))?;
-        }
-        Ok(())
-    }
-
-    fn check_log(&self, process: &Process, now: Now, more: u64) -> Result<(), String> {
-        let cores = process.node.inspect().filter_map(|it| process.node.core(it.shard));
-        let entries: u64 = cores.map(flotilla_raft::Raft::log_bytes).sum();
-        let data: u64 = process.node.status(now).replicas.iter().map(|it| it.bytes).sum();
-        let due = self.config.node.snapshot_log_bytes.max(data / 2);
-        let entries_max = SNAPSHOTS_LATE * due + more;
-        if entries > entries_max {
-            return Err(format!(
-                "its logs have {entries} bytes above their snapshots, which are due at {due}"
-            ));
-        }
-        Ok(())
-    }
 }

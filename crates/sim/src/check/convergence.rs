@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 
-use crate::world::World;
+use super::View;
 
 /// Applied index, commit index, and a word for the state.
 type State = (Index, Index, Option<u64>);
 
 /// Two replicas that differ, or one that can't be read or lags behind; `None` if all agree.
 /// Machines that are gone for good do not count.
-pub(crate) fn disagreement(world: &World) -> Option<String> {
+pub(crate) fn disagreement(view: View<'_>) -> Option<String> {
     let mut states: BTreeMap<ShardId, (usize, State)> = BTreeMap::new();
-    for (at, machine) in world.machines.iter().enumerate() {
+    for (at, machine) in view.machines.iter().enumerate() {
         if machine.refused.is_some() {
             continue;
         }

@@ -6,7 +6,11 @@ use flotilla_kv::command::table_version;
 use flotilla_node::WriteBatch;
 use flotilla_raft::EntryKind;
 use flotilla_shard::ClusterMap;
+use flotilla_shard::{MemberState, NodeId};
 use flotilla_storage::{MemoryDisk, examine};
+
+use super::View;
+use crate::machine::Machine;
 
 /// Looks at all entries that a node writes, whose program knows this level and the one below.
 pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
@@ -37,4 +41,25 @@ pub(crate) fn refuses_older(disk: &MemoryDisk, level: u8) -> bool {
     let Ok(lane) = examine(&mut disk) else { return true };
     let state = lane.node_state.map(|state| String::from_utf8_lossy(&state).into_owned());
     state.is_none_or(|state| state.contains(&format!(r#""least_level":{level}"#)))
+}
+
+/// Checks that no founder's disk accepts a program that lacks the level which machine `at` uses.
+pub(crate) fn check_disks(view: View<'_>, at: usize, level: u8) -> Result<(), String> {
+    let Some(process) = &view.machines[at].process else { return Ok(()) };
+    let takes_older = |(machine, number): (&Machine, u32)| {
+        let is_as_it_was =
+            !machine.ever_spoiled && !machine.spoiled && !machine.lying && machine.away.is_none();
+        let has_left = process.node.members().state_of(NodeId(number)) == MemberState::Left;
+        level > 0 && is_as_it_was && !has_left && !refuses_older(&machine.disk, level)
+    };
+    let founders = &view.machines[..view.config.layout.nodes.len()];
+    if let Some(other) = founders.iter().zip(1..).position(takes_older) {
+        return Err(format!(
+            "node {} uses feature level {level}, and the disk of node {} takes a program that \
+                 does not know it",
+            at + 1,
+            other + 1
+        ));
+    }
+    Ok(())
 }

@@ -23,6 +23,9 @@
 //! | every write takes effect once | `once.rs` |
 //! | every slot has one owner | `slots.rs` |
 //! | replicas are placed by committed, sound goals | `placements.rs` |
+//! | a learner votes only after it has caught up | `promotions.rs` |
+//! | the planner spreads the replicas and comes to rest | `balance.rs` |
+//! | a planned stop costs no shard its majority | `stops.rs` |
 //! | what expires is gone, in time | `expiry.rs` |
 //! | and not before the shard's clock says so | `shard_clock.rs` |
 //! | all replicas come to one state | `convergence.rs` |
@@ -40,26 +43,29 @@
 
 mod append_only;
 pub mod atomicity;
+pub(crate) mod balance;
 pub(crate) mod bounds;
 pub(crate) mod channels;
-mod convergence;
+pub(crate) mod convergence;
 pub(crate) mod documents;
 mod durability;
 mod election_safety;
 pub mod expiry;
+pub(crate) mod histories;
 pub(crate) mod jobs;
 pub(crate) mod lag;
 mod leader_completeness;
 pub(crate) mod levels;
 pub mod linearizability;
-mod listing;
-mod liveness;
-mod locks;
+pub(crate) mod listing;
+pub(crate) mod liveness;
+pub(crate) mod locks;
 mod log_matching;
 mod monotonic;
 pub mod once;
 pub mod order;
 pub(crate) mod placements;
+mod promotions;
 mod recovery;
 pub(crate) mod sequential;
 pub(crate) mod serializability;
@@ -68,7 +74,9 @@ pub(crate) mod shard_clock;
 mod slots;
 mod state_machine;
 pub(crate) mod steadiness;
+pub(crate) mod stops;
 pub(crate) mod transfers;
+mod view;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -79,15 +87,23 @@ use flotilla_raft::{Entry, Term};
 use flotilla_shard::ShardId;
 use flotilla_storage::RecoveredLane;
 
+use crate::config::Config;
 use crate::counters::Counters;
+use crate::layout::voters;
 use crate::marks::Mark;
 use election_safety::{ElectionSafety, Leader};
 use log_matching::LogMatching;
 use monotonic::Monotonic;
+use placements::Placements;
+use promotions::Promotions;
 use shadow::{Identity, NodeLogs, Shadow, ShadowWrite};
+use shard_clock::ShardClocks;
 use state_machine::StateMachineSafety;
+use steadiness::Steadiness;
+use transfers::Transfers;
 
 pub(crate) use slots::SlotOwnership;
+pub(crate) use view::View;
 
 /// A commit may rest on this many sets of voters before the present one.
 const FORMER_VOTERS: usize = 2;
@@ -104,7 +120,14 @@ pub(crate) struct Checkers {
     elections: ElectionSafety,
     matching: LogMatching,
     states: StateMachineSafety,
+    /// The logs of the disks that are unmounted, by machine.
+    unmounted: BTreeMap<usize, NodeLogs>,
     pub(crate) slots: SlotOwnership,
+    pub(crate) placements: Placements,
+    pub(crate) promotions: Promotions,
+    pub(crate) shard_clocks: ShardClocks,
+    pub(crate) steadiness: Steadiness,
+    pub(crate) transfers: Transfers,
     nodes: Vec<BTreeMap<ShardId, Seen>>,
 }
 
@@ -143,16 +166,22 @@ pub(crate) struct Look<'a, H> {
 }
 
 impl Checkers {
-    /// Watches so many nodes; `voters` are the positions of those with a vote in each shard.
-    pub(crate) fn new(nodes: usize, voters: BTreeMap<ShardId, Vec<usize>>) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
+        let nodes = config.layout.nodes.len() + config.joiners;
         Self {
-            voters,
+            voters: voters(config),
             former_voters: BTreeMap::new(),
             logs: vec![NodeLogs::default(); nodes],
             elections: ElectionSafety::default(),
             matching: LogMatching::default(),
             states: StateMachineSafety::default(),
+            unmounted: BTreeMap::new(),
             slots: SlotOwnership::default(),
+            placements: Placements::default(),
+            promotions: Promotions::default(),
+            shard_clocks: ShardClocks::default(),
+            steadiness: Steadiness::new(config),
+            transfers: Transfers::default(),
             nodes: vec![BTreeMap::new(); nodes],
         }
     }
@@ -405,15 +434,14 @@ impl Checkers {
     }
 
     /// A node's disk is away, and a blank one in its place.
-    pub(crate) fn take_disk(&mut self, node: usize) -> NodeLogs {
-        let logs = self.logs[node].clone();
+    pub(crate) fn take_disk(&mut self, node: usize) {
+        self.unmounted.insert(node, self.logs[node].clone());
         self.logs[node].forget();
-        logs
     }
 
     /// It is there again.
-    pub(crate) fn put_disk(&mut self, node: usize, logs: NodeLogs) {
-        self.logs[node] = logs;
+    pub(crate) fn put_disk(&mut self, node: usize) {
+        self.logs[node] = self.unmounted.remove(&node).expect("the disk was unmounted");
     }
 
     /// A node's disk was changed in a way that nothing on it shows: it is taken as it is, once.

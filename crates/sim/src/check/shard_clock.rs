@@ -11,7 +11,17 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_node::Inspection;
 use flotilla_shard::ShardId;
+
+use super::{Checkers, View};
+use crate::clock::Clocks;
+use crate::counters::Counters;
+use crate::fault::Fault;
+
+/// A median that moves by no more than this was not set (P9): a clock that is ahead of it stays so
+/// by as much as before, milliseconds. A clock that was ahead may show that much more afterwards.
+const NO_JUMP_MS: u64 = 250;
 
 /// The owners of ranges of slots: first, last, shard.
 pub(crate) type Owners = Vec<(u16, u16, ShardId)>;
@@ -119,6 +129,31 @@ pub(crate) fn furthest_median_ms(mut voters: Vec<u64>) -> u64 {
     voters.sort_unstable_by(|one, other| other.cmp(one));
     let quorum = voters.len() / 2 + 1;
     voters[quorum / 2]
+}
+
+/// The latest time that a replica's shard clock may show now, by the wall clocks of the voters.
+pub(crate) fn furthest_ms(
+    view: View<'_>,
+    checkers: &Checkers,
+    counters: &Counters,
+    replica: &Inspection,
+) -> u64 {
+    let Inspection { shard, ahead_ms, .. } = *replica;
+    let drift = view.config.drift_ppm;
+    let reckoned = |at: &usize| view.machines[*at].clocks.furthest_ms(view.now, drift);
+    let median = |voters: &Vec<usize>| furthest_median_ms(voters.iter().map(reckoned).collect());
+    let mut furthest = checkers.recent_voters(shard).map(median).max().unwrap_or(0);
+    if counters.fault(Fault::ClocksAhead) == 0 {
+        let right = Clocks::new(0, view.config.skew_ms as i64);
+        furthest = furthest.min(right.furthest_ms(view.now, drift));
+    }
+    let set = [Fault::ClockJump, Fault::FrozenClock, Fault::ClocksAhead];
+    let may_be_set =
+        view.config.skew_ms > NO_JUMP_MS || set.iter().any(|fault| counters.fault(*fault) > 0);
+    if may_be_set {
+        furthest = furthest.saturating_add(NO_JUMP_MS);
+    }
+    furthest.saturating_add(ahead_ms)
 }
 
 #[cfg(test)]

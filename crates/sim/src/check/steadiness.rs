@@ -18,10 +18,10 @@ use flotilla_node::Inspection;
 use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
-use crate::client::Link;
+use super::View;
 use crate::config::{Config, Driver};
+use crate::counters::Counters;
 use crate::queue::Micros;
-use crate::world::World;
 
 /// So often everything is looked at.
 const LOOK_EVERY: Micros = 50_000;
@@ -57,6 +57,16 @@ pub(crate) struct Steadiness {
     /// When something was wrong with each machine last.
     unwell_at: Vec<Micros>,
     courses: BTreeMap<ShardId, Course>,
+}
+
+/// The oldest unanswered request of a client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpenRequest {
+    pub(crate) client: usize,
+    pub(crate) connection: u64,
+    pub(crate) sent: Micros,
+    /// Whether any unanswered command of the client has keys in several slots.
+    pub(crate) has_several_slots: bool,
 }
 
 /// How a shard goes on.
@@ -132,95 +142,77 @@ impl Steadiness {
         let since = self.unwell_at[at] + WELL_AFTER * self.timeout + LINKED_AFTER;
         (since <= now).then_some(since)
     }
-}
 
-impl World {
     /// Takes note of who is not well. Of a link that is, the end with the most of them counts.
-    pub(crate) fn note_unwell(&mut self) {
-        let (now, late) = (self.now, self.now + self.steadiness.timeout);
-        let mut links = self.network.troubled(late);
+    pub(crate) fn note_unwell(&mut self, view: View<'_>) {
+        let (now, late) = (view.now, view.now + self.timeout);
+        let mut links = view.network.troubled(late);
         let touches = |at: usize| move |link: &(usize, usize)| link.0 == at || link.1 == at;
-        for (at, _) in self.machines.iter().enumerate().filter(|(_, one)| one.is_unwell(now)) {
-            self.steadiness.unwell(at, now);
+        for (at, _) in view.machines.iter().enumerate().filter(|(_, one)| one.is_unwell(now)) {
+            self.unwell(at, now);
             links.retain(|link| !touches(at)(link));
         }
         while !links.is_empty() {
             let count = |at: usize| links.iter().filter(|link| touches(at)(link)).count();
-            let worst = (0..self.machines.len())
-                .max_by_key(|&at| (count(at), self.steadiness.unwell_at[at]))
+            let worst = (0..view.machines.len())
+                .max_by_key(|&at| (count(at), self.unwell_at[at]))
                 .expect("there are machines");
-            self.steadiness.unwell(worst, now);
+            self.unwell(worst, now);
             links.retain(|link| !touches(worst)(link));
         }
     }
 
-    /// Whether everything that is well goes on.
-    pub(crate) fn look_at_steadiness(&mut self) {
-        self.steadiness.due = self.now + LOOK_EVERY;
-        self.note_unwell();
-        let mut steadiness = std::mem::take(&mut self.steadiness);
-        let judged = self.judge_steadiness(&mut steadiness);
-        self.steadiness = steadiness;
-        if let Err(wrong) = judged {
-            self.fail(format!("while clients and faults go on, {wrong}"));
-        }
-    }
-
-    fn judge_steadiness(&mut self, steadiness: &mut Steadiness) -> Result<(), String> {
-        let processes = self.machines.iter().enumerate();
+    /// Checks that every shard with a healthy leader and quorum makes progress.
+    pub(crate) fn check(
+        &mut self,
+        view: View<'_>,
+        voters: &BTreeMap<ShardId, Vec<usize>>,
+        requests: &[OpenRequest],
+        counters: &mut Counters,
+    ) -> Result<(), String> {
+        self.due = view.now + LOOK_EVERY;
+        self.note_unwell(view);
+        let processes = view.machines.iter().enumerate();
         let processes = processes.filter_map(|(at, one)| Some((at, one.process.as_ref()?)));
         let replicas: Vec<(usize, Inspection)> = processes
             .flat_map(|(at, process)| process.node.inspect().map(move |replica| (at, replica)))
             .collect();
         let mut all_since = Some(0);
-        for (&shard, voters) in &self.checkers.voters {
+        for (&shard, voters) in voters {
             let of_shard: Vec<&(usize, Inspection)> =
                 replicas.iter().filter(|(_, replica)| replica.shard == shard).collect();
-            let since = steadiness
-                .go_on(shard, voters, &of_shard, self.now)
+            let since = self
+                .go_on(shard, voters, &of_shard, view.now)
                 .map_err(|wrong| format!("shard {shard}: {wrong}"))?;
-            self.counters.steady_looks += u64::from(since.is_some());
+            counters.steady_looks += u64::from(since.is_some());
             all_since = all_since.zip(since).map(|(one, other)| one.max(other));
         }
-        all_since.map_or(Ok(()), |since| self.judge_clients(steadiness, since))
+        all_since.map_or(Ok(()), |since| self.judge_clients(view, requests, since))
     }
 
     /// Every shard is well since then: nobody waits long for an answer.
-    fn judge_clients(&self, steadiness: &Steadiness, since: Micros) -> Result<(), String> {
-        let locked = if self.has_deaf_coordinator() { UNLOCKED_WITHIN } else { 0 };
-        let patience = ANSWERED_WITHIN + steadiness.timeout + locked;
-        for (number, client) in self.clients.iter().enumerate() {
-            let (Link::Up(id), Some(pending)) = (client.link, client.waiting.front()) else {
-                continue;
-            };
+    fn judge_clients(
+        &self,
+        view: View<'_>,
+        requests: &[OpenRequest],
+        since: Micros,
+    ) -> Result<(), String> {
+        let locked = if has_deaf_coordinator(view, requests) { UNLOCKED_WITHIN } else { 0 };
+        let patience = ANSWERED_WITHIN + self.timeout + locked;
+        for &OpenRequest { client: number, connection: id, sent, .. } in requests {
             // One that was told to go elsewhere is still here until it has all its answers.
-            let asked = self.network.connection(id).and_then(|it| it.parties[1].machine());
-            let Some(well_since) = asked.and_then(|at| steadiness.well_since(at, self.now)) else {
+            let asked = view.network.connection(id).and_then(|it| it.parties[1].machine());
+            let Some(well_since) = asked.and_then(|at| self.well_since(at, view.now)) else {
                 continue;
             };
-            let waits = self.now - pending.sent.max(since).max(well_since);
-            if waits > patience && self.network.is_reading(id, 0) {
+            let waits = view.now - sent.max(since).max(well_since);
+            if waits > patience && view.network.is_reading(id, 0) {
                 return Err(format!("client {number} has no answer after {waits} µs"));
             }
         }
         Ok(())
     }
 
-    /// Whether a machine that sends to another one without hearing it has a command over several
-    /// slots open.
-    fn has_deaf_coordinator(&self) -> bool {
-        let cut = &self.network.cut;
-        let is_deaf = |at| cut.iter().any(|&(from, to)| to == at && !cut.contains(&(to, from)));
-        self.clients.iter().any(|client| {
-            let Link::Up(id) = client.link else { return false };
-            let asked = self.network.connection(id).and_then(|it| it.parties[1].machine());
-            asked.is_some_and(is_deaf)
-                && client.waiting.iter().any(|pending| pending.command.has_several_slots())
-        })
-    }
-}
-
-impl Steadiness {
     /// Judges a shard by its replicas. Gives since when its leader and a quorum are well, if so.
     fn go_on(
         &mut self,
@@ -305,4 +297,16 @@ impl Steadiness {
         }
         Ok(Some(since))
     }
+}
+
+/// Whether a machine that sends to another one without hearing it has a command over several
+/// slots open.
+fn has_deaf_coordinator(view: View<'_>, requests: &[OpenRequest]) -> bool {
+    let cut = &view.network.cut;
+    let is_deaf = |at| cut.iter().any(|&(from, to)| to == at && !cut.contains(&(to, from)));
+    requests.iter().any(|request| {
+        let asked =
+            view.network.connection(request.connection).and_then(|it| it.parties[1].machine());
+        asked.is_some_and(is_deaf) && request.has_several_slots
+    })
 }

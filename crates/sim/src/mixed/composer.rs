@@ -14,7 +14,6 @@ use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace};
 use crate::check::documents::{Document, Rights};
 use crate::features::{Feature, Features, PASSWORD};
 use crate::random::Random;
-use crate::world::sessions::Role;
 
 /// The commands that a stranger tries.
 const INTRUSIONS: [&str; 8] = [
@@ -27,6 +26,27 @@ const INTRUSIONS: [&str; 8] = [
     "SUBSCRIBE mix:news",
     "FUNCTION LIST",
 ];
+
+/// What a session does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Sends any command as the user `default`.
+    Default,
+    /// Sends commands as a user whose rights change.
+    Restricted,
+    /// Changes users, functions and scripts.
+    Administrator,
+    /// Receives messages.
+    Subscriber,
+    /// Sends a command without the password, as soon as a node accepts the connection.
+    Stranger,
+}
+
+#[cfg(test)]
+impl Role {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Default, Self::Restricted, Self::Administrator, Self::Subscriber, Self::Stranger];
+}
 
 /// The keys of a generation, and the commands that are drawn for them. A theme has few types and
 /// leaves out half of their commands, so that the others meet often [Groce et al., 2012].

@@ -103,9 +103,9 @@ mod tests {
 
     use super::*;
     use crate::mixed::Keys;
+    use crate::mixed::composer::Role;
     use crate::mixed::composer::{Composer, Theme};
     use crate::mixed::model::Model;
-    use crate::world::sessions::Role;
 
     fn all_features() -> Features {
         "all".parse().expect("a set of features")

@@ -277,7 +277,7 @@ impl World {
     pub(super) fn answer_dials(&mut self) -> bool {
         let any = !self.dials.is_empty();
         while let Some((at, conn, address)) = self.dials.pop_front() {
-            let listed = (0..NODES).find(|to| crate::world::address(*to) == address);
+            let listed = (0..NODES).find(|to| crate::layout::address(*to) == address);
             let to = listed.expect("nodes dial nodes");
             let id = self.last_wire;
             self.last_wire += 1;
@@ -296,7 +296,7 @@ impl World {
         self.machines[at].accepted += 1;
         let conn = ConnId(self.machines[at].accepted);
         self.parties.insert((at, conn), party);
-        let (port_kind, local) = (PortKind::Plain, crate::world::address(at));
+        let (port_kind, local) = (PortKind::Plain, crate::layout::address(at));
         self.handle(at, Event::Accepted { conn, port_kind, remote, local });
         conn
     }

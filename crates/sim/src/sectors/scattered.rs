@@ -7,7 +7,9 @@ use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use flotilla_storage::{Disk as _, MemoryDisk, examine};
 
-use super::{Change, Healing, SECTOR, Sector, data_set, try_all};
+use super::heal;
+use super::{Change, Healing, SECTOR, Sector, data_set, spoil_sector, try_all};
+use crate::phases;
 use crate::random::Random;
 use crate::world::World;
 
@@ -62,65 +64,63 @@ impl Lacks {
 pub fn try_scattered(seed: u64, word: u64) -> Result<Scattered, String> {
     try_all(|| {
         let mut world = data_set(seed)?;
-        let seen = world.scatter(&mut Random::new(word))?;
-        world.heal(&mut Healing::default())?;
-        world.judge()?;
+        let seen = scatter(&mut world, &mut Random::new(word))?;
+        heal(&mut world, &mut Healing::default())?;
+        phases::judge(&world)?;
         Ok(seen)
     })
     .map_err(|error| format!("seed {seed}, places of {word}: {error}"))
 }
 
-impl World {
-    fn scatter(&mut self, random: &mut Random) -> Result<Scattered, String> {
-        let machines = self.machines.len();
-        let mut lacks = Vec::new();
-        for machine in &mut self.machines {
-            lacks.push(Lacks::of(&mut machine.disk).ok_or("a log is damaged at the outset")?);
-        }
-        for at in (0..machines).cycle().take(machines * PLACES) {
-            self.spoil_one_more(at, &mut lacks, random)?;
-        }
-        let damaged: BTreeSet<_> = lacks.iter().flat_map(|lacks| &lacks.damaged).collect();
-        let whole_once =
-            |record: &&&_| lacks.iter().filter(|lacks| lacks.has_whole(record)).count() == 1;
-        Ok(Scattered {
-            machines: lacks.iter().filter(|lacks| !lacks.damaged.is_empty()).count(),
-            damaged: damaged.len() as u64,
-            in_one_place: damaged.iter().filter(whole_once).count() as u64,
-        })
+fn scatter(world: &mut World, random: &mut Random) -> Result<Scattered, String> {
+    let machines = world.cluster.machines.len();
+    let mut lacks = Vec::new();
+    for machine in &mut world.cluster.machines {
+        lacks.push(Lacks::of(&mut machine.disk).ok_or("a log is damaged at the outset")?);
     }
+    for at in (0..machines).cycle().take(machines * PLACES) {
+        spoil_one_more(world, at, &mut lacks, random)?;
+    }
+    let damaged: BTreeSet<_> = lacks.iter().flat_map(|lacks| &lacks.damaged).collect();
+    let whole_once =
+        |record: &&&_| lacks.iter().filter(|lacks| lacks.has_whole(record)).count() == 1;
+    Ok(Scattered {
+        machines: lacks.iter().filter(|lacks| !lacks.damaged.is_empty()).count(),
+        damaged: damaged.len() as u64,
+        in_one_place: damaged.iter().filter(whole_once).count() as u64,
+    })
+}
 
-    /// Spoils another record at `at` that is whole elsewhere, if one is found.
-    fn spoil_one_more(
-        &mut self,
-        at: usize,
-        lacks: &mut [Lacks],
-        random: &mut Random,
-    ) -> Result<(), String> {
-        let mut segments = self.machines[at].disk.list().expect("a disk in memory lists");
-        segments.retain(|name| name.starts_with("segment-"));
-        for _ in 0..ATTEMPTS {
-            let file = random.pick(&segments).clone();
-            let size = self.machines[at].disk.size(&file).expect("it was listed");
-            let sector = Sector { machine: at, file, number: random.below(size / SECTOR) };
-            let before = self.machines[at].disk.clone();
-            self.spoil_sector(&sector, Change::Noise(random.word()))?;
-            let now = Lacks::of(&mut self.machines[at].disk);
-            let grown = now.filter(|now| now.damaged.len() > lacks[at].damaged.len());
-            let former = grown.map(|now| std::mem::replace(&mut lacks[at], now));
-            let stays = former.is_some()
-                && lacks[at]
-                    .damaged
-                    .iter()
-                    .all(|record| lacks.iter().any(|lacks| lacks.has_whole(record)));
-            if stays {
-                return Ok(());
-            }
-            self.machines[at].disk = before;
-            if let Some(former) = former {
-                lacks[at] = former;
-            }
+/// Spoils another record at `at` that is whole elsewhere, if one is found.
+fn spoil_one_more(
+    world: &mut World,
+    at: usize,
+    lacks: &mut [Lacks],
+    random: &mut Random,
+) -> Result<(), String> {
+    let mut segments = world.cluster.machines[at].disk.list().expect("a disk in memory lists");
+    segments.retain(|name| name.starts_with("segment-"));
+    for _ in 0..ATTEMPTS {
+        let file = random.pick(&segments).clone();
+        let size = world.cluster.machines[at].disk.size(&file).expect("it was listed");
+        let sector = Sector { machine: at, file, number: random.below(size / SECTOR) };
+        let before = world.cluster.machines[at].disk.clone();
+        spoil_sector(world, &sector, Change::Noise(random.word()))?;
+        let now = Lacks::of(&mut world.cluster.machines[at].disk);
+        let grown = now.filter(|now| now.damaged.len() > lacks[at].damaged.len());
+        let former = grown.map(|now| std::mem::replace(&mut lacks[at], now));
+        let stays = former.is_some()
+            && lacks[at]
+                .damaged
+                .iter()
+                .all(|record| lacks.iter().any(|lacks| lacks.has_whole(record)));
+        if stays {
+            return Ok(());
         }
-        Ok(())
+        world.cluster.machines[at].disk = before;
+        if let Some(former) = former {
+            lacks[at] = former;
+        }
     }
+    Ok(())
 }

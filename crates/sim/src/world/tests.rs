@@ -18,17 +18,17 @@ fn well() -> World {
         .expect("many have three nodes");
     let mut world = World::new(1, Config { plan: Vec::new(), ..config }, None);
     world.run_until(3 * SECOND).expect("nothing goes wrong");
-    assert!(world.machines.iter().all(|machine| machine.founded), "founded by now");
+    assert!(world.cluster.machines.iter().all(|machine| machine.founded), "founded by now");
     world
 }
 
 /// Takes a node down, lets its disk suffer, starts it again; it must come back whole.
 fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk)) {
-    world.power_goes(at);
-    suffering(&mut world.machines[at].disk);
-    world.machines[at].ever_spoiled = true;
-    world.checkers.trust_disk(at);
-    world.switch_on(at);
+    world.cluster.power_goes(at);
+    suffering(&mut world.cluster.machines[at].disk);
+    world.cluster.machines[at].ever_spoiled = true;
+    world.cluster.checkers.trust_disk(at);
+    world.cluster.switch_on(at);
     world.run_until(6 * SECOND).expect("it comes back by itself");
     see_whole(world, at);
 }
@@ -36,11 +36,11 @@ fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk))
 /// A node has all that it should have. A frame that carries old entries may be due at any moment.
 fn see_whole(world: &mut World, at: usize) {
     let until = world.now() + SECOND;
-    while !world.is_whole(at) && world.now() < until {
+    while !world.cluster.is_whole(at) && world.now() < until {
         let next = world.now() + SECOND / 100;
         world.run_until(next).expect("nothing goes wrong");
     }
-    assert!(world.is_whole(at), "with all its replicas");
+    assert!(world.cluster.is_whole(at), "with all its replicas");
 }
 
 #[test]
@@ -55,19 +55,19 @@ fn a_wiped_disk_comes_back_as_another_one() {
 fn disks_that_were_only_away_are_needed_and_taken_back() {
     let mut world = well();
     let away = [1, 2].map(|at| {
-        world.power_goes(at);
-        std::mem::replace(&mut world.machines[at].disk, MemoryDisk::new())
+        world.cluster.power_goes(at);
+        std::mem::replace(&mut world.cluster.machines[at].disk, MemoryDisk::new())
     });
     let start = |world: &mut World, at: usize| {
-        world.machines[at].ever_spoiled = true;
-        world.checkers.trust_disk(at);
-        world.switch_on(at);
+        world.cluster.machines[at].ever_spoiled = true;
+        world.cluster.checkers.trust_disk(at);
+        world.cluster.switch_on(at);
     };
     (1..3).for_each(|at| start(&mut world, at));
     world.run_until(5 * SECOND).expect("they wait");
     for (at, disk) in (1..3).zip(away) {
-        world.power_goes(at);
-        world.machines[at].disk = disk;
+        world.cluster.power_goes(at);
+        world.cluster.machines[at].disk = disk;
         start(&mut world, at);
     }
     world.run_until(9 * SECOND).expect("they come back by themselves");
@@ -78,7 +78,7 @@ fn disks_that_were_only_away_are_needed_and_taken_back() {
 #[test]
 fn an_older_disk_comes_back_as_another_one() {
     let mut world = well();
-    let image = world.machines[1].disk.clone();
+    let image = world.cluster.machines[1].disk.clone();
     world.run_until(4 * SECOND).expect("nothing goes wrong");
     suffer(&mut world, 1, |disk| *disk = image);
     assert_eq!(world.counters().disks_renewed, 1);
@@ -101,7 +101,7 @@ fn rot_all_over_the_log_is_survived() {
 #[test]
 fn a_cluster_goes_on_without_a_minority() {
     let mut world = well();
-    world.power_goes(0);
+    world.cluster.power_goes(0);
     let before = world.counters().completed;
     world.run_until(6 * SECOND).expect("two of three go on");
     assert!(world.counters().completed > before + 50);

@@ -1,0 +1,32 @@
+//! After the faults the planner comes to rest: every machine is a member, and replicas are spread
+//! evenly (P22).
+
+use flotilla_shard::{META, NodeId};
+
+use super::View;
+
+/// The first thing that the planner has yet to do.
+pub(crate) fn unrest(view: View<'_>) -> Option<String> {
+    let Some(members) = view.members_of(0) else {
+        return Some("machine 1 is no member".into());
+    };
+    if members.is_changing() || members.node_ids().count() != view.machines.len() {
+        return Some(format!("the membership is {members:?}"));
+    }
+    for at in 0..view.machines.len() {
+        let Some(status) = view.status_of(at).filter(|_| view.members_of(at) == Some(members))
+        else {
+            return Some(format!("machine {} has another map", at + 1));
+        };
+        let wanted = members.placements().filter(|(it, _)| members.wants(*it, NodeId(status.me)));
+        if !wanted.map(|(shard, _)| shard.0).eq(status.replicas.iter().map(|it| it.shard))
+            || !status.ready
+        {
+            return Some(format!("machine {} has {:?}", at + 1, status.replicas));
+        }
+    }
+    let count = |node| members.votes_of(node).filter(|shard| *shard != META).count();
+    let counts: Vec<usize> = members.node_ids().map(count).collect();
+    let spread = counts.iter().max()? - counts.iter().min()?;
+    (spread > 1).then(|| format!("the nodes have {counts:?} replicas"))
+}

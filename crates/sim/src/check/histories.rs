@@ -1,0 +1,62 @@
+//! Runs all checks of the basic clients' histories at the end of a run.
+
+use super::linearizability::{Verdict, check};
+use super::{View, expiry, once, order, serializability};
+use crate::counters::Counters;
+use crate::fault::Fault;
+use crate::history::{Answer, History, KeyState, Operation, Outcome};
+use crate::phases::SECOND;
+use crate::queue::Micros;
+
+/// What the last read saw, which came after everything else.
+pub(crate) fn last_state(operations: &[Operation]) -> KeyState {
+    let read = operations.iter().rev().find_map(|operation| match &operation.outcome {
+        Outcome::Known(Answer::Value(value)) if operation.call.is_read() => Some(value.clone()),
+        _ => None,
+    });
+    read.flatten()
+}
+
+/// A key with a time to live may be read so long after it, besides what clocks are wrong: a leader
+/// that has just been elected learns the time from a quorum first.
+const EXPIRY_SLACK: Micros = 3 * SECOND;
+
+/// Checks the history of every key, and the transactions over lists.
+pub(crate) fn check_all(
+    view: View<'_>,
+    history: &History,
+    counters: &mut Counters,
+) -> Result<(), String> {
+    let mut slack = 2 * view.config.wall_error_ms() * 1_000 + EXPIRY_SLACK;
+    if counters.fault(Fault::ClocksAhead) > 0 {
+        // Where clocks are set while a shard has no leader, keys live longer by that time.
+        // Whether times are right afterwards is looked at by `check_times`.
+        slack += view.now;
+    }
+    for (key, operations) in history.keys() {
+        match check(operations) {
+            Verdict::Linearizable => {}
+            Verdict::Violation(why) => {
+                return Err(format!("key {key} is not linearizable: {why}"));
+            }
+            Verdict::Unknown => {
+                let count = operations.len();
+                return Err(format!("key {key}: no verdict about its {count} operations"));
+            }
+        }
+        let last = last_state(operations);
+        let of_key = |error| format!("key {key}: {error}");
+        once::check(operations, &last).map_err(of_key)?;
+        counters.orders_checked += order::check(operations, &last).map_err(of_key)?;
+        counters.expiries_checked +=
+            expiry::check(operations, |value| history.life_of(value), slack).map_err(of_key)?;
+        counters.operations_checked += operations.len() as u64;
+        counters.histories += 1;
+        let mortal = |value: &Vec<u8>| history.life_of(value).is_some();
+        if last.as_ref().is_some_and(mortal) {
+            return Err(format!("key {key} has outlived its time"));
+        }
+    }
+    counters.transactions_checked += serializability::check(&history.on_lists())?;
+    Ok(())
+}

@@ -1,0 +1,435 @@
+//! Basic clients: they send the commands of [`crate::workload`], and record a history per key.
+
+mod client;
+mod expiry;
+mod replies;
+mod slow_readers;
+
+use std::collections::BTreeSet;
+
+use flotilla_node::PortKind;
+
+use crate::check::steadiness::OpenRequest;
+use crate::cluster::{BEGIN, Cluster};
+use crate::config::{Mutant, Workload};
+use crate::event::ClientEvent;
+use crate::history::{Answer, Call, History, OperationId, Outcome};
+use crate::marks::Mark;
+use crate::network::{Link, Party, Piece};
+use crate::queue::Micros;
+use crate::scenario::SECOND;
+use crate::workload::{Command, Commands, Shape, is_list};
+use client::{Ask, Client, Pending};
+
+/// A client whose dial failed tries again after about this time.
+const REDIAL: Micros = 60_000;
+/// A client that is behind the pace of its run rests so many times less.
+const HURRY: Micros = 8;
+/// Clients that ask together do so within this time.
+const TOGETHER_WITHIN: Micros = 1_000;
+/// A client that only checks rests for about this time.
+const STRICT_REST: Micros = 2_000;
+/// A client that does not wait for answers asks for more after this time at most.
+const EAGER_WITHIN: Micros = 10_000;
+/// And has no more than so many requests without an answer.
+const EAGER_MAX: usize = 40;
+/// An impatient client waits this long.
+const PATIENCE: Micros = 300_000;
+
+/// All basic clients, and their history.
+#[derive(Debug)]
+pub(crate) struct BasicClients {
+    all: Vec<Client>,
+    commands: Commands,
+    history: History,
+    /// The keys that `KEYS *` must list during the final audit.
+    listing: BTreeSet<Vec<u8>>,
+    /// Whether clients hold back their random commands.
+    is_paused: bool,
+}
+
+impl BasicClients {
+    /// Starts the clients of the run's workload.
+    pub(super) fn start(cluster: &mut Cluster) -> Self {
+        let workload = cluster.config.workload.clone();
+        let mut clients = Self {
+            all: Vec::new(),
+            commands: Commands::new(workload.clone()),
+            history: History::default(),
+            listing: BTreeSet::new(),
+            is_paused: false,
+        };
+        for number in 0..workload.plain_clients + workload.cluster_clients {
+            let port_kind =
+                if number < workload.plain_clients { PortKind::Plain } else { PortKind::Cluster };
+            let home = cluster.random.position(cluster.machines.len());
+            clients.add_client(cluster, Client::new(port_kind, home));
+        }
+        for number in 0..workload.ballast {
+            let command = Commands::ballast(number, &mut cluster.random);
+            clients.all[0].script.push_back(Ask { command, again: None });
+        }
+        clients
+    }
+
+    /// Adds a client that sends these commands to one machine; any error fails the run. Returns the
+    /// client's index.
+    pub(crate) fn add_auditor(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        commands: impl IntoIterator<Item = Command>,
+    ) -> usize {
+        let mut auditor = Client::auditor(at);
+        auditor.script.extend(commands.into_iter().map(|command| Ask { command, again: None }));
+        self.add_client(cluster, auditor)
+    }
+
+    /// Adds an auditor for one command that the history does not record.
+    pub(crate) fn ask_strictly(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        words: &[&[u8]],
+        shape: Shape,
+    ) -> usize {
+        self.add_auditor(cluster, at, [Command::unrecorded(words, shape)])
+    }
+
+    /// Lets an auditor accept the errors that other clients accept.
+    pub(crate) fn allow_errors(&mut self, client: usize) {
+        self.all[client].strict = false;
+    }
+
+    /// Drops the unsent commands of the clients from index `first` on.
+    pub(crate) fn cancel_unsent(&mut self, first: usize) {
+        self.all[first..].iter_mut().for_each(|client| client.script.clear());
+    }
+
+    /// Ends the random commands of all clients.
+    pub(crate) fn stop_improvising(&mut self) {
+        self.all.iter_mut().for_each(|client| client.improvises = false);
+    }
+
+    pub(crate) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    /// Sets the keys that `KEYS *` must list.
+    pub(crate) fn expect_listing(&mut self, keys: BTreeSet<Vec<u8>>) {
+        self.listing = keys;
+    }
+
+    /// The number of clients, which is the index of the next one.
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The first client from index `first` on that has commands to send or replies to await.
+    pub(crate) fn first_unanswered(&self, first: usize) -> Option<usize> {
+        (first..self.all.len()).find(|at| !self.all[*at].is_done())
+    }
+
+    /// The failure message for a client that has waited too long.
+    pub(crate) fn describe_unanswered(&self, at: usize) -> String {
+        let client = &self.all[at];
+        format!(
+            "client {at} of node {} has no answer yet: {:?}, waiting for {:?}",
+            client.home + 1,
+            client.link,
+            client.waiting.front()
+        )
+    }
+
+    /// The oldest unanswered request of each connected client.
+    pub(crate) fn open_requests(&self) -> Vec<OpenRequest> {
+        let oldest = |(number, client): (usize, &Client)| {
+            let (Link::Up(id), Some(pending)) = (client.link, client.waiting.front()) else {
+                return None;
+            };
+            let has_several_slots = client.waiting.iter().any(|it| it.command.has_several_slots());
+            Some(OpenRequest {
+                client: number,
+                connection: id,
+                sent: pending.sent,
+                has_several_slots,
+            })
+        };
+        self.all.iter().enumerate().filter_map(oldest).collect()
+    }
+
+    /// A client begins; gives its position.
+    fn add_client(&mut self, cluster: &mut Cluster, client: Client) -> usize {
+        self.all.push(client);
+        let client = self.all.len() - 1;
+        let delay = cluster.random.below(100_000);
+        cluster.after(delay, ClientEvent::Step { client });
+        client
+    }
+
+    /// A client goes on: it dials, or asks.
+    pub(super) fn client_step(&mut self, cluster: &mut Cluster, at: usize) {
+        let client = &mut self.all[at];
+        if client.is_done() || !client.waiting.is_empty() || client.half_closed {
+            return;
+        }
+        if client.improvises && client.script.is_empty() && self.is_paused {
+            let rest = cluster.config.workload.rest;
+            return cluster.after(rest, ClientEvent::Step { client: at });
+        }
+        let client = &mut self.all[at];
+        match client.link {
+            Link::Dialing => {}
+            Link::None => {
+                client.link = Link::Dialing;
+                client.dials += 1;
+                let (dials, home, port_kind) = (client.dials, client.home, client.port_kind);
+                cluster.dial(Party::Client { at }, dials, home, port_kind);
+            }
+            Link::Up(id) => self.ask(cluster, at, id),
+        }
+    }
+
+    fn ask(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        let workload = &cluster.config.workload;
+        let (pipeline, impatient) = (workload.pipeline_max, workload.impatient_permille);
+        let eager = workload.eager_percent;
+        let mut count =
+            if cluster.random.chance(60) { 1 } else { cluster.random.between(1, pipeline) };
+        if self.all[at].strict {
+            count = 1;
+        }
+        let mut bytes = Vec::new();
+        for _ in 0..count {
+            let ask = match self.all[at].script.pop_front() {
+                Some(ask) => ask,
+                None if self.all[at].improvises => {
+                    Ask { command: self.commands.next(&mut cluster.random), again: None }
+                }
+                None => break,
+            };
+            self.ask_one(cluster, at, ask, &mut bytes);
+        }
+        if !bytes.is_empty() {
+            cluster.trace.mix_bytes(&bytes);
+            cluster.send(id, 0, bytes);
+        }
+        // Who has nothing more to ask may say so, and listens on.
+        let last = self.all[at].strict && self.all[at].script.is_empty();
+        let ends = last || cluster.random.below(1_000) < impatient / 2;
+        if self.all[at].waiting.is_empty() {
+            cluster.after(1_000, ClientEvent::Step { client: at });
+        } else if ends && cluster.random.chance(50) {
+            cluster.send_piece(id, 0, Piece::Half);
+            self.all[at].half_closed = true;
+        } else if eager > 0 && self.all[at].improvises && cluster.random.chance(eager) {
+            let delay = cluster.random.heavy_tailed(EAGER_WITHIN / 10).min(EAGER_WITHIN);
+            cluster.after(delay, ClientEvent::AskOn { client: at, id });
+        } else if !self.all[at].strict && cluster.random.below(1_000) < impatient {
+            let (dials, sent) = (self.all[at].dials, cluster.now);
+            let delay = cluster.random.below(PATIENCE);
+            cluster.after(delay, ClientEvent::Patience { client: at, dials, sent });
+        }
+    }
+
+    /// A client asks for more before it has the answers to what it has asked.
+    pub(super) fn ask_on(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        let client = &self.all[at];
+        let waits = (1..EAGER_MAX).contains(&client.waiting.len());
+        let goes_on = client.improvises && !client.half_closed && !client.moves;
+        if client.link == Link::Up(id) && waits && goes_on {
+            self.ask(cluster, at, id);
+        }
+    }
+
+    fn ask_one(&mut self, cluster: &mut Cluster, at: usize, ask: Ask, bytes: &mut Vec<u8>) {
+        let Ask { mut command, again } = ask;
+        expiry::name_moment(cluster, &mut command);
+        cluster.counters.commands += 1;
+        let operations = again.unwrap_or_else(|| self.invoke(cluster, at, &command));
+        cluster.tell(|| format!("client {at} asks {}", words(&command)));
+        if cluster.is_mutant(Mutant::LosesWrites)
+            && command.shape == Shape::Ok
+            && cluster.random.chance(3)
+        {
+            for id in operations {
+                self.settle(cluster, id, Outcome::Known(Answer::Done));
+            }
+            return;
+        }
+        if cluster.is_mutant(Mutant::HastyExpiry)
+            && let Some(lives_ms) = command.lives_ms
+        {
+            let key = command.words[1].clone();
+            let hasty = (lives_ms / 2).max(1).to_string().into_bytes();
+            let words = [b"SET".to_vec(), key, command.words[2].clone(), b"PX".to_vec(), hasty];
+            Command { words: words.to_vec(), ..command.clone() }.encode(bytes);
+        } else {
+            command.encode(bytes);
+        }
+        let (sent, before) = (cluster.now, command.replies_before());
+        self.all[at].waiting.push_back(Pending { command, operations, before, sent });
+    }
+
+    /// Notes down that a command is sent. One connection's operations share a number.
+    fn invoke(&mut self, cluster: &mut Cluster, at: usize, command: &Command) -> Vec<OperationId> {
+        let connection = (at as u64) << 32 | self.all[at].dials;
+        let mut ids = Vec::new();
+        for (key, call) in &command.parts {
+            ids.push(self.history.invoke(key, call.clone(), cluster.now, connection));
+            if let (Some(lives_ms), Call::Set(value)) = (command.lives_ms, call) {
+                self.expect_expiry(cluster, key, value, lives_ms, command.names_moment());
+            }
+        }
+        if command.parts.first().is_some_and(|(name, _)| is_list(name)) {
+            self.history.join(&ids);
+        }
+        ids
+    }
+
+    fn settle(&mut self, cluster: &mut Cluster, id: OperationId, outcome: Outcome) {
+        match &outcome {
+            Outcome::Known(_) => {
+                cluster.counters.completed += 1;
+                let read = self.history.operation(id).call.is_read();
+                cluster.counters.reads += u64::from(read);
+            }
+            Outcome::Unknown => cluster.counters.unknown += 1,
+            Outcome::Refused => cluster.counters.refused += 1,
+        }
+        self.commands.settled(self.history.key(id));
+        self.history.settle(id, outcome, cluster.now);
+    }
+
+    /// How long a client rests now.
+    fn rest(&mut self, cluster: &mut Cluster, at: usize) -> Micros {
+        let usual = self.usual_rest(cluster, at).max(1);
+        if cluster.config.workload.together && !self.all[at].strict {
+            usual - cluster.now % usual + cluster.random.below(TOGETHER_WITHIN)
+        } else {
+            cluster.random.heavy_tailed(usual)
+        }
+    }
+
+    /// How long a client usually rests, at this moment of the run.
+    fn usual_rest(&self, cluster: &Cluster, at: usize) -> Micros {
+        let Workload { rest, pace, .. } = cluster.config.workload;
+        let behind = cluster.counters.completed * SECOND < pace * (cluster.now - BEGIN);
+        match (self.all[at].strict, behind) {
+            (true, _) => STRICT_REST,
+            (false, true) => rest / HURRY,
+            (false, false) => rest,
+        }
+    }
+
+    fn lose_keys(&mut self, command: &Command) {
+        for (key, call) in &command.parts {
+            if !call.is_read() {
+                self.commands.lost(key);
+            }
+        }
+    }
+
+    /// The answer to a client's dial.
+    pub(super) fn client_connected(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        dials: u64,
+        id: Option<u64>,
+    ) {
+        let client = &mut self.all[at];
+        let wanted = client.link == Link::Dialing && client.dials == dials;
+        match id {
+            Some(id) if wanted => {
+                client.link = Link::Up(id);
+                self.client_step(cluster, at);
+            }
+            Some(id) => {
+                cluster.send_piece(id, 0, Piece::End);
+                cluster.network.leave(id, 0);
+            }
+            None if wanted => self.try_elsewhere(cluster, at),
+            None => {}
+        }
+    }
+
+    /// The other side has closed the connection.
+    pub(super) fn client_loses(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        if self.all[at].link == Link::Up(id) {
+            cluster.tell(|| format!("client {at} loses its connection"));
+            let all_read = self.all[at].half_closed && self.all[at].waiting.is_empty();
+            if all_read {
+                cluster.counters.marks.reach(Mark::HalfClosed);
+            } else if self.all[at].strict {
+                return cluster.fail(format!("all is well, but client {at} lost its connection"));
+            }
+            self.give_up_waiting(cluster, at);
+            self.try_elsewhere(cluster, at);
+        }
+    }
+
+    pub(super) fn patience(&mut self, cluster: &mut Cluster, at: usize, dials: u64, sent: Micros) {
+        let client = &self.all[at];
+        let waits = client.waiting.front().is_some_and(|pending| pending.sent == sent);
+        if client.dials == dials && waits {
+            cluster.counters.walked_away += 1;
+            cluster.tell(|| format!("client {at} walks away"));
+            self.hang_up(cluster, at);
+        }
+    }
+
+    /// A client closes its connection and will dial again.
+    fn hang_up(&mut self, cluster: &mut Cluster, at: usize) {
+        if let Link::Up(id) = self.all[at].link {
+            // The end of what it sends is all that the other side sees, until it answers.
+            cluster.send_piece(id, 0, Piece::Half);
+            cluster.network.leave(id, 0);
+        }
+        self.give_up_waiting(cluster, at);
+        self.all[at].link = Link::None;
+        cluster.after(1_000, ClientEvent::Step { client: at });
+    }
+
+    fn give_up_waiting(&mut self, cluster: &mut Cluster, at: usize) {
+        self.all[at].unread.clear();
+        self.all[at].moves = false;
+        self.all[at].half_closed = false;
+        for pending in std::mem::take(&mut self.all[at].waiting) {
+            self.lose_keys(&pending.command);
+            let reads = pending.command.parts.iter().all(|(_, call)| call.is_read());
+            if cluster.is_mutant(Mutant::RepeatsRequests) && !reads {
+                let again = Some(pending.operations);
+                self.all[at].script.push_back(Ask { command: pending.command, again });
+                continue;
+            }
+            for id in pending.operations {
+                self.settle(cluster, id, Outcome::Unknown);
+            }
+        }
+    }
+
+    fn try_elsewhere(&mut self, cluster: &mut Cluster, at: usize) {
+        self.all[at].link = Link::None;
+        let elsewhere = cluster.random.position(cluster.machines.len());
+        // Who is there to ask a certain node asks that one.
+        if !self.all[at].strict {
+            self.all[at].home = elsewhere;
+        }
+        let delay = cluster.random.between(REDIAL / 2, REDIAL * 3 / 2);
+        cluster.after(delay, ClientEvent::Step { client: at });
+    }
+}
+
+fn words(command: &Command) -> String {
+    let text = |word: &Vec<u8>| word.escape_ascii().to_string();
+    let mut line: Vec<String> = command.words.iter().map(text).collect();
+    for word in &mut line {
+        word.truncate(40);
+    }
+    line.join(" ")
+}

@@ -1,0 +1,72 @@
+//! Records keys with a time to live, and their expiry, in the history.
+
+use flotilla_shard::slot_of;
+
+use super::BasicClients;
+use crate::check::shard_clock::Mortal;
+use crate::clock::right_ms;
+use crate::cluster::Cluster;
+use crate::history::{Answer, Call, OperationId};
+use crate::marks::Mark;
+use crate::queue::Micros;
+use crate::workload::Command;
+
+/// Nobody asks for an expiry, so it has no connection to keep the order of.
+const NOBODY: u64 = u64::MAX;
+/// One in so many times to live is given as the time of day at which it ends.
+const MOMENT_ONE_OF: u64 = 3;
+
+impl BasicClients {
+    /// Records that these values may be gone from now on, by their shard's clock.
+    pub(crate) fn record_expired(&mut self, expired: Vec<Mortal>, now: Micros) {
+        for Mortal { key, value, .. } in expired {
+            self.history.invoke(&key, Call::Expire(value), now, NOBODY);
+        }
+    }
+
+    /// A value with a time to live is about to be written, perhaps as a time of day.
+    pub(super) fn expect_expiry(
+        &mut self,
+        cluster: &mut Cluster,
+        key: &str,
+        value: &[u8],
+        lives_ms: u64,
+        is_moment: bool,
+    ) {
+        self.history.mortal(value, lives_ms * 1_000);
+        if is_moment {
+            // By a wall clock that is wrong, that may have passed.
+            self.history.invoke(key, Call::Expire(value.to_vec()), cluster.now, NOBODY);
+            return;
+        }
+        let (key_name, value) = (key.to_string(), value.to_vec());
+        let mortal = Mortal { key: key_name, value, lives_ms };
+        cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, mortal);
+    }
+
+    /// A read of nothing where a value with a time was: its time was up.
+    pub(super) fn note_expiry(
+        &mut self,
+        cluster: &mut Cluster,
+        id: OperationId,
+        key: &str,
+        answer: &Answer,
+    ) {
+        if key.starts_with('x') && *answer == Answer::Value(None) {
+            let mut operations = self.history.operations(id).iter();
+            if operations.any(|one| matches!(one.call, Call::Expire(_))) {
+                cluster.counters.marks.reach(Mark::Expired);
+            }
+        }
+    }
+}
+
+/// Has some of the keys with a time to live expire at a time of day, by a right clock.
+pub(super) fn name_moment(cluster: &Cluster, command: &mut Command) {
+    if let Some(lives_ms) = command.lives_ms
+        && lives_ms.is_multiple_of(MOMENT_ONE_OF)
+        && !command.names_moment()
+    {
+        command.set_moment(right_ms(cluster.now) + lives_ms);
+    }
+}

@@ -1,0 +1,241 @@
+//! Reads the replies of basic clients, and decides which errors are allowed.
+
+use flotilla_node::PortKind;
+use flotilla_resp::{Value, parse_value};
+
+use super::client::{Ask, Pending};
+use super::{BasicClients, words};
+use crate::check::listing;
+use crate::cluster::Cluster;
+use crate::config::Mutant;
+use crate::event::ClientEvent;
+use crate::fault::Fault;
+use crate::history::{Answer, Outcome};
+use crate::marks::Mark;
+use crate::network::Link;
+use crate::queue::Micros;
+use crate::transactions::LOCKS;
+use crate::workload::{Shape, Transaction, has_nothing};
+
+/// A client that got an error rests for about this time.
+const ERROR_REST: Micros = 30_000;
+
+impl BasicClients {
+    /// Bytes of replies.
+    pub(crate) fn client_reads(&mut self, cluster: &mut Cluster, at: usize, id: u64, bytes: &[u8]) {
+        if self.all[at].link != Link::Up(id) {
+            return;
+        }
+        let mut unread = std::mem::take(&mut self.all[at].unread);
+        unread.extend_from_slice(bytes);
+        let mut read = 0;
+        while self.all[at].link == Link::Up(id) {
+            match parse_value(&unread[read..]) {
+                Ok(None) => {
+                    unread.drain(..read);
+                    self.all[at].unread = unread;
+                    return;
+                }
+                Ok(Some((reply, length))) => {
+                    read += length;
+                    let reply = self.spoiled_reply(cluster, at, reply);
+                    self.on_reply(cluster, at, &reply);
+                }
+                Err(error) => {
+                    return cluster.fail(format!("client {at} can't read its replies: {error}"));
+                }
+            }
+        }
+    }
+
+    /// What some mutants make of a reply.
+    fn spoiled_reply(&mut self, cluster: &mut Cluster, at: usize, mut reply: Value) -> Value {
+        let waiting = &mut self.all[at].waiting;
+        match cluster.config.mutant {
+            Some(Mutant::SwapsReplies) if waiting.len() > 1 && cluster.random.chance(5) => {
+                // The reply to one is taken for that to the next of the same shape.
+                let alike = waiting[0].command.shape == waiting[1].command.shape;
+                if alike && waiting[0].command.parts.len() == waiting[1].command.parts.len() {
+                    waiting.swap(0, 1);
+                }
+            }
+            Some(Mutant::TornWrites) if cluster.random.chance(5) => {
+                let group = waiting.front().is_some_and(|one| one.command.shape == Shape::Group);
+                if let (true, Value::Array(values)) = (group, &mut reply)
+                    && let Some(last) = values.last_mut()
+                {
+                    *last = Value::Bulk(b"old".to_vec());
+                }
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    fn on_reply(&mut self, cluster: &mut Cluster, at: usize, reply: &Value) {
+        cluster.tell(|| format!("client {at} reads {reply:?}"));
+        if let Some(pending) = self.all[at].waiting.front_mut()
+            && pending.before > 0
+        {
+            pending.before -= 1;
+            return;
+        }
+        let Some(pending) = self.all[at].waiting.pop_front() else {
+            return cluster.fail(format!("client {at} got {reply:?} without asking"));
+        };
+        let unfolded = pending.command.unfolded(reply);
+        let reply = unfolded.as_ref().unwrap_or(reply);
+        let mut rest = self.rest(cluster, at);
+        if let Some(error) = reply.as_error() {
+            rest += cluster.random.between(ERROR_REST / 2, ERROR_REST);
+            self.on_error(cluster, at, &pending, error);
+        } else if pending.command.transaction == Some(Transaction::Watched) && *reply == Value::Null
+            || has_nothing(pending.command.shape, reply)
+        {
+            // Somebody wrote in between, or there was nothing to read: nothing was done.
+            for id in &pending.operations {
+                self.settle(cluster, *id, Outcome::Refused);
+            }
+        } else {
+            match pending.command.shape.answers(reply, &pending.command) {
+                Ok(answers) => {
+                    let grouped = matches!(pending.command.shape, Shape::Group);
+                    cluster.counters.groups_checked += u64::from(grouped);
+                    self.commands.note_taken(&pending.command, reply);
+                    self.on_answers(cluster, at, &pending, answers);
+                    if pending.command.shape == Shape::Keys
+                        && let Err(wrong) = listing::check(&self.listing, reply)
+                    {
+                        cluster.fail(format!("client {at} asked for all keys: {wrong}"));
+                    }
+                }
+                Err(wrong) => {
+                    let asked = words(&pending.command);
+                    cluster.fail(format!("client {at} asked {asked}: {wrong}"));
+                }
+            }
+        }
+        if !self.all[at].waiting.is_empty() {
+            return;
+        }
+        if std::mem::take(&mut self.all[at].moves) {
+            self.hang_up(cluster, at);
+        } else {
+            cluster.after(rest, ClientEvent::Step { client: at });
+        }
+    }
+
+    fn on_answers(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        pending: &Pending,
+        answers: Vec<Answer>,
+    ) {
+        let keys = pending.command.parts.iter().map(|(key, _)| key.clone());
+        for ((id, key), mut answer) in pending.operations.iter().zip(keys).zip(answers) {
+            self.note_expiry(cluster, *id, &key, &answer);
+            if cluster.is_mutant(Mutant::UndeadKeys)
+                && key.starts_with('x')
+                && let Answer::Value(value) = &mut answer
+            {
+                let seen = self.all[at].seen.get(&key).cloned().flatten();
+                *value = value.take().or(seen);
+                self.all[at].seen.insert(key.clone(), value.clone());
+            }
+            if cluster.is_mutant(Mutant::StaleReads)
+                && let Answer::Value(value) = &mut answer
+            {
+                let seen = self.all[at].seen.insert(key, value.clone());
+                if let Some(seen) = seen.filter(|_| cluster.random.chance(10)) {
+                    *value = seen;
+                }
+            }
+            self.settle(cluster, *id, Outcome::Known(answer));
+        }
+    }
+
+    /// An error says that nothing was done, or that nobody knows; everything else is wrong.
+    fn on_error(&mut self, cluster: &mut Cluster, at: usize, pending: &Pending, error: &str) {
+        let asked = words(&pending.command);
+        // What keeps a command from being done keeps its transaction from it.
+        let error =
+            error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
+        let code = match error.split(' ').next().unwrap_or_default() {
+            // It stands for the others where more than one command was sent.
+            "UNAVAILABLE" if error.contains("is loading") => "LOADING",
+            "UNAVAILABLE" if error.contains("the script was not executed") => "SCRIPT",
+            "UNAVAILABLE" => "CLUSTERDOWN",
+            code => code,
+        };
+        if self.all[at].strict {
+            // What was not applied is tried again, as clients do, as long as the run lasts.
+            if !matches!(code, "CLUSTERDOWN" | "LOADING") {
+                return cluster.fail(format!("all is well, but {asked} got {error}"));
+            }
+            let (command, again) = (pending.command.clone(), Some(pending.operations.clone()));
+            return self.all[at].script.push_front(Ask { command, again });
+        }
+        // A request is held for so long, by the node's clock, before it is given up.
+        let held = cluster.now - pending.sent;
+        let hold = cluster.config.node.request_timeout_ms * 1_000;
+        let patience = hold * 1_000_000 / (1_000_000 + cluster.config.drift_ppm + 1) - 1_000;
+        let is_cluster_port = self.all[at].port_kind == PortKind::Cluster;
+        let allowed = match code {
+            "LOADING" => true,
+            "MOVED" => is_cluster_port,
+            // Of several shards one may have refused at once.
+            "UNCERTAIN" if pending.operations.len() > 1 => true,
+            // Of several shards the last one is not asked with so little time left. What was sent
+            // behind such a command goes with it.
+            "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
+            "CLUSTERDOWN" if error.contains("this node leaves") => cluster.config.joiners > 0,
+            // The clients of a starting node share one deadline, which counts from the start.
+            "CLUSTERDOWN" if error.contains("its newest users") && held < patience => {
+                cluster.machines[self.all[at].home].started + 2 * hold > pending.sent
+            }
+            "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
+            "MISCONF" if cluster.config.family == LOCKS => true,
+            "MISCONF" => cluster.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
+            "OOM" => cluster.has_lacked_memory(),
+            "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
+            // A script that has always run at once, and does not now.
+            "SCRIPT" => pending.command.script.is_some(),
+            _ => false,
+        };
+        if !allowed {
+            return cluster.fail(format!("client {at} asked {asked}, after {held} µs: {error}"));
+        }
+        cluster.counters.uncertain += u64::from(code == "UNCERTAIN");
+        cluster.counters.moved += u64::from(code == "MOVED");
+        let mark = match code {
+            "UNCERTAIN" => Some(Mark::Uncertain),
+            "CLUSTERDOWN" => Some(Mark::ClusterDown),
+            "LOADING" => Some(Mark::Loading),
+            "MISCONF" => Some(Mark::NoRoom),
+            "MOVED" => Some(Mark::Moved),
+            _ => None,
+        };
+        if let Some(mark) = mark {
+            cluster.counters.marks.reach(mark);
+        }
+        // Also of several shards none has done its part, or the answer is another one.
+        let unknown = code == "UNCERTAIN";
+        for id in &pending.operations {
+            let outcome = if unknown { Outcome::Unknown } else { Outcome::Refused };
+            self.settle(cluster, *id, outcome);
+        }
+        if unknown {
+            self.lose_keys(&pending.command);
+        }
+        if code == "MOVED" {
+            match error.rsplit(' ').next().and_then(|to| cluster.machine_at(to)) {
+                Some((to, PortKind::Cluster)) => {
+                    self.all[at].home = to;
+                    self.all[at].moves = true;
+                }
+                _ => cluster.fail(format!("client {at} was sent to nowhere: {error}")),
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Clients that ask for large replies and do not read them.
+
+use super::BasicClients;
+use super::client::{Ask, Client};
+use crate::cluster::Cluster;
+use crate::event::ClientEvent;
+use crate::network::Link;
+use crate::random::Random;
+use crate::workload::Command;
+
+/// A client that does not read asks so many times for much at once.
+const GULPS: u64 = 4;
+
+impl BasicClients {
+    /// A client asks for much and reads nothing for a while.
+    pub(crate) fn slow_reader(&self, cluster: &mut Cluster, random: &mut Random) -> bool {
+        let able = |client: &Client| {
+            let free = client.improvises && !client.half_closed && client.waiting.is_empty();
+            matches!(client.link, Link::Up(_)) && free
+        };
+        let able: Vec<usize> = (0..self.all.len()).filter(|&at| able(&self.all[at])).collect();
+        if able.is_empty() {
+            return false;
+        }
+        let at = *random.pick(&able);
+        let Link::Up(id) = self.all[at].link else { return false };
+        cluster.network.pause(id, 0, true);
+        let lasts = cluster.lasting_by(random);
+        for gulp in 0..GULPS {
+            cluster.after(1 + lasts * gulp / GULPS, ClientEvent::Gulp { client: at, id });
+        }
+        cluster.after(lasts, ClientEvent::ReadsAgain { id });
+        true
+    }
+
+    /// A client that does not read asks for more.
+    pub(crate) fn gulp(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        if self.all[at].link != Link::Up(id) || self.all[at].half_closed {
+            return;
+        }
+        let mut bytes = Vec::new();
+        for _ in 0..cluster.random.between(20, 40) {
+            let length = cluster.random.between(1 << 10, 2 << 10) as usize;
+            let letter = b'a' + cluster.random.below(26) as u8;
+            let command = Command::echo(&vec![letter; length]);
+            self.ask_one(cluster, at, Ask { command, again: None }, &mut bytes);
+        }
+        cluster.trace.mix_bytes(&bytes);
+        cluster.send(id, 0, bytes);
+    }
+}

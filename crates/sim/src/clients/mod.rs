@@ -1,0 +1,124 @@
+//! The clients of a run. Each kind owns its connections and the record of its replies.
+//!
+//! | kind | sends | checked by |
+//! |---|---|---|
+//! | [`basic`] | the commands of [`crate::workload`] | the linearizability of each key |
+//! | [`workers`] | blocking commands and messages | a count of all jobs and messages |
+//! | [`sessions`] | any command, from [`crate::mixed`] | a sequential model |
+
+pub(crate) mod basic;
+mod logins;
+pub(crate) mod sessions;
+pub(crate) mod workers;
+
+use crate::cluster::Cluster;
+use crate::event::ClientEvent;
+use crate::network::{Party, Piece};
+use basic::BasicClients;
+use logins::{Login, Logins};
+use sessions::Sessions;
+use workers::Workers;
+
+/// All clients of a run.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    pub(crate) basic: BasicClients,
+    pub(crate) workers: Workers,
+    pub(crate) sessions: Sessions,
+    logins: Logins,
+}
+
+impl Clients {
+    /// Starts the clients that the run's configuration asks for.
+    pub(crate) fn start(cluster: &mut Cluster, seed: u64) -> Self {
+        let basic = BasicClients::start(cluster);
+        let mut workers = Workers::default();
+        workers.hire(cluster);
+        let mut sessions = Sessions::new(seed, &cluster.config);
+        sessions.open_sessions(cluster);
+        Self { basic, workers, sessions, logins: Logins::default() }
+    }
+
+    pub(crate) fn handle(&mut self, cluster: &mut Cluster, event: ClientEvent) {
+        let Self { basic, workers, sessions, .. } = self;
+        match event {
+            ClientEvent::Step { client } => basic.client_step(cluster, client),
+            ClientEvent::AskOn { client, id } => basic.ask_on(cluster, client, id),
+            ClientEvent::Patience { client, dials, sent } => {
+                basic.patience(cluster, client, dials, sent)
+            }
+            ClientEvent::Gulp { client, id } => basic.gulp(cluster, client, id),
+            ClientEvent::Work { worker } => workers.work(cluster, worker),
+            ClientEvent::WalkAway { worker, dials, since } => {
+                workers.walk_away(cluster, worker, dials, since)
+            }
+            ClientEvent::SessionStep { session } => sessions.session_step(cluster, session),
+            ClientEvent::Hurry { at } => sessions.hurry_sessions(cluster, at),
+            ClientEvent::HangUp { session, id } => sessions.hang_up_session(cluster, session, id),
+            ClientEvent::ReadsAgain { id } => {
+                cluster.network.pause(id, 0, false);
+                self.deliver(cluster, id, 1);
+                cluster.end_congestion(id);
+            }
+        }
+    }
+
+    /// Delivers the bytes that have arrived from one side of a connection.
+    pub(crate) fn deliver(&mut self, cluster: &mut Cluster, id: u64, side: usize) {
+        cluster.arrive(id, side, |cluster, party, piece| self.receive(cluster, party, id, piece));
+    }
+
+    /// Handles the result of a client's dial: a connection, or none.
+    pub(crate) fn dial_answered(
+        &mut self,
+        cluster: &mut Cluster,
+        party: Party,
+        dials: u64,
+        id: Option<u64>,
+    ) {
+        if !id.is_some_and(|id| self.logins.begin(cluster, party, dials, id)) {
+            self.connected(cluster, party, dials, id);
+        }
+    }
+
+    /// Ends the random commands of basic clients and sessions.
+    pub(crate) fn stop_improvising(&mut self) {
+        self.basic.stop_improvising();
+        self.sessions.stop_improvising();
+    }
+
+    fn receive(&mut self, cluster: &mut Cluster, party: Party, id: u64, piece: Piece) {
+        if self.logins.is_pending(id) {
+            if let Some(Login { dials, connection }) = self.logins.receive(cluster, id, piece) {
+                self.connected(cluster, party, dials, connection);
+            }
+            return;
+        }
+        let Self { basic, workers, sessions, .. } = self;
+        match (party, piece) {
+            (Party::Node { .. }, _) => unreachable!("the cluster delivers to nodes"),
+            (_, Piece::Half) => {}
+            (Party::Client { at }, Piece::Bytes(bytes)) => {
+                basic.client_reads(cluster, at, id, &bytes)
+            }
+            (Party::Client { at }, Piece::End) => basic.client_loses(cluster, at, id),
+            (Party::Worker { at }, Piece::Bytes(bytes)) => {
+                workers.worker_reads(cluster, at, id, &bytes)
+            }
+            (Party::Worker { at }, Piece::End) => workers.worker_loses(cluster, at, id),
+            (Party::Session { at }, Piece::Bytes(bytes)) => {
+                sessions.session_reads(cluster, at, id, &bytes)
+            }
+            (Party::Session { at }, Piece::End) => sessions.session_loses(cluster, at, id),
+        }
+    }
+
+    fn connected(&mut self, cluster: &mut Cluster, party: Party, dials: u64, id: Option<u64>) {
+        match party {
+            Party::Client { at } => self.basic.client_connected(cluster, at, dials, id),
+            Party::Worker { at } => self.workers.worker_connected(cluster, at, dials, id),
+            Party::Session { at } => self.sessions.session_connected(cluster, at, id),
+            Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The history of each generation of keys, and its preparation for [`crate::check::sequential`].
+
+use flotilla_shard::{FEATURE_LEVEL, slot_of};
+
+use super::Sessions;
+use crate::check::sequential::{self, Kind, Operation};
+use crate::cluster::Cluster;
+use crate::counters::Counters;
+use crate::mixed::call::{Call, Item};
+use crate::mixed::composer::Theme;
+use crate::mixed::{KeySet, Keys, Step, members};
+use crate::queue::Micros;
+
+/// A generation ends after so many calls, or after so many writes with unknown outcomes.
+const CALLS_MAX: usize = 100;
+const UNKNOWN_MAX: usize = 3;
+/// The chance that all keys of a generation are in one slot, percent.
+const TAGGED_PERCENT: u64 = 15;
+
+#[derive(Debug)]
+pub(super) struct Generation {
+    pub(super) theme: Theme,
+    pub(super) calls: usize,
+    /// Each operation, and whether it reaches each shard at a moment of its own.
+    pub(super) operations: Vec<(Operation, bool)>,
+    /// When the first call was sent whose effect the model can't know, such as an `SPOP` without a
+    /// reply. The history is checked up to that moment.
+    pub(super) known_until: Micros,
+    /// When clients were blocked in `XREADGROUP`. An attempt that finds nothing still records the
+    /// consumer, and so breaks watches.
+    pub(super) group_reads: Vec<(Micros, Micros)>,
+}
+
+impl Generation {
+    /// Whether an operation is an `EXEC` that a blocked `XREADGROUP` may have made fail.
+    fn is_excused(&self, operation: &Operation) -> bool {
+        let Kind::Aborted(id) = operation.kind else { return false };
+        let watch = self.operations.iter().find(|(it, _)| it.call == id);
+        let began = watch.map_or(0, |(it, _)| it.sent);
+        self.group_reads.iter().any(|(from, to)| *from <= operation.returned && began <= *to)
+    }
+
+    fn is_over(&self) -> bool {
+        let unknown = self.operations.iter().filter(|(it, _)| it.is_optional).count();
+        self.calls >= CALLS_MAX || unknown >= UNKNOWN_MAX || self.known_until < Micros::MAX
+    }
+}
+
+impl Sessions {
+    /// Calls that read every key of every generation whose history is known to its end.
+    pub(super) fn audit_calls(&self) -> Vec<(Call, usize)> {
+        let mut calls = Vec::new();
+        let generations = self.generations.iter().enumerate();
+        for (number, generation) in generations.filter(|(_, it)| it.known_until == Micros::MAX) {
+            for (at, key) in generation.theme.keys.names.iter().enumerate() {
+                let read = |verb: &[u8]| Step { keys: 1 << at, ..Step::new(&[verb, key]) };
+                let steps = [read(b"DUMP"), read(b"PTTL")];
+                calls.extend(steps.map(|step| (Call::Single(Item::Command(step)), number)));
+            }
+        }
+        calls
+    }
+
+    /// The operations of other generations as far as they remove or swap this generation's keys.
+    fn foreign_flushes(&self, own: usize) -> impl Iterator<Item = (Operation, bool)> {
+        let others = self.generations.iter().enumerate().filter(move |(at, _)| *at != own);
+        let operations = others.flat_map(|(_, generation)| &generation.operations);
+        let began = self.generations[own].operations.iter().map(|(it, _)| it.sent).min();
+        let is_flush = |(step, _): &&(Step, _)| step.is_of_keyspace() && step.spec.is_write();
+        operations.filter_map(move |(operation, is_split)| {
+            let steps: Vec<_> = operation.steps.iter().filter(is_flush).cloned().collect();
+            let counts = !steps.is_empty() && Some(operation.returned) >= began;
+            counts.then(|| (Operation { kind: Kind::Plain, steps, ..operation.clone() }, *is_split))
+        })
+    }
+}
+
+impl Sessions {
+    /// The generation for the next call; begins a new one if the last is over.
+    pub(super) fn present_generation(&mut self, cluster: &mut Cluster) -> usize {
+        let founded = cluster.machines.iter().filter(|machine| machine.founded);
+        let levels = founded.filter_map(|machine| Some(machine.process.as_ref()?.node.level()));
+        let level =
+            if cluster.config.old_percent == 0 { FEATURE_LEVEL } else { levels.min().unwrap_or(0) };
+        let Self { generations, composer, .. } = self;
+        if generations.last().is_none_or(|last| last.is_over() || last.theme.level < level) {
+            // At level 0, a command over several shards is not atomic.
+            let is_tagged = level == 0 || composer.random().chance(TAGGED_PERCENT);
+            let theme = composer.theme(Keys::new(generations.len(), is_tagged), level);
+            let (operations, known_until) = (Vec::new(), Micros::MAX);
+            generations.push(Generation {
+                theme,
+                calls: 0,
+                operations,
+                known_until,
+                group_reads: Vec::new(),
+            });
+        }
+        generations.len() - 1
+    }
+
+    /// Checks the messages, and the history of every generation.
+    pub(crate) fn judge_sessions(
+        &self,
+        cluster: &Cluster,
+        counters: &mut Counters,
+    ) -> Result<(), String> {
+        self.messages.check_delivered()?;
+        for (number, generation) in self.generations.iter().enumerate() {
+            let operations = self.history_of(cluster, number);
+            let count = operations.len() as u64;
+            let is_decided = sequential::check(generation.theme.keys.clone(), operations)
+                .map_err(|wrong| format!("generation {number} is not linearizable: {wrong}"))?;
+            counters.calls_checked += if is_decided { count } else { 0 };
+            counters.calls_undecided += if is_decided { 0 } else { count };
+        }
+        Ok(())
+    }
+
+    fn history_of(&self, cluster: &Cluster, number: usize) -> Vec<Operation> {
+        let generation = &self.generations[number];
+        let Generation { theme, operations, known_until, .. } = generation;
+        let shards = keys_by_shard(cluster, &theme.keys);
+        let own = operations.iter().map(|(it, _)| it).filter(|it| !it.is_optional);
+        let ended = own.map(|it| it.returned).max().unwrap_or(0).min(*known_until);
+        let all = operations.iter().cloned().chain(self.foreign_flushes(number));
+        let mut history = Vec::new();
+        for (mut operation, is_split) in
+            all.filter(|(it, _)| it.sent <= ended && !generation.is_excused(it))
+        {
+            operation.is_optional |= operation.returned > ended;
+            let used = operation.steps.iter().fold(0, |all, (step, _)| all | step.keys);
+            let concerned = shards.iter().filter(|keys| **keys & used & operation.view != 0);
+            if is_split {
+                // One `SCAN` may read several pages of a shard.
+                let is_paged = operation.steps.iter().any(|(step, _)| step.spec.name == "scan");
+                for &shard_keys in concerned {
+                    let alone = members(shard_keys).map(|key| 1 << key);
+                    let views: Vec<KeySet> =
+                        if is_paged { alone.collect() } else { vec![shard_keys] };
+                    let part = |view| Operation { view, shard_keys, ..operation.clone() };
+                    history.extend(views.into_iter().map(part));
+                }
+            } else {
+                history.push(Operation { shard_keys: concerned.sum(), ..operation });
+            }
+        }
+        history
+    }
+}
+
+fn keys_by_shard(cluster: &Cluster, keys: &Keys) -> Vec<KeySet> {
+    let of_shard = |ranges: &Vec<(u16, u16)>| {
+        let owns = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+        let owned = keys.names.iter().enumerate().filter(|(_, key)| owns(slot_of(key).0));
+        owned.map(|(at, _)| 1 << at).sum()
+    };
+    cluster.checkers.shard_clocks.owned().values().map(of_shard).collect()
+}

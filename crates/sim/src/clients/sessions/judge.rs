@@ -1,0 +1,319 @@
+//! Judges the replies to a call, and finds the commands that ran.
+//!
+//! A *refusal* is an error that the model knows nothing of, such as `OOM` or `NOPERM`. Each refusal
+//! needs a cause in the run, and each command that ran needs the absence of such causes.
+
+use flotilla_resp::Value;
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+
+use super::outcomes::runs_all_steps;
+use super::{Pending, Sessions};
+use crate::check::documents::{Document, Rights};
+use crate::cluster::Cluster;
+use crate::features::VALUE_BYTES_MAX;
+use crate::marks::Mark;
+use crate::mixed::Step;
+use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
+use crate::mixed::composer::{Role, timeout_ms};
+use crate::mixed::replies::code;
+use crate::queue::Micros;
+
+const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+
+/// Parts of the errors for a user who lacks a right, or no longer exists.
+const DENIALS: [&str; 4] =
+    ["NOPERM", "user executing the script", "ACL failure", "UNBLOCKED the user"];
+
+/// The judgement of one call.
+pub(super) struct Judge<'a> {
+    cluster: &'a Cluster,
+    sessions: &'a Sessions,
+    pending: &'a Pending,
+    role: Role,
+    machine: usize,
+    /// The commands that ran, each with its reply, and whether a script ran the command.
+    pub(super) ran: Vec<(&'a Step, Option<&'a Value>, bool)>,
+    /// Whether the replies leave open what ran.
+    pub(super) is_uncertain: bool,
+    pub(super) marks: Vec<Mark>,
+}
+
+impl<'a> Judge<'a> {
+    /// Begins to judge a call of the session at `at`.
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        sessions: &'a Sessions,
+        at: usize,
+        pending: &'a Pending,
+    ) -> Self {
+        let session = &sessions.all[at];
+        let (role, machine) = (session.role, session.connection.machine);
+        Self {
+            cluster,
+            sessions,
+            pending,
+            role,
+            machine,
+            ran: Vec::new(),
+            is_uncertain: false,
+            marks: Vec::new(),
+        }
+    }
+
+    /// Returns whether the call has succeeded as a whole.
+    pub(super) fn judge_call(&mut self) -> Result<bool, String> {
+        let pending = self.pending;
+        let reply = pending.replies.last().expect("a call has a reply");
+        match &pending.call {
+            Call::Single(item) => self.judge_item(item, reply)?,
+            Call::Transaction(items, closing) => self.judge_transaction(items, *closing)?,
+            Call::Watch(step) => self.judge_step(step, reply, false)?,
+            Call::Unchecked(_) => {}
+            Call::Intrusion(_) => {
+                let refusals = ["NOAUTH", "LOADING", "CLUSTERDOWN", "UNAVAILABLE", "ERR"];
+                if !reply.as_error().is_some_and(|error| refusals.contains(&code(error))) {
+                    return Err("a stranger gets an answer".to_owned());
+                }
+                self.marks.push(Mark::StrangerRefused);
+            }
+            _ if self.is_refusal(&[], reply)? => {}
+            Call::Greeting(_, Some(version)) => match reply.as_error() {
+                Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
+                // A node without a lease may log in by its old users, and runs no command (P19).
+                None if self.cluster.machines[self.machine].stale_at >= Some(pending.sent) => {}
+                None => self.sees(Document::User, |it| it == *version && it > 0)?,
+            },
+            Call::Probe(_, document) => {
+                let exists = matches!(reply, Value::Simple(_));
+                self.sees(*document, |version| (version > 0) == exists)?;
+            }
+            // There was nothing to remove.
+            Call::Change(_, document, 0)
+                if matches!(reply, Value::Error(_) | Value::Integer(0)) =>
+            {
+                let until = self.sessions.documents.absent_until(*document, pending.number);
+                return self.is_in_time(*document, until).map(|()| false);
+            }
+            // At level 0 there are no users and databases.
+            Call::Greeting(..) | Call::Change(..)
+                if reply.as_error().is_some() && pending.level > 0 =>
+            {
+                return Err("a valid command fails".to_owned());
+            }
+            Call::Greeting(..) | Call::Change(..) => {}
+        }
+        Ok(reply.as_error().is_none())
+    }
+
+    fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {
+        let [multi, queued @ .., last] = self.pending.replies.as_slice() else {
+            unreachable!("a transaction has two replies at least")
+        };
+        if self.is_refusal(&[], multi)? {
+            let is_refused = |reply: &Value| reply.as_error().is_some();
+            let is_whole = queued.iter().all(is_refused);
+            return is_whole.then_some(()).ok_or("MULTI is refused, and its commands run".into());
+        }
+        let mut is_spoiled = closing == Closing::Spoiled;
+        for (item, reply) in items.iter().zip(queued) {
+            if self.is_refusal(item.steps(), reply)? {
+                is_spoiled = true;
+            } else if reply.as_bytes() != Some(b"QUEUED") {
+                return Err("a command is not queued".to_owned());
+            }
+        }
+        let steps: Vec<Step> = self.pending.call.steps().cloned().collect();
+        match last {
+            Value::Simple(_) if closing == Closing::Discard => Ok(()),
+            Value::Error(error) if is_spoiled && code(error) == "EXECABORT" => Ok(()),
+            Value::Error(_) if self.is_refusal(&steps, last)? => Ok(()),
+            // A script that reaches a limit undoes its whole transaction.
+            Value::Error(_)
+                if items.iter().any(Item::reaches_limit) && self.cluster.level() >= Some(2) =>
+            {
+                Ok(())
+            }
+            Value::Null if !is_spoiled => Ok(()),
+            Value::Array(replies) if !is_spoiled && replies.len() == items.len() => {
+                items.iter().zip(replies).try_for_each(|(item, reply)| self.judge_item(item, reply))
+            }
+            _ => Err("the transaction has a wrong reply".to_owned()),
+        }
+    }
+
+    fn judge_item(&mut self, item: &'a Item, reply: &'a Value) -> Result<(), String> {
+        match item {
+            Item::Command(step) => self.judge_step(step, reply, false),
+            Item::Script(script) if self.is_refusal(&script.steps, reply)? => Ok(()),
+            Item::Script(script) => self.judge_script(script, reply),
+        }
+    }
+
+    fn judge_script(&mut self, script: &'a Script, reply: &'a Value) -> Result<(), String> {
+        let document = match script.source {
+            Source::Text { .. } => None,
+            Source::Loaded => Some(Document::Script),
+            Source::Function => Some(Document::Library),
+        };
+        let sees = |it: &Self, is_wanted: &dyn Fn(u64) -> bool| {
+            document.map_or(Ok(()), |document| it.sees(document, is_wanted))
+        };
+        let may_run = |step: &&Step| !script.is_read_only || !step.spec.is_write();
+        match (reply, script.ending) {
+            (Value::Error(error), _)
+                if document.is_some()
+                    && (code(error) == "NOSCRIPT" || error.contains("not found")) =>
+            {
+                sees(self, &|version| version == 0)
+            }
+            (Value::Error(_), Ending::Limit) if self.pending.level >= LEVEL_2 => {
+                self.marks.push(Mark::ScriptStopped);
+                Ok(())
+            }
+            (Value::Error(_), Ending::Error | Ending::Limit) => {
+                let is_known = runs_all_steps(self.cluster, self.role, self.pending);
+                self.is_uncertain |= !is_known || script.ending == Ending::Limit;
+                self.ran.extend(script.steps.iter().filter(may_run).map(|step| (step, None, true)));
+                Ok(())
+            }
+            (Value::Array(parts), Ending::Return | Ending::Long) => {
+                let [Value::Integer(version), Value::Array(replies)] = parts.as_slice() else {
+                    return Err("the script has a wrong reply".to_owned());
+                };
+                sees(self, &|it| it == *version as u64)?;
+                if replies.len() != script.steps.len() {
+                    return Err("the script has a wrong number of replies".to_owned());
+                }
+                self.check_memory(script.steps.first().filter(may_run).zip(replies.first()), 2)?;
+                for (step, reply) in script.steps.iter().zip(replies) {
+                    if may_run(&step) {
+                        self.judge_step(step, reply, true)?;
+                    } else if reply.as_error().is_none() {
+                        return Err("a read-only script has written".to_owned());
+                    }
+                }
+                Ok(())
+            }
+            _ => Err("the script has a wrong reply".to_owned()),
+        }
+    }
+
+    fn judge_step(
+        &mut self,
+        step: &'a Step,
+        reply: &'a Value,
+        is_in_script: bool,
+    ) -> Result<(), String> {
+        let is_alone = matches!(self.pending.call, Call::Single(Item::Command(_)));
+        let may_grow = step.spec.has_flag("denyoom");
+        if is_alone && !may_grow && reply.as_error().map(code) == Some("OOM") {
+            return Err("a command that needs no memory is refused".to_owned());
+        }
+        if self.is_refusal(std::slice::from_ref(step), reply)? {
+            // Other shards may have done their parts.
+            let is_split = is_alone && step.is_of_keyspace() && step.spec.is_write();
+            self.is_uncertain |= is_split && !self.sessions.composer.has_one_shard;
+            return Ok(());
+        }
+        let level = step.spec.level_of(step.args.as_args());
+        if reply.as_error().is_some() {
+            // A script does not learn why a command is unknown. Level 2 has widened some commands.
+            let is_widened = step.is_of_keyspace() && self.pending.level < LEVEL_2;
+            if is_in_script && (level > self.pending.level || is_widened) {
+                return Ok(());
+            }
+        } else if self.cluster.level().is_some_and(|highest| highest < level) {
+            return Err(format!("a command of feature level {level} runs too early"));
+        } else if self.role == Role::Restricted {
+            self.sees(Document::User, |it| it > 0 && Rights::of(it).allows(step))?;
+        }
+        if !is_in_script {
+            self.check_memory(Some((step, reply)), 0)?;
+        }
+        if !is_in_script && self.is_oversized(std::slice::from_ref(step)) {
+            return Err("a value above the limit is accepted".to_owned());
+        }
+        self.ran.push((step, Some(reply), is_in_script));
+        Ok(())
+    }
+
+    /// A node that is at its memory limit lets no data grow, from this feature level on.
+    fn check_memory(&self, ran: Option<(&Step, &Value)>, level: u8) -> Result<(), String> {
+        let Some((step, reply)) = ran.filter(|_| self.pending.level >= level) else {
+            return Ok(());
+        };
+        let grows = step.spec.has_flag("denyoom") && reply.as_error().is_none();
+        let is_full = !self.cluster.config.changes_places()
+            && self.cluster.lacks_memory_since(self.machine, self.pending.sent);
+        if grows && is_full { Err("data grows above the memory limit".to_owned()) } else { Ok(()) }
+    }
+
+    /// Whether a reply to these commands is a refusal.
+    ///
+    /// # Errors
+    /// The refusal has no cause.
+    fn is_refusal(&mut self, steps: &[Step], reply: &Value) -> Result<bool, String> {
+        let Some(error) = reply.as_error() else { return Ok(false) };
+        let error = error.strip_prefix(ABORTED).unwrap_or(error);
+        let (cluster, Pending { sent, level, .. }) = (self.cluster, self.pending);
+        let has = |text: &str| error.contains(text);
+        let has_cause = match code(error) {
+            "UNCERTAIN" => {
+                self.is_uncertain = true;
+                !cluster.is_orderly_at(*sent)
+            }
+            // A node that starts or leaves refuses at once; a timeout is the cluster's failure.
+            "CLUSTERDOWN" | "UNAVAILABLE" if !has("load") && cluster.is_orderly_at(*sent) => {
+                !cluster.has_waited_for_timeout(*sent)
+            }
+            "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
+            "MISCONF" => cluster.may_lack_disk(),
+            "OOM" => {
+                self.marks.push(Mark::NoMemory);
+                cluster.has_lacked_memory()
+            }
+            // A blocked client gets this when its user is deleted.
+            "NOAUTH" => {
+                self.sees(Document::User, |it| it == 0)?;
+                self.role == Role::Restricted && steps.iter().any(|it| timeout_ms(it).is_some())
+            }
+            _ if DENIALS.into_iter().any(has) => {
+                self.marks.push(Mark::Denied);
+                let denies = |it| it == 0 || !steps.iter().all(|step| Rights::of(it).allows(step));
+                self.sees(Document::User, denies)?;
+                self.role == Role::Restricted
+            }
+            _ if has("feature level") => *level < FEATURE_LEVEL,
+            _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
+            _ if has("a cross-shard transaction can do only") => {
+                (!self.sessions.composer.has_one_shard || *level < LEVEL_2)
+                    && steps.iter().any(Step::is_of_keyspace)
+            }
+            _ => return Ok(false),
+        };
+        if has_cause { Ok(true) } else { Err("a refusal has no cause".to_owned()) }
+    }
+
+    fn is_oversized(&self, steps: &[Step]) -> bool {
+        let mut words = steps.iter().flat_map(|step| step.args.as_args().iter());
+        self.cluster.config.node.max_value_bytes == VALUE_BYTES_MAX
+            && words.any(|word| word.len() > VALUE_BYTES_MAX)
+    }
+
+    /// Checks that the call can have seen a version of the document that `is_wanted` accepts.
+    fn sees(&self, document: Document, is_wanted: impl Fn(u64) -> bool) -> Result<(), String> {
+        self.is_in_time(document, self.sessions.documents.visible_until(document, is_wanted))
+    }
+
+    fn is_in_time(&self, document: Document, until: Option<Micros>) -> Result<(), String> {
+        match until {
+            None => Err(format!("the reply fits no version of {document:?}")),
+            Some(until) if until < self.pending.sent && self.cluster.config.checks_freshness() => {
+                Err(format!(
+                    "the reply ignores a change of {document:?} acknowledged at {until} µs"
+                ))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}

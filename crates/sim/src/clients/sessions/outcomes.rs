@@ -1,0 +1,304 @@
+//! Records the outcome of each call: its commands, its watch, its messages, or its change.
+
+use flotilla_resp::Value;
+
+use super::judge::Judge;
+use super::{Pending, Sessions};
+use crate::check::documents::{Document, Rights};
+use crate::check::sequential::{Kind, Operation};
+use crate::clock::right_ms;
+use crate::cluster::Cluster;
+use crate::fault::Fault;
+use crate::marks::Mark;
+use crate::mixed::call::{Call, Closing, Ending, Item, Source};
+use crate::mixed::composer::{Role, is_publish, timeout_ms};
+use crate::mixed::{ALL_KEYS, Step, members};
+use crate::queue::Micros;
+use crate::scenario::MILLI;
+
+/// In a calm cluster, a blocked client is woken within this time.
+const WOKEN_WITHIN: Micros = 350 * MILLI;
+/// In a calm cluster, a blocked client learns within this time that it has lost its right.
+const INTERRUPTED_WITHIN: Micros = 100 * MILLI;
+/// A shard ends a watch after this time on its clock, which may jump ahead.
+const WATCH_LIFETIME_MS: u64 = 3_600_000;
+
+impl Sessions {
+    /// Judges a call that has all its replies.
+    pub(super) fn judge_replies(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        id: u64,
+        pending: &Pending,
+    ) -> Result<(), String> {
+        let mut judge = Judge::new(cluster, self, at, pending);
+        let is_done = judge.judge_call()?;
+        let Judge { ran, is_uncertain, marks, .. } = judge;
+        let steps: Vec<_> = ran
+            .into_iter()
+            .map(|(step, reply, in_script)| (self.in_context(at, step, in_script), reply.cloned()))
+            .collect();
+        for mark in marks {
+            cluster.counters.marks.reach(mark);
+        }
+        cluster.counters.completed += u64::from(is_done);
+        let kind = self.follow_watch(cluster, at, pending, is_done)?;
+        if is_uncertain {
+            self.record_unknown(cluster, at, id, pending);
+            return Ok(());
+        }
+        if let Call::Change(_, document, _) = pending.call {
+            if is_done {
+                cluster.counters.documents_changed += 1;
+                self.documents.acknowledge(document, pending.number, cluster.now);
+            } else {
+                self.documents.refuse(document, pending.number);
+            }
+        }
+        self.judge_lost_right(cluster, at, pending)?;
+        self.record_messages(cluster, at, pending, &steps)?;
+        self.record(
+            cluster,
+            at,
+            Operation { kind, ..operation(cluster, id, pending, steps) },
+            pending,
+        );
+        Ok(())
+    }
+
+    /// Follows the connection's watch through a call. Returns how the call counts.
+    fn follow_watch(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        pending: &Pending,
+        is_done: bool,
+    ) -> Result<Kind, String> {
+        let connection = &mut self.all[at].connection;
+        let last = pending.replies.last().expect("a call has a reply");
+        match &pending.call {
+            Call::Watch(_) if is_done => {
+                if connection.watch.is_none() {
+                    connection.watch_clock_ms = pending.clock_ms;
+                }
+                return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
+            }
+            Call::Watch(_) => connection.is_watch_unknown = true,
+            Call::Unchecked(step) if step.spec.name == "unwatch" => {
+                connection.watch = None;
+                connection.is_watch_unknown |= !is_done;
+            }
+            Call::Transaction(..) => {
+                let (watch, was_unknown) = (connection.watch.take(), connection.is_watch_unknown);
+                let has_run = matches!(last, Value::Null | Value::Array(_));
+                // `EXEC` and `DISCARD` end every watch, unless `MULTI` has failed.
+                connection.is_watch_unknown =
+                    pending.replies[0].as_error().is_some() && (was_unknown || watch.is_some());
+                let age_ms = cluster
+                    .checkers
+                    .shard_clocks
+                    .bounds_ms()
+                    .1
+                    .saturating_sub(connection.watch_clock_ms);
+                let has_jumped = cluster.counters.fault(Fault::ClocksAhead) > 0;
+                let is_excused = has_jumped && age_ms >= WATCH_LIFETIME_MS;
+                cluster.counters.watches_checked += u64::from(has_run && watch.is_some());
+                return match (watch, last) {
+                    _ if was_unknown || !has_run => Ok(Kind::Plain),
+                    (Some(_), Value::Null) if is_excused => Ok(Kind::Plain),
+                    (Some(watch), Value::Null) => Ok(Kind::Aborted(watch)),
+                    (Some(watch), _) => Ok(Kind::Exec(watch)),
+                    (None, Value::Null) => Err("EXEC has failed without a watch".to_owned()),
+                    (None, _) => Ok(Kind::Plain),
+                };
+            }
+            _ => {}
+        }
+        Ok(Kind::Plain)
+    }
+
+    /// In a calm cluster, a blocked client that loses its right gets an error without delay.
+    fn judge_lost_right(
+        &self,
+        cluster: &Cluster,
+        at: usize,
+        pending: &Pending,
+    ) -> Result<(), String> {
+        let Call::Single(Item::Command(step)) = &pending.call else { return Ok(()) };
+        let allows = |version| version > 0 && Rights::of(version).allows(step);
+        let is_judged = self.all[at].role == Role::Restricted
+            && cluster.is_calm_at(pending.sent)
+            && timeout_ms(step).is_some()
+            && pending.replies == [Value::Null];
+        match self.documents.visible_until(Document::User, allows) {
+            Some(until) if is_judged && until < cluster.now.saturating_sub(INTERRUPTED_WITHIN) => {
+                Err(format!(
+                    "the client stays blocked without its right, which ended at {until} µs"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn record_messages(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        pending: &Pending,
+        ran: &[(Step, Option<Value>)],
+    ) -> Result<(), String> {
+        let (machine, is_calm) =
+            (self.all[at].connection.machine, cluster.is_calm_at(pending.sent));
+        for step in pending.call.steps().filter(|step| is_publish(step.spec)) {
+            let text = step.words()[2];
+            if ran.iter().any(|(it, _)| is_publish(it.spec) && it.words()[2] == text) {
+                let reaches = |other| is_calm || other == machine;
+                self.messages.publish(text, (pending.number, cluster.now), reaches);
+            } else {
+                self.messages.refuse(text)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn record(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        mut operation: Operation,
+        pending: &Pending,
+    ) {
+        let blocked = match &pending.call {
+            Call::Single(Item::Command(step)) => timeout_ms(step).map(|ms| (step, ms)),
+            _ => None,
+        };
+        if blocked.is_some_and(|(step, _)| step.spec.name == "xreadgroup") {
+            let times = (operation.sent, operation.returned);
+            self.generations[pending.generation].group_reads.push(times);
+        }
+        operation.steps.retain(|(step, _)| step.keys != 0);
+        if operation.steps.is_empty() && operation.kind == Kind::Plain {
+            return;
+        }
+        let (role, is_calm) = (self.all[at].role, cluster.is_calm_at(pending.sent));
+        let generation = &mut self.generations[pending.generation];
+        if let Some((step, timeout_ms)) = blocked {
+            if pending.replies == [Value::Null] && !operation.is_optional {
+                cluster.counters.marks.reach(Mark::BlockedInVain);
+                if is_calm {
+                    operation.sent += (timeout_ms * MILLI).saturating_sub(WOKEN_WITHIN);
+                }
+                // The node looks at each key at a moment of its own.
+                let part = |key: usize| Operation {
+                    kind: Kind::TimedOut,
+                    view: 1 << key,
+                    ..operation.clone()
+                };
+                return generation
+                    .operations
+                    .extend(members(step.keys).map(|key| (part(key), false)));
+            }
+            // Rights count when a command takes effect, however long it was blocked.
+            let allows = |version| version > 0 && Rights::of(version).allows(step);
+            let until = self.documents.visible_until(Document::User, allows);
+            let has_data = matches!(pending.replies[..], [Value::Array(_) | Value::Bulk(_)]);
+            if let Some(until) = until.filter(|_| is_calm && has_data && role == Role::Restricted) {
+                operation.returned = operation.returned.min(until.saturating_add(WOKEN_WITHIN));
+            }
+        }
+        let is_split = match &pending.call {
+            Call::Single(Item::Command(step)) => step.is_of_keyspace(),
+            call => matches!(call, Call::Watch(_)),
+        };
+        generation.operations.push((operation, is_split));
+    }
+
+    /// Records a call that may or may not take effect, at any later time.
+    pub(super) fn record_unknown(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        id: u64,
+        pending: &Pending,
+    ) {
+        let mut steps = Vec::new();
+        for item in pending.call.items() {
+            let is_read_only = matches!(item, Item::Script(script) if script.is_read_only);
+            let writes = item.steps().iter().filter(|step| step.spec.is_write() && !is_read_only);
+            steps.extend(writes.map(|step| (self.in_context(at, step, false), None)));
+        }
+        let is_dropped =
+            matches!(pending.call, Call::Transaction(_, closing) if closing != Closing::Exec);
+        if steps.is_empty() || is_dropped {
+            return;
+        }
+        cluster.counters.unknown += 1;
+        let is_one_command = matches!(pending.call, Call::Single(Item::Command(_)));
+        let may_fail_alone = |item: &Item| {
+            matches!(item, Item::Script(it) if it.ending == Ending::Limit
+                || (pending.call.items().len() > 1 && !matches!(it.source, Source::Text { .. })))
+        };
+        let is_all_or_nothing = is_one_command
+            || (runs_all_steps(cluster, self.all[at].role, pending)
+                && !pending.call.items().iter().any(may_fail_alone));
+        if !is_all_or_nothing || steps.iter().any(|(step, _)| step.has_random_effect()) {
+            let known_until = &mut self.generations[pending.generation].known_until;
+            *known_until = pending.sent.saturating_sub(1).min(*known_until);
+        }
+        let operation = operation(cluster, id, pending, steps);
+        let clocks_ms = (operation.clocks_ms.0, u64::MAX);
+        self.record(
+            cluster,
+            at,
+            Operation { returned: Micros::MAX, is_optional: true, clocks_ms, ..operation },
+            pending,
+        );
+    }
+
+    /// A command with the database and the protocol in which the command ran.
+    fn in_context(&self, at: usize, step: &Step, is_in_script: bool) -> Step {
+        let (connection, mut step) = (&self.all[at].connection, step.clone());
+        step.args.set_database(connection.database);
+        if step.spec.replies_by_protocol && (is_in_script || !connection.is_resp3) {
+            step.args.set_resp2();
+        }
+        step
+    }
+}
+
+/// Whether nothing can refuse single commands of a call.
+pub(super) fn runs_all_steps(cluster: &Cluster, role: Role, pending: &Pending) -> bool {
+    let exists = |step: &Step| step.spec.level_of(step.args.as_args()) <= pending.level;
+    role == Role::Default
+        && !cluster.may_lack_disk()
+        && !cluster.has_lacked_memory()
+        && pending.call.steps().all(exists)
+}
+
+fn operation(
+    cluster: &Cluster,
+    connection: u64,
+    pending: &Pending,
+    steps: Vec<(Step, Option<Value>)>,
+) -> Operation {
+    // A node that runs a command on borrowed values takes the time from the wall clocks (P16).
+    let drifted_ms = cluster.now / MILLI * cluster.config.drift_ppm / 1_000_000;
+    let error_ms = match cluster.counters.fault(Fault::ClocksAhead) {
+        0 => 4 * (cluster.config.wall_error_ms() + drifted_ms) + 10,
+        _ => u64::MAX,
+    };
+    let highest_ms = cluster.checkers.shard_clocks.bounds_ms().1.max(right_ms(cluster.now));
+    Operation {
+        kind: Kind::Plain,
+        steps,
+        view: ALL_KEYS,
+        shard_keys: 0,
+        sent: pending.sent,
+        returned: cluster.now,
+        is_optional: false,
+        clocks_ms: (pending.clock_ms.saturating_sub(error_ms), highest_ms.saturating_add(error_ms)),
+        connection,
+        call: pending.number,
+    }
+}

@@ -1,0 +1,511 @@
+//! Workers: clients of queues and channels, which wait for what others put there. Each has one
+//! connection at a time and one request on it; it loses its connection, or its patience, and dials
+//! another node.
+
+mod audit;
+
+use std::collections::VecDeque;
+
+use flotilla_node::PortKind;
+use flotilla_resp::{Value, encode_command, parse_value};
+
+use crate::check::channels::{Heard, message};
+use crate::check::jobs::{Jobs, Pushed};
+use crate::cluster::Cluster;
+use crate::event::ClientEvent;
+use crate::network::{Link, Party, Piece};
+use crate::queue::Micros;
+use crate::scenario::{MILLI, SECOND};
+
+/// Queues whose jobs are taken out, each in any shard.
+const QUEUES: [&str; 2] = ["jobs:0", "jobs:1"];
+/// The same as sorted sets.
+const RANKED: [&str; 2] = ["ranked:0", "ranked:1"];
+/// Streams whose jobs a consumer group reads. No job is acknowledged, so all stay pending.
+const FEEDS: [&str; 2] = ["feed:0", "feed:1"];
+/// Queues whose jobs are moved to the list behind them, which may be in another shard.
+const MOVED: [(&str, &str); 2] = [("orders:0", "done:0"), ("orders:1", "done:1")];
+const CHANNELS: [&str; 2] = ["news:0", "news:1"];
+/// So long a client waits for a job, seconds; 0 stands for ever.
+const TIMEOUTS: [&str; 4] = ["0", "0.02", "0.4", "2"];
+/// And when the run comes to its end.
+const LAST_TIMEOUT: &str = "0.05";
+/// A worker usually rests so long between its requests.
+const REST: Micros = 30 * MILLI;
+/// And after an error, or without a connection.
+const ERROR_REST: Micros = 60 * MILLI;
+/// Out of 100 requests so many are walked away from.
+const WALKS_PERCENT: u64 = 5;
+/// After this time at most.
+const WALKS_WITHIN: Micros = SECOND;
+
+/// What a worker does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// Puts jobs into queues.
+    Produces,
+    /// Takes jobs out of queues.
+    Takes,
+    /// Moves jobs to the lists of what is done.
+    Moves,
+    /// Reads jobs of streams as a consumer of their group.
+    Consumes,
+    /// Publishes messages.
+    Publishes,
+    /// Listens to channels.
+    Listens,
+    /// Asks what its script says; any error is a failure of the run.
+    Audits,
+}
+
+impl Role {
+    fn waits_for_jobs(self) -> bool {
+        matches!(self, Self::Takes | Self::Moves | Self::Consumes)
+    }
+}
+
+/// The workers of a run.
+const CREW: [Role; 11] = [
+    Role::Produces,
+    Role::Produces,
+    Role::Takes,
+    Role::Takes,
+    Role::Moves,
+    Role::Moves,
+    Role::Consumes,
+    Role::Consumes,
+    Role::Publishes,
+    Role::Listens,
+    Role::Listens,
+];
+
+/// What an answer is awaited to.
+#[derive(Clone, Debug)]
+enum Asked {
+    /// A job was put into a queue.
+    Push(usize),
+    /// Jobs are wanted from this queue or its twin, perhaps for ever. So many may be lost with the
+    /// connection.
+    Take { from: &'static str, may_lose: usize, forever: bool },
+    /// This element of a list is wanted, and no other.
+    Element(String),
+    /// A consumer group is to exist.
+    Group,
+    /// A message was published.
+    Publish,
+    /// All that comes by channels is wanted.
+    Listen,
+    /// What a list has is wanted.
+    List,
+    /// Keys are changed, and any number is the right reply.
+    Change,
+}
+
+type Request = (Vec<String>, Asked);
+
+#[derive(Debug)]
+struct Worker {
+    role: Role,
+    home: usize,
+    link: Link,
+    dials: u64,
+    unread: Vec<u8>,
+    /// What it is to ask, if it does not make that up.
+    script: VecDeque<Request>,
+    asked: Option<Request>,
+    /// When it asked.
+    since: Micros,
+    /// What has come by channels on this connection.
+    heard: Heard,
+    /// Whether it hears all that is published from now on.
+    listens: bool,
+    done: bool,
+}
+
+/// All workers, and what they have seen.
+#[derive(Debug, Default)]
+pub(crate) struct Workers {
+    all: Vec<Worker>,
+    jobs: Jobs,
+    messages: u64,
+    /// What the lists had that were asked for.
+    lists: Vec<Vec<Vec<u8>>>,
+    /// How many have heard what was published last.
+    listeners: Vec<i64>,
+    /// Whether the run comes to its end: nothing new is put anywhere.
+    ends: bool,
+}
+
+impl Workers {
+    /// The workers of a run begin, if it has any.
+    pub(super) fn hire(&mut self, cluster: &mut Cluster) {
+        if cluster.config.workload.has_workers {
+            for role in CREW {
+                self.add_worker(cluster, role, VecDeque::new());
+            }
+        }
+    }
+
+    fn add_worker(
+        &mut self,
+        cluster: &mut Cluster,
+        role: Role,
+        script: VecDeque<Request>,
+    ) -> usize {
+        let out = cluster.outcasts();
+        let homes: Vec<usize> =
+            (0..cluster.machines.len()).filter(|at| !out.contains(at)).collect();
+        self.all.push(Worker {
+            role,
+            home: *cluster.random.pick(&homes),
+            link: Link::None,
+            dials: 0,
+            unread: Vec::new(),
+            script,
+            asked: None,
+            since: cluster.now,
+            heard: Heard::default(),
+            listens: false,
+            done: false,
+        });
+        let worker = self.all.len() - 1;
+        let delay = cluster.random.below(100 * MILLI);
+        cluster.after(delay, ClientEvent::Work { worker });
+        worker
+    }
+
+    /// A worker goes on: it dials, or asks.
+    pub(super) fn work(&mut self, cluster: &mut Cluster, at: usize) {
+        let worker = &mut self.all[at];
+        if worker.done || worker.asked.is_some() {
+            return;
+        }
+        match worker.link {
+            Link::Dialing => {}
+            Link::None => {
+                worker.link = Link::Dialing;
+                worker.dials += 1;
+                let (dials, home) = (worker.dials, worker.home);
+                cluster.dial(Party::Worker { at }, dials, home, PortKind::Plain);
+            }
+            Link::Up(id) => self.worker_asks(cluster, at, id),
+        }
+    }
+
+    fn worker_asks(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        let Some(request) = self.next_request(cluster, at) else {
+            self.all[at].done = true;
+            return;
+        };
+        cluster.tell(|| format!("worker {at} asks {}", request.0.join(" ")));
+        let words: Vec<&[u8]> = request.0.iter().map(String::as_bytes).collect();
+        let mut bytes = Vec::new();
+        encode_command(&words, &mut bytes);
+        let worker = &mut self.all[at];
+        (worker.asked, worker.since) = (Some(request), cluster.now);
+        let (dials, since) = (worker.dials, worker.since);
+        cluster.trace.mix_bytes(&bytes);
+        cluster.send(id, 0, bytes);
+        if !self.ends && cluster.random.chance(WALKS_PERCENT) {
+            let delay = cluster.random.below(WALKS_WITHIN);
+            cluster.after(delay, ClientEvent::WalkAway { worker: at, dials, since });
+        }
+    }
+
+    /// What a worker asks next; nothing if it has done its work.
+    fn next_request(&mut self, cluster: &mut Cluster, at: usize) -> Option<Request> {
+        if let Some(request) = self.all[at].script.pop_front() {
+            return Some(request);
+        }
+        let ends = self.ends;
+        let timeout = if ends { LAST_TIMEOUT } else { *cluster.random.pick(&TIMEOUTS) };
+        let forever = timeout == "0";
+        Some(match self.all[at].role {
+            Role::Produces | Role::Publishes if ends => return None,
+            Role::Produces => {
+                let twins = *cluster.random.pick(&[QUEUES, RANKED, FEEDS, MOVED.map(|it| it.0)]);
+                let queue = *cluster.random.pick(&twins);
+                self.push(at, queue)
+            }
+            Role::Takes => {
+                let kind = cluster.random.below(6);
+                let [one, other] = if kind < 3 { QUEUES } else { RANKED };
+                let (line, may_lose) = match kind {
+                    0 => (format!("BLMPOP {timeout} 2 {other} {one} LEFT COUNT 3"), 3),
+                    1 => (format!("BRPOP {other} {one} {timeout}"), 1),
+                    2 => (format!("BLPOP {one} {other} {timeout}"), 1),
+                    3 => (format!("BZMPOP {timeout} 2 {other} {one} MIN COUNT 3"), 3),
+                    4 => (format!("BZPOPMAX {other} {one} {timeout}"), 1),
+                    _ => (format!("BZPOPMIN {one} {other} {timeout}"), 1),
+                };
+                request(&line, Asked::Take { from: one, may_lose, forever })
+            }
+            Role::Moves => {
+                let (from, to) = *cluster.random.pick(&MOVED);
+                let line = format!("BLMOVE {from} {to} LEFT RIGHT {timeout}");
+                request(&line, Asked::Take { from, may_lose: 0, forever })
+            }
+            Role::Consumes => {
+                let ([one, other], ms) = (FEEDS, timeout.parse().unwrap_or(0.0) * 1e3);
+                let read = format!("XREADGROUP GROUP g c{at} COUNT 2 BLOCK {ms:.0}");
+                let line = format!("{read} STREAMS {one} {other} > >");
+                request(&line, Asked::Take { from: one, may_lose: 0, forever })
+            }
+            Role::Publishes => {
+                self.messages += 1;
+                let channel = *cluster.random.pick(&CHANNELS);
+                let publisher = (at, self.all[at].dials);
+                publication(channel, message(publisher, self.messages))
+            }
+            Role::Listens => {
+                let by_name = cluster.random.chance(50);
+                let line = if by_name { "SUBSCRIBE news:0 news:1" } else { "PSUBSCRIBE news:*" };
+                request(line, Asked::Listen)
+            }
+            Role::Audits => return None,
+        })
+    }
+
+    /// Puts a new job into a queue.
+    fn push(&mut self, at: usize, queue: &str) -> Request {
+        let is_popped = QUEUES.contains(&queue) || RANKED.contains(&queue);
+        let number = self.jobs.add(at, !is_popped);
+        let line = match queue {
+            _ if RANKED.contains(&queue) => format!("ZADD {queue} {number}.5 {number}"),
+            _ if FEEDS.contains(&queue) => format!("XADD {queue} * job {number}"),
+            _ => format!("RPUSH {queue} {number}"),
+        };
+        request(&line, Asked::Push(number))
+    }
+
+    /// Bytes of replies and messages.
+    pub(super) fn worker_reads(&mut self, cluster: &mut Cluster, at: usize, id: u64, bytes: &[u8]) {
+        if self.all[at].link != Link::Up(id) {
+            return;
+        }
+        let mut unread = std::mem::take(&mut self.all[at].unread);
+        unread.extend_from_slice(bytes);
+        let mut read = 0;
+        loop {
+            match parse_value(&unread[read..]) {
+                Ok(None) => break,
+                Ok(Some((reply, length))) => {
+                    read += length;
+                    cluster.tell(|| format!("worker {at} reads {reply:?}"));
+                    if let Err(wrong) = self.worker_has(cluster, at, &reply) {
+                        return cluster.fail(format!("worker {at}: {wrong}"));
+                    }
+                }
+                Err(error) => {
+                    return cluster.fail(format!("worker {at} can't read its replies: {error}"));
+                }
+            }
+        }
+        unread.drain(..read);
+        self.all[at].unread = unread;
+    }
+
+    /// An answer or a message; the error says what is wrong with it.
+    fn worker_has(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        reply: &Value,
+    ) -> Result<(), String> {
+        if self.all[at].role == Role::Listens && reply.as_error().is_none() {
+            return self.worker_hears(cluster, at, reply);
+        }
+        let asked = self.all[at].asked.take();
+        let (words, asked) = asked.ok_or_else(|| format!("{reply:?} came without asking"))?;
+        let mut rest = cluster.random.heavy_tailed(REST);
+        let jobs = &mut self.jobs;
+        let texts = jobs_in(reply);
+        match (&asked, reply) {
+            (Asked::Group, Value::Simple(_)) | (Asked::Change, Value::Integer(_)) => {}
+            (Asked::Group, Value::Error(error)) if error.starts_with("BUSYGROUP") => {}
+            (Asked::Take { .. }, Value::Error(error)) if error.starts_with("NOGROUP") => {
+                self.all[at].script.extend(create_groups());
+            }
+            (_, Value::Error(error)) => {
+                rest = cluster.random.between(ERROR_REST / 2, ERROR_REST);
+                self.worker_is_refused(cluster, at, (words, asked), error)?;
+            }
+            (Asked::Push(number), Value::Integer(_) | Value::Bulk(_)) => {
+                jobs.pushed(*number, Pushed::Yes);
+            }
+            (Asked::Take { .. }, Value::Null) => self.all[at].done = self.ends,
+            (Asked::Take { .. }, _) if !texts.is_empty() => {
+                texts.iter().try_for_each(|text| jobs.taken(text))?;
+                cluster.counters.jobs_taken += texts.len() as u64;
+            }
+            (Asked::Element(wanted), _) => {
+                if texts != [wanted.as_bytes()] {
+                    return Err(format!("it was blocked in place {wanted}, and got {reply:?}"));
+                }
+            }
+            (Asked::Publish, Value::Integer(count)) => self.listeners.push(*count),
+            (Asked::List, Value::Array(_) | Value::Null) => self.lists.push(texts),
+            _ => return Err(format!("{reply:?} is no answer to {}", words.join(" "))),
+        }
+        cluster.after(rest, ClientEvent::Work { worker: at });
+        Ok(())
+    }
+
+    /// An error says that nothing was done, or that nobody knows.
+    fn worker_is_refused(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        asked: Request,
+        error: &str,
+    ) -> Result<(), String> {
+        let code = error.split(' ').next().unwrap_or_default();
+        match code {
+            // Attempts to take something have no deadline, so what became of them is known.
+            "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
+            "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
+            "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {
+                if let Asked::Push(number) = asked.1 {
+                    self.jobs.pushed(number, Pushed::No);
+                }
+            }
+            _ => return Err(format!("{} got {error}", asked.0.join(" "))),
+        }
+        if self.all[at].role == Role::Audits {
+            return Err(format!("all is well, but {} got {error}", asked.0.join(" ")));
+        }
+        Ok(())
+    }
+
+    /// There will be no answer.
+    fn perhaps_done(&mut self, asked: &Asked) {
+        if let Asked::Take { may_lose, .. } = asked {
+            self.jobs.perhaps_taken(*may_lose);
+        }
+    }
+
+    fn worker_hears(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        reply: &Value,
+    ) -> Result<(), String> {
+        let worker = &mut self.all[at];
+        let Value::Array(parts) = reply else { return Err(format!("{reply:?} is no message")) };
+        let words: Vec<&[u8]> = parts.iter().filter_map(Value::as_bytes).collect();
+        match words.as_slice() {
+            [b"subscribe", b"news:1"] | [b"psubscribe", _] => worker.listens = true,
+            [b"subscribe", _] => {}
+            [b"message", channel, text] | [b"pmessage", _, channel, text] => {
+                cluster.counters.messages_heard += 1;
+                worker.heard.hear(channel, text)?;
+            }
+            _ => return Err(format!("{reply:?} is no message")),
+        }
+        Ok(())
+    }
+
+    /// The answer to a worker's dial.
+    pub(super) fn worker_connected(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        dials: u64,
+        id: Option<u64>,
+    ) {
+        let worker = &mut self.all[at];
+        let wanted = worker.link == Link::Dialing && worker.dials == dials;
+        match id {
+            Some(id) if wanted => {
+                worker.link = Link::Up(id);
+                self.work(cluster, at);
+            }
+            Some(id) => {
+                cluster.send_piece(id, 0, Piece::End);
+                cluster.network.leave(id, 0);
+            }
+            None if wanted => self.worker_leaves(cluster, at),
+            None => {}
+        }
+    }
+
+    /// The other side has closed the connection.
+    pub(super) fn worker_loses(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+        if self.all[at].link == Link::Up(id) {
+            self.worker_leaves(cluster, at);
+        }
+    }
+
+    /// A worker has waited for long enough, and dials another node.
+    pub(super) fn walk_away(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        dials: u64,
+        since: Micros,
+    ) {
+        let worker = &self.all[at];
+        let waits = worker.asked.is_some() && (worker.dials, worker.since) == (dials, since);
+        if let Link::Up(id) = worker.link
+            && waits
+            && !self.ends
+        {
+            cluster.tell(|| format!("worker {at} walks away"));
+            cluster.send_piece(id, 0, Piece::Half);
+            cluster.network.leave(id, 0);
+            self.worker_leaves(cluster, at);
+        }
+    }
+
+    /// A worker has no connection any more.
+    fn worker_leaves(&mut self, cluster: &mut Cluster, at: usize) {
+        let home = cluster.random.position(cluster.machines.len());
+        let worker = &mut self.all[at];
+        worker.unread.clear();
+        (worker.link, worker.home, worker.listens) = (Link::None, home, false);
+        worker.heard = Heard::default();
+        if let Some((_, asked)) = worker.asked.take() {
+            self.perhaps_done(&asked);
+        }
+        let delay = cluster.random.between(ERROR_REST / 2, ERROR_REST);
+        cluster.after(delay, ClientEvent::Work { worker: at });
+    }
+}
+
+/// A request about queues, in words without spaces.
+fn request(line: &str, asked: Asked) -> Request {
+    (line.split(' ').map(str::to_owned).collect(), asked)
+}
+
+/// Requests that create the consumer groups.
+fn create_groups() -> [Request; 2] {
+    FEEDS.map(|feed| request(&format!("XGROUP CREATE {feed} g 0 MKSTREAM"), Asked::Group))
+}
+
+/// The jobs in a reply: its strings of digits. Keys, scores and stream ids have other characters.
+fn jobs_in(reply: &Value) -> Vec<Vec<u8>> {
+    match reply {
+        Value::Bulk(text) if text.iter().all(u8::is_ascii_digit) => vec![text.clone()],
+        Value::Array(parts) => parts.iter().flat_map(jobs_in).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn publication(channel: &str, text: String) -> Request {
+    (vec!["PUBLISH".to_owned(), channel.to_owned(), text], Asked::Publish)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::features::Features;
+    use crate::run::run;
+    use crate::scenario::family_with;
+
+    #[test]
+    fn workers_have_work() {
+        let counters =
+            run(1, family_with("queues", 1, Features::NONE), None).expect("all is well").counters;
+        assert!(counters.jobs_taken > 100 && counters.jobs_checked >= counters.jobs_taken / 2);
+        assert!(counters.messages_heard > 100);
+    }
+}

@@ -1,0 +1,361 @@
+//! Starts processes, recovers their logs, and ends them.
+
+use flotilla_node::{Boot, BootError, Durability, Node, Options, Secrets, Serve};
+use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, Site};
+use flotilla_storage::{Disk as _, DyingDisk, FailingDisk, Log, MemoryDisk, RecoveredLane};
+
+use super::{Cluster, DARK_MIN, Loss};
+use crate::config::Mutant;
+use crate::elastic::{LOST_SEED, Play};
+use crate::event::{ClusterEvent, FaultEvent};
+use crate::fault::Fault;
+use crate::layout::CLUSTER_PORT;
+use crate::machine::{DiskTrouble, Process};
+use crate::marks::Mark;
+use crate::network::{Party, Piece};
+use crate::queue::Micros;
+use crate::troubled_disk::TroubledDisk;
+
+/// A recovery in which the power goes gets fewer operations of the disk done.
+const OPERATIONS_AMID: u64 = 100;
+/// Who is early looks again after this time.
+const MET_SOON: Micros = 20_000;
+/// So long after a program has refused its disk the later one is there.
+const INSTALLED_WITHIN: Micros = 50_000;
+/// Blank seeds wait for members of an earlier cluster this long, milliseconds.
+const FOUNDING_DELAY_MS: u64 = 100;
+/// And this long where they could found a second one: members call every second.
+const LONG_FOUNDING_DELAY_MS: u64 = 2_500;
+
+impl Cluster {
+    /// Whether a machine that was never there had better stay off, since some other has not met the
+    /// disk that took the place of a newborn's: it would agree to a record with the former one,
+    /// which only an operator could mend (P1).
+    fn is_early(&self, at: usize) -> bool {
+        self.machines[at].boots == 0
+            && self.machines.iter().any(|machine| !machine.unmet_by.is_empty())
+    }
+
+    /// Starts the process of a machine, if none runs.
+    pub(crate) fn switch_on(&mut self, at: usize) {
+        let machine = &self.machines[at];
+        let stays_off =
+            self.dead.contains(&at) || machine.refused.is_some() || self.places.spare.contains(&at);
+        if machine.process.is_some() || stays_off || self.failure.is_some() {
+            return;
+        }
+        if self.is_early(at) {
+            return self.after(MET_SOON, ClusterEvent::SwitchOn { at });
+        }
+        self.machines[at].boots += 1;
+        self.machines[at].started = self.now;
+        self.machines[at].paused_until = 0;
+        if self.machines[at].disk_trouble == Some(DiskTrouble::Hangs) {
+            self.machines[at].disk_trouble = None;
+        }
+        let Some((log, mut lane)) = self.recover(at) else { return };
+        for damage in &lane.report.damage {
+            self.tell(|| format!("node {}: {damage}", at + 1));
+        }
+        if let Some(cut) = &lane.report.cut {
+            self.tell(|| format!("node {} cuts its log: {cut:?}", at + 1));
+        }
+        if lane.report.cut.is_some() {
+            self.counters.marks.reach(Mark::CutTail);
+        }
+        if lane.shards.values().any(|found| !found.damaged.is_empty()) {
+            self.counters.marks.reach(Mark::CameUpDamaged);
+        }
+        if !lane.lost.is_empty() {
+            self.counters.marks.reach(Mark::CameUpLost);
+        }
+        if !lane.lost_snapshots.is_empty() {
+            self.counters.marks.reach(Mark::CameUpStateless);
+        }
+        self.checkers.on_stateless(at, lane.lost_snapshots.keys().copied());
+        self.spoil_memory(&mut lane);
+        self.tell_boot(at, &lane.shards);
+        let lacks_frame = std::mem::take(&mut self.machines[at].lacks_frame);
+        let one_frame = lacks_frame && !self.machines[at].misread;
+        if let Err(broken) = self.checkers.on_boot(at, &lane, one_frame, &mut self.counters) {
+            return self.fail(broken);
+        }
+        let mut storage_id = [0; 16];
+        storage_id[..8].copy_from_slice(&self.random.word().to_le_bytes());
+        storage_id[8..].copy_from_slice(&self.random.word().to_le_bytes());
+        let known_level = self.machines[at].known_level;
+        let (layout, me, options) =
+            self.command_line(at, Options { known_level, ..self.config.node.clone() });
+        let boot = Boot {
+            layout,
+            me,
+            node_state: lane.node_state,
+            shards: lane.shards,
+            lost: lane.lost,
+            incomplete: lane.incomplete,
+            durable_through: lane.durable_through,
+            stateless: lane.lost_snapshots.into_keys().collect(),
+            storage_id,
+            nonce: self.random.word(),
+            secrets: Secrets::new([0; 32]),
+            seed: self.random.word(),
+            cluster_port: CLUSTER_PORT,
+            http_port: 0,
+            durable: Durability::Yes,
+            options,
+        };
+        let now = self.machines[at].clocks.read(self.now);
+        let started = Node::new(boot, now);
+        if matches!(started, Err(BootError::Left(_))) {
+            return self.begin_anew(at);
+        }
+        match started.map_err(|error| error.to_string()) {
+            Ok(node) => {
+                self.counters.boots += 1;
+                let boots = self.machines[at].boots;
+                self.tell(|| format!("node {} is up for the {boots}. time", at + 1));
+                self.machines[at].process = Some(Process::new(node, log));
+                self.reset_ghosts(at);
+                self.stir(at);
+                self.crash_again(at);
+            }
+            Err(reason) if self.is_of_later_level(at, &reason) => self.install_latest(at, &reason),
+            Err(reason) if self.machines[at].misread && self.troubled => {
+                // The only replica of a shard has nobody to repair it: it is read again later.
+                self.tell(|| format!("node {} can't start: {reason}", at + 1));
+                let delay = self.lasting();
+                self.after(delay, ClusterEvent::SwitchOn { at });
+            }
+            Err(reason) if self.machines[at].spoiled => self.refuse(at, reason),
+            Err(reason) => self.fail(format!("node {} does not start: {reason}", at + 1)),
+        }
+    }
+
+    /// The list and the options that a machine is started with: those of `run`, or of `serve` where
+    /// machines can join.
+    fn command_line(&self, at: usize, options: Options) -> (Layout, NodeId, Options) {
+        let (founders, own) = (self.config.layout.nodes.len(), &self.places.addresses[at]);
+        let seeds = self.places.addresses[..founders].to_vec();
+        let layout = Layout { nodes: seeds.clone(), ..self.config.layout.clone() };
+        if self.config.joiners == 0 {
+            return (layout, NodeId::at(at), options);
+        }
+        let is_seed = at < founders;
+        let may_found = is_seed && !self.places.have_left.contains(&at);
+        let is_lost = self.config.family == LOST_SEED;
+        let founding_delay_ms = if is_lost { LONG_FOUNDING_DELAY_MS } else { FOUNDING_DELAY_MS };
+        let serve = Serve { seeds, may_found, founding_delay_ms, replicas: Some(3) };
+        let process =
+            if self.config.play == Some(Play::SharedProcesses) { at % founders } else { at };
+        let site = Site { process: format!("machine {process}"), ..Site::default() };
+        let options = Options { serve: Some(serve), accepts_remote_joins: true, site, ..options };
+        let alone =
+            || Layout::local(std::slice::from_ref(own), 1, 1).expect("one node is a layout");
+        if is_seed { (layout, NodeId::at(at), options) } else { (alone(), NodeId(1), options) }
+    }
+
+    /// A node refuses a disk that had been spoiled, as it must: it stays out (P4).
+    pub(super) fn refuse(&mut self, at: usize, reason: String) {
+        self.tell(|| format!("node {} refuses its disk: {reason}", at + 1));
+        if self.machines[at].was_wiped {
+            return self.fail(format!("node {} refuses a disk that was blank: {reason}", at + 1));
+        }
+        self.counters.disks_refused += 1;
+        self.machines[at].refused = Some(reason);
+        // Whoever still has a connection to it learns that it is gone.
+        self.reset_ghosts(at);
+    }
+
+    /// Whether a node does not start since its program is too old for its disk.
+    fn is_of_later_level(&self, at: usize, reason: &str) -> bool {
+        self.machines[at].known_level < FEATURE_LEVEL && reason.contains("install a later one")
+    }
+
+    /// The operator does what the program said.
+    fn install_latest(&mut self, at: usize, reason: &str) {
+        self.tell(|| format!("node {} does not start: {reason}", at + 1));
+        self.counters.marks.reach(Mark::RefusedLevel);
+        self.machines[at].known_level = FEATURE_LEVEL;
+        self.after(INSTALLED_WITHIN, ClusterEvent::SwitchOn { at });
+    }
+
+    /// `serve` empties the directory of a node that has left.
+    fn begin_anew(&mut self, at: usize) {
+        self.tell(|| format!("machine {} has left, and begins anew", at + 1));
+        let machine = &mut self.machines[at];
+        (machine.disk, machine.founded, machine.spoiled) = (MemoryDisk::new(), false, false);
+        machine.files.clear();
+        machine.recent.clear();
+        self.places.have_left.insert(at);
+        self.checkers.forget_disk(at);
+        self.after(DARK_MIN, ClusterEvent::SwitchOn { at });
+    }
+
+    /// Reads the log; now and then the power goes amid that or at its end, and it is read again.
+    fn recover(&mut self, at: usize) -> Option<(Log, RecoveredLane)> {
+        let options = self.config.storage.clone();
+        let (first, second, crash) = (self.random.word(), self.random.word(), self.random.word());
+        let machine = &mut self.machines[at];
+        let twice = std::mem::take(&mut machine.crashes_in_recovery);
+        let amid = twice && crash % 2 == 0;
+        if amid {
+            let mut dying = DyingDisk::new(&mut machine.disk, crash / 2 % OPERATIONS_AMID);
+            drop(Log::recover(&mut dying, options.clone(), second));
+            machine.disk.crash(crash);
+        }
+        let mut beneath = FailingDisk::new(&mut machine.disk, &mut machine.fails_change);
+        let mut disk = TroubledDisk { disk: &mut beneath, reads_left: None };
+        if let Some(DiskTrouble::FailsRead(after)) = machine.disk_trouble {
+            disk.reads_left = Some(after);
+            machine.disk_trouble = None;
+        }
+        let mut recovered = Log::recover(&mut disk, options.clone(), first);
+        let failed_read = disk.reads_left == Some(0);
+        let failed_change = beneath.has_failed();
+        if failed_change {
+            self.counters.fired(Fault::SyncError);
+            // Nobody knows what the medium has: a start reads that, and not what is cached.
+            machine.disk.crash(crash);
+            if recovered.is_ok() {
+                self.fail(format!("node {} starts although a change of a file failed", at + 1));
+                return None;
+            }
+        }
+        machine.ever_misread |= failed_read;
+        if let (true, Ok((_, lane))) = (twice && !amid, &recovered) {
+            let before = (lane.node_state.clone(), lane.shards.clone());
+            machine.disk.crash(crash);
+            recovered = Log::recover(&mut machine.disk, options, second);
+            if let Ok((_, lane)) = &recovered
+                && (&lane.node_state, &lane.shards) != (&before.0, &before.1)
+            {
+                self.fail(format!("node {}: a recovery repeated finds something else", at + 1));
+                return None;
+            }
+        }
+        machine.misread = failed_read;
+        if failed_read {
+            self.counters.fired(Fault::ReadError);
+        }
+        let machine = &self.machines[at];
+        let error = match recovered.map_err(|error| error.to_string()) {
+            Ok((log, lane)) => {
+                let keeps_promises = lane.lost.is_empty() && !lane.incomplete;
+                if let Err(damage) = lane.check_whole()
+                    && !(machine.ever_spoiled || machine.ever_misread && keeps_promises)
+                {
+                    let node = at + 1;
+                    self.fail(format!("node {node} came up with another log: damaged: {damage}"));
+                    return None;
+                }
+                return Some((log, lane));
+            }
+            Err(error) => error,
+        };
+        let transient = failed_read || failed_change || machine.disk.is_limited();
+        let spoiled = machine.spoiled;
+        if transient && self.troubled {
+            self.tell(|| format!("node {} can't start: {error}", at + 1));
+            let delay = self.lasting();
+            self.after(delay, ClusterEvent::SwitchOn { at });
+        } else if spoiled {
+            self.counters.marks.reach(Mark::RefusedDisk);
+            self.refuse(at, error);
+        } else {
+            self.fail(format!("node {} can't recover its log: {error}", at + 1));
+        }
+        None
+    }
+
+    fn spoil_memory(&self, lane: &mut RecoveredLane) {
+        for recovered in lane.shards.values_mut() {
+            if self.is_mutant(Mutant::ForgetsLog) {
+                recovered.entries.clear();
+            }
+            if self.is_mutant(Mutant::ForgetsLastEntry) {
+                recovered.entries.pop();
+            }
+            if self.is_mutant(Mutant::ForgetsVotes) {
+                recovered.hard_state.voted_for = None;
+            }
+        }
+    }
+
+    /// A process that has just begun is interrupted soon, if that was planned.
+    fn crash_again(&mut self, at: usize) {
+        let Some(soon) = self.machines[at].crashes_after.take() else { return };
+        let boot = self.machines[at].boots;
+        self.after(soon, FaultEvent::PowerGoes { at, boot });
+        self.after(soon + DARK_MIN, ClusterEvent::SwitchOn { at });
+    }
+
+    /// A machine loses its power: the process is gone, and of what was not synced, some is. True
+    /// if it was on.
+    pub(crate) fn power_goes(&mut self, at: usize) -> bool {
+        self.process_ends(at, Loss::Unsynced)
+    }
+
+    /// The process of a machine is gone, and so much of what it wrote. True if it ran.
+    pub(crate) fn process_ends(&mut self, at: usize, loss: Loss) -> bool {
+        // Only the lie that comes out loses what was said to be synced.
+        self.keep_the_word(at);
+        let Some(mut process) = self.machines[at].process.take() else { return false };
+        self.checkers.steadiness.unwell(at, self.now);
+        let boot = self.machines[at].boots;
+        let killed = loss == Loss::Nothing;
+        self.counters.power_cuts += u64::from(!killed);
+        if !self.machines[at].founded {
+            self.counters.marks.reach(Mark::CrashBeforeFounding);
+        }
+        if !process.loading.is_empty() {
+            self.counters.marks.reach(Mark::CrashWhileLoading);
+        }
+        let leads = process.node.inspect().any(|replica| replica.leads);
+        self.counters.leaders_lost += u64::from(leads);
+        let how = if killed { "is killed" } else { "loses its power" };
+        self.tell(|| format!("node {} {how}, leading: {leads}", at + 1));
+        self.checkers.on_end(at);
+        self.tear_disk(at, &mut process, loss);
+        // The system closes what a process has left open.
+        let silent = !killed && self.random.chance(50);
+        let mine = |party: Party| match party {
+            Party::Node { at: a, boot: b, .. } => (a, b) == (at, boot),
+            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
+        };
+        for id in self.network.select(|connection| connection.parties.iter().any(|p| mine(*p))) {
+            let Some(connection) = self.network.connection(id) else { continue };
+            let side = usize::from(mine(connection.parties[1]));
+            if !connection.open[side] {
+                continue;
+            }
+            let under_way = self.network.under_way(id, side) as u64;
+            let kept = self.random.between(0, under_way) as usize;
+            self.network.lose(id, side, kept);
+            if silent {
+                // Nobody tells the other side before the machine is there again.
+                self.machines[at].ghosts.push((id, side));
+            } else {
+                self.send_piece(id, side, Piece::End);
+            }
+            self.network.leave(id, side);
+        }
+        true
+    }
+
+    /// A disk that lied about its syncs makes them true.
+    pub(crate) fn keep_the_word(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        if std::mem::take(&mut machine.lying) {
+            let disk = &mut machine.disk;
+            for name in disk.list().expect("a disk in memory lists") {
+                disk.sync(&name).expect("it was listed");
+            }
+        }
+    }
+
+    pub(crate) fn reset_ghosts(&mut self, at: usize) {
+        for (id, side) in std::mem::take(&mut self.machines[at].ghosts) {
+            self.disown(id, side);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Questions about the health of the machines, and about the faults that can explain an error.
+
+use flotilla_shard::META;
+
+use super::{BEGIN, Cluster};
+use crate::fault::Fault;
+use crate::layout::{META_VOTERS, position};
+use crate::machine::Machine;
+use crate::mixed::families::CALM;
+use crate::queue::Micros;
+use crate::scenario::MILLI;
+use crate::transactions::LOCKS;
+
+/// A cluster without faults is founded and has its leaders after this time.
+const SETTLED_AFTER: Micros = 1_500 * MILLI;
+
+impl Cluster {
+    /// Whether the cluster is founded, every disk is in its place, and all that was spoiled is
+    /// whole again.
+    pub(crate) fn is_unhurt(&mut self) -> bool {
+        for node in 0..self.machines.len() {
+            self.machines[node].spoiled &= !self.is_durably_whole(node);
+        }
+        let hurt = |machine: &Machine| {
+            machine.spoiled || machine.refused.is_some() || machine.away.is_some()
+        };
+        let mut machines = self.machines.iter().enumerate();
+        let founded = machines.all(|(at, it)| it.founded || self.places.spare.contains(&at));
+        founded && !self.machines.iter().any(hurt)
+    }
+
+    /// Whether the log of a node that runs lacks payloads, or a replica there its state.
+    pub(crate) fn lacks_payloads(&self, at: usize) -> bool {
+        let shards = std::iter::once(META).chain(self.config.layout.shard_ids());
+        self.machines[at].process.as_ref().is_some_and(|process| {
+            let holes = shards.map(|shard| process.log.holes(shard)).sum::<usize>();
+            holes > 0 || !process.node.is_whole()
+        })
+    }
+
+    /// Whether a node has all that it should, in memory and on its disk.
+    pub(crate) fn is_whole(&self, at: usize) -> bool {
+        let repaired = !self.lacks_payloads(at);
+        self.machines[at].process.as_ref().is_some_and(|process| {
+            let looked = process.log.scrub_rounds() >= process.sound_after;
+            repaired && looked && !process.log.needs_frame()
+        })
+    }
+
+    /// The same, and a crash now would cost none of it.
+    fn is_durably_whole(&mut self, at: usize) -> bool {
+        let whole = self.is_whole(at);
+        let Some(process) = self.machines[at].process.as_mut() else { return false };
+        if !whole || process.node.lacks_snapshot() {
+            process.whole_with = None;
+            return false;
+        }
+        let sequence = *process.whole_with.get_or_insert(process.log.sequence());
+        process.log.durable_through() >= sequence
+    }
+
+    /// Whether a node runs and everything in its log is attested: damage of what is not looks like
+    /// a torn write, which is said in the documentation (P3).
+    pub(crate) fn is_at_rest(&self, at: usize) -> bool {
+        let process = self.machines[at].process.as_ref();
+        process.is_some_and(|process| {
+            process.frames.is_empty() && !process.log.needs_seal() && !process.helper.is_busy()
+        })
+    }
+
+    /// Whether the nodes that `counts` chooses are a quorum of every shard, meta too.
+    pub(crate) fn has_quorums(&self, counts: impl Fn(usize) -> bool) -> bool {
+        let layout = &self.config.layout;
+        let data = layout.shard_ids().all(|shard| {
+            let replicas = layout.replicas(shard);
+            let left = replicas.iter().filter(|node| counts(position(**node))).count();
+            left > replicas.len() / 2
+        });
+        let voters = layout.nodes.len().min(META_VOTERS);
+        data && (0..voters).filter(|&node| counts(node)).count() > voters / 2
+    }
+
+    /// The machines that will never run again, or must not.
+    pub(crate) fn outcasts(&self) -> Vec<usize> {
+        let gone = |at: &usize| {
+            let machine = &self.machines[*at];
+            machine.refused.is_some() || (machine.spoiled && !machine.serves())
+        };
+        (0..self.machines.len()).filter(gone).collect()
+    }
+
+    /// Whether nothing may go wrong now.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.now < self.calm_until
+    }
+
+    /// Whether all that happens from this moment on is planned by an operator.
+    pub(crate) fn is_orderly_at(&self, moment: Micros) -> bool {
+        self.config.is_orderly() && moment > BEGIN + SETTLED_AFTER
+    }
+
+    /// Whether no node and no link changes from this moment on.
+    pub(crate) fn is_calm_at(&self, moment: Micros) -> bool {
+        self.config.family == CALM && self.is_orderly_at(moment)
+    }
+
+    /// Whether a call of that moment has by now waited for about the request timeout.
+    pub(crate) fn has_waited_for_timeout(&self, sent: Micros) -> bool {
+        self.now - sent >= self.config.node.request_timeout_ms * MILLI * 7 / 8
+    }
+
+    pub(crate) fn may_lack_disk(&self) -> bool {
+        self.config.family == LOCKS || self.config.plan.iter().any(|it| it.fault == Fault::NoSpace)
+    }
+
+    /// Whether `OOM` has a cause.
+    pub(crate) fn has_lacked_memory(&self) -> bool {
+        self.counters.fault(Fault::MemoryFull) > 0
+    }
+
+    /// Whether a machine that votes in every shard has had no memory left since that moment.
+    pub(crate) fn lacks_memory_since(&self, at: usize, moment: Micros) -> bool {
+        let since = self.machines[at].process.as_ref().and_then(|it| it.memory_full_since);
+        since.is_some_and(|since| since < moment)
+            && self.checkers.voters.values().all(|voters| voters.contains(&at))
+    }
+}

@@ -1,0 +1,359 @@
+//! Connections: dials, sends and delivers bytes, and cuts links.
+
+use flotilla_node::{ConnId, PortKind};
+use flotilla_raft::Term;
+use flotilla_shard::META;
+
+use super::Cluster;
+use crate::event::{ClusterEvent, Dial, Event, FaultEvent};
+use crate::fault::Fault;
+use crate::layout::{CLUSTER_PORT, PLAIN_PORT, address};
+use crate::machine::Incoming;
+use crate::marks::Mark;
+use crate::network::{Party, Piece, Spoil};
+use crate::queue::Micros;
+
+/// A dial that nobody answers is repeated after this time.
+const REDIAL: Micros = 1_000_000;
+/// And given up after so many attempts.
+const DIALS_MAX: u32 = 3;
+/// A lost packet is sent again after this time, then twice as long, and so on.
+const RETRANSMITTED_AFTER: Micros = 200_000;
+/// More than this that a client does not read is congestion, bytes. The server has another number;
+/// here clients ask for less.
+const CONGESTED_BYTES: usize = 32 << 10;
+
+/// A connection as a process knows it: machine, boot, name.
+type Place = (usize, u64, ConnId);
+
+impl Cluster {
+    /// A node sends bytes; on a link something may become of them.
+    pub(super) fn send_of_node(&mut self, id: u64, side: usize, mut bytes: Vec<u8>) {
+        let held = self.network.take_held(id, side, || flotilla_node::describe_link(&bytes));
+        match self.network.spoil(id, side, || flotilla_node::describe_link(&bytes)) {
+            Some(Spoil::Flip) if !bytes.is_empty() => {
+                self.counters.fired(Fault::WireFlip);
+                let at = self.random.position(bytes.len());
+                bytes[at] ^= 1 << self.random.below(8);
+            }
+            Some(Spoil::Twice) => {
+                self.counters.fired(Fault::Duplicate);
+                self.send(id, side, bytes.clone());
+            }
+            Some(spoil @ (Spoil::Overtaken | Spoil::RequestsOvertaken))
+                if held.is_none() && !self.network.holds(id, side) =>
+            {
+                self.counters.fired(Fault::Overtake);
+                let for_requests = spoil == Spoil::RequestsOvertaken;
+                return self.network.hold(id, side, bytes, for_requests);
+            }
+            Some(Spoil::Lost) => {
+                self.counters.fired(Fault::Vanish);
+                if let Some(ends) = self.network.machines(id, side) {
+                    self.checkers.steadiness.vanished(ends, self.now);
+                }
+                bytes.clear();
+            }
+            _ => {}
+        }
+        for bytes in [Some(bytes), held].into_iter().flatten().filter(|bytes| !bytes.is_empty()) {
+            self.send(id, side, bytes);
+        }
+    }
+
+    /// Sends bytes from one side, in one piece or several.
+    pub(crate) fn send(&mut self, id: u64, side: usize, mut bytes: Vec<u8>) {
+        let shred = self.config.shred_percent;
+        if bytes.len() > 1 && self.random.chance(shred) {
+            self.counters.shreds += 1;
+            loop {
+                let at = self.random.between(1, bytes.len() as u64 - 1) as usize;
+                let rest = bytes.split_off(at);
+                self.send_piece(id, side, Piece::Bytes(bytes));
+                bytes = rest;
+                if bytes.len() < 2 || self.random.chance(50) {
+                    break;
+                }
+            }
+        }
+        self.send_piece(id, side, Piece::Bytes(bytes));
+    }
+
+    pub(crate) fn send_piece(&mut self, id: u64, side: usize, piece: Piece) {
+        let (slowness, loss) = self.network.quality(id, side);
+        let usual = self.config.latency * slowness;
+        let mut delay = self.delay(usual);
+        self.counters.late_pieces += u64::from(delay > 10 * usual);
+        let mut timeout = RETRANSMITTED_AFTER;
+        while loss > 0 && timeout < 8 * RETRANSMITTED_AFTER && self.random.chance(loss) {
+            self.counters.fired(Fault::PacketLoss);
+            delay += timeout;
+            timeout *= 2;
+        }
+        if let Some(due) = self.network.send(id, side, piece, self.now + delay) {
+            self.schedule(due, Event::Arrive { id, side });
+        }
+    }
+
+    /// The other side will learn that this side is gone, whether it has left or not.
+    pub(crate) fn disown(&mut self, id: u64, side: usize) {
+        let due = self.now + self.delay(self.config.latency);
+        if let Some(due) = self.network.disown(id, side, due) {
+            self.schedule(due, Event::Arrive { id, side });
+        }
+    }
+
+    /// Delivers the bytes that have arrived from one side: to a node, or through `to_client`.
+    pub(crate) fn arrive(
+        &mut self,
+        id: u64,
+        side: usize,
+        mut to_client: impl FnMut(&mut Self, Party, Piece),
+    ) {
+        let parties = self.network.connection(id).map(|connection| connection.parties);
+        let from = parties.map(|parties| parties[side]);
+        while let Some((party, piece)) = self.network.arrived(id, side, self.now) {
+            let Some(party) = party else {
+                if let Some(parties) = parties.filter(|_| matches!(piece, Piece::Bytes(_))) {
+                    self.answer_for_nobody(id, side, parties[1 - side]);
+                }
+                continue;
+            };
+            if let (Some(from), Piece::Bytes(bytes)) = (from, &piece) {
+                self.tell_message(from, party, bytes);
+            }
+            match (party, piece) {
+                (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
+                    self.tell_node(at, boot, Incoming::Received { conn, bytes });
+                }
+                (Party::Node { at, boot, conn }, Piece::Half) => {
+                    // It is a client, which may still listen.
+                    self.tell_node(at, boot, Incoming::Ended { conn });
+                }
+                (Party::Node { at, boot, conn }, Piece::End) => {
+                    if let Some(process) = self.machines[at].process_of(boot)
+                        && process.connections.remove(&conn).is_some()
+                    {
+                        self.tell(|| format!("node {} loses {conn:?}", at + 1));
+                        self.tell_node(at, boot, Incoming::Closed { conn });
+                    }
+                }
+                (client, piece) => to_client(self, client, piece),
+            }
+        }
+    }
+
+    /// Bytes have come for a side that has left: its machine says so, if it is on.
+    fn answer_for_nobody(&mut self, id: u64, side: usize, gone: Party) {
+        let on = gone.machine().is_none_or(|at| self.machines[at].process.is_some());
+        if on && self.network.is_unaware(id, side) {
+            self.disown(id, 1 - side);
+        }
+    }
+
+    /// Looks again at everything under way: something that held it is over.
+    pub(crate) fn release(&mut self) {
+        self.checkers.steadiness.released(self.now);
+        for (id, side, due) in self.network.waiting() {
+            let delay = self.delay(self.config.latency);
+            self.schedule(due.max(self.now + delay), Event::Arrive { id, side });
+        }
+    }
+
+    pub(super) fn dial_of_node(&mut self, at: usize, boot: u64, conn: ConnId, to: &str) {
+        let target = self.machine_at(to);
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        process.dialing.insert(conn);
+        let party = node_party(at, boot, conn);
+        match target {
+            Some((to, port_kind)) => self.dial(party, 0, to, port_kind),
+            // A machine had this address once.
+            None if self.places.addresses != self.config.layout.nodes => {
+                let delay = self.delay(self.config.latency);
+                self.after(delay, Event::Connected { party, dials: 0, id: None });
+            }
+            None => self.fail(format!("node {} dials {to}, where nobody is", at + 1)),
+        }
+    }
+
+    pub(crate) fn dial(&mut self, party: Party, dials: u64, to: usize, port_kind: PortKind) {
+        let delay = self.delay(self.config.latency);
+        let dial = Dial { party, dials, to, port_kind, attempts: 1 };
+        self.after(delay, ClusterEvent::Dialed { dial });
+    }
+
+    /// A dial reaches its destination, or nothing.
+    pub(super) fn dialed(&mut self, dial: Dial) {
+        let Dial { party, dials, to, port_kind, attempts } = dial;
+        let lost = match party {
+            Party::Node { at, .. } => self.network.is_cut(at, to) || self.network.is_cut(to, at),
+            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
+        };
+        self.counters.dials_lost += u64::from(lost);
+        if let Party::Node { at, .. } = party
+            && (lost || attempts > 1)
+        {
+            self.checkers.steadiness.broken((at, to), self.now);
+        }
+        if lost && attempts < DIALS_MAX {
+            let dial = Dial { attempts: attempts + 1, ..dial };
+            self.after(REDIAL, ClusterEvent::Dialed { dial });
+            return;
+        }
+        let delay = self.delay(self.config.latency);
+        if let Party::Node { at, conn, .. } = party {
+            let up = self.machines[to].process.is_some();
+            self.tell(|| {
+                format!("node {} dials node {} by {conn:?}: lost {lost}, up {up}", at + 1, to + 1)
+            });
+        }
+        let boot = self.machines[to].boots;
+        let Some(process) = self.machines[to].process.as_mut().filter(|_| !lost) else {
+            self.counters.dials_refused += u64::from(!lost);
+            self.after(delay, Event::Connected { party, dials, id: None });
+            return;
+        };
+        process.last_accepted += 1;
+        let conn = ConnId(process.last_accepted);
+        let id = self.network.connect(party, node_party(to, boot, conn), self.now + delay + 1);
+        process.connections.insert(conn, (id, 1));
+        let remote = match party {
+            Party::Node { at, .. } => format!("10.0.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),
+        };
+        let local = match port_kind {
+            PortKind::Plain => address(to),
+            PortKind::Cluster => {
+                address(to).replace(&format!(":{PLAIN_PORT}"), &format!(":{CLUSTER_PORT}"))
+            }
+        };
+        self.tell_node(to, boot, Incoming::Accepted { conn, port_kind, remote, local });
+        self.after(delay, Event::Connected { party, dials, id: Some(id) });
+    }
+
+    /// A node's dial has succeeded, or has failed.
+    pub(crate) fn node_connected(
+        &mut self,
+        (at, boot, conn): (usize, u64, ConnId),
+        id: Option<u64>,
+    ) {
+        let mut process = self.machines[at].process_of(boot);
+        let wanted = process.as_mut().is_some_and(|one| one.dialing.remove(&conn));
+        let Some(process) = process.filter(|_| wanted) else {
+            // Whoever dialled is gone, or does not want it any more.
+            if let Some(id) = id {
+                self.send_piece(id, 0, Piece::End);
+                self.network.leave(id, 0);
+            }
+            return;
+        };
+        if let Some(id) = id {
+            process.connections.insert(conn, (id, 0));
+        }
+        let connected = id.is_some();
+        self.tell_node(at, boot, Incoming::Dialed { conn, connected });
+    }
+
+    pub(super) fn connection_of(
+        &mut self,
+        at: usize,
+        boot: u64,
+        conn: ConnId,
+    ) -> Option<(u64, usize)> {
+        self.machines[at].process_of(boot)?.connections.get(&conn).copied()
+    }
+
+    pub(super) fn close_of_node(&mut self, at: usize, boot: u64, conn: ConnId) {
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        process.dialing.remove(&conn);
+        if let Some((id, side)) = process.connections.remove(&conn) {
+            self.tell(|| format!("node {} closes {conn:?}", at + 1));
+            self.send_piece(id, side, Piece::End);
+            self.network.leave(id, side);
+        }
+    }
+
+    pub(super) fn pause(&mut self, at: usize, boot: u64, conn: ConnId, paused: bool) {
+        if let Some((id, side)) = self.connection_of(at, boot, conn) {
+            self.network.pause(id, side, paused);
+            if !paused {
+                self.after(1, Event::Arrive { id, side: 1 - side });
+            }
+        }
+    }
+
+    /// A process has sent something: it is told if nobody reads it.
+    pub(super) fn tell_congestion(&mut self, id: u64, side: usize, (at, boot, conn): Place) {
+        let unread = self.network.unread(id, side);
+        let Some(connection) = self.network.connection_mut(id) else { return };
+        if unread > CONGESTED_BYTES && !connection.congested {
+            connection.congested = true;
+            self.counters.marks.reach(Mark::Congested);
+            self.tell_node(at, boot, Incoming::Congested { conn, congested: true });
+        }
+    }
+
+    /// Tells a node that its client reads again, if the node knew of the congestion.
+    pub(crate) fn end_congestion(&mut self, id: u64) {
+        let Some(connection) = self.network.connection_mut(id) else { return };
+        let told = std::mem::take(&mut connection.congested);
+        if let (true, Party::Node { at, boot, conn }) = (told, connection.parties[1]) {
+            self.tell_node(at, boot, Incoming::Congested { conn, congested: false });
+        }
+    }
+
+    /// The machine whose plain or cluster port has this address.
+    pub(crate) fn machine_at(&self, address: &str) -> Option<(usize, PortKind)> {
+        let (ip, port) = address.rsplit_once(':')?;
+        let same = |other: &String| other.rsplit_once(':').is_some_and(|(other, _)| other == ip);
+        let at = self.places.addresses.iter().position(same)?;
+        let plain = self.places.addresses[at] == address;
+        let cluster = port.parse() == Ok(CLUSTER_PORT);
+        match (plain, cluster) {
+            (true, _) => Some((at, PortKind::Plain)),
+            (_, true) => Some((at, PortKind::Cluster)),
+            _ => None,
+        }
+    }
+
+    /// Cuts these groups off from each other and from the rest.
+    pub(crate) fn keep_together(&mut self, groups: &[&[usize]]) {
+        let nodes = self.machines.len();
+        let group = |at: usize| groups.iter().position(|group| group.contains(&at));
+        self.network.cut.clear();
+        for from in 0..nodes {
+            for to in (0..nodes).filter(|&to| to != from && group(from) != group(to)) {
+                self.network.cut.insert((from, to));
+            }
+        }
+        // What would end an earlier partition does not end this one.
+        self.partition += 1;
+        self.release();
+    }
+
+    /// Holds back all bytes between these machines, each pair from the first to the second.
+    pub(crate) fn set_cut(&mut self, pairs: impl IntoIterator<Item = (usize, usize)>) {
+        self.network.cut = pairs.into_iter().collect();
+        self.note_unwell();
+        self.release();
+    }
+
+    /// A node and the leader of meta, which has just heard it, are cut off from the rest.
+    pub(super) fn pair_off(&mut self, at: usize, lasts: Micros) {
+        let Some(leader) = self.leads(META, Term(0)).filter(|leader| *leader != at) else { return };
+        if !self.troubled || self.is_calm() {
+            return;
+        }
+        self.tell(|| format!("only node {} hears node {}", leader + 1, at + 1));
+        self.keep_together(&[&[at, leader]]);
+        let partition = self.partition;
+        self.after(lasts, FaultEvent::Heal { partition });
+    }
+}
+
+/// A process as a party of a connection.
+fn node_party(at: usize, boot: u64, conn: ConnId) -> Party {
+    Party::Node { at, boot, conn }
+}

@@ -1,0 +1,248 @@
+//! The cluster: machines, their network, simulated time and the event queue.
+//!
+//! The cluster runs the real nodes and logs as the server's drivers would, and reports every step
+//! to the checkers. Clients and faults act on the cluster, which knows neither of them.
+//!
+//! | file | job |
+//! |---|---|
+//! | `boot.rs` | starts and ends processes |
+//! | `turn.rs` | runs one turn of a node and carries out its outputs |
+//! | `disks.rs`, `maintenance.rs` | write the log; run background disk work |
+//! | `links.rs` | dials, sends and delivers bytes |
+//! | `crash_points.rs` | cuts the power at a chosen step of the storage |
+//! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
+//! | `operator.rs` | sends an operator's requests |
+//! | `queries.rs`, `health.rs` | answer questions of the layers above |
+
+mod boot;
+mod crash_points;
+mod disks;
+mod health;
+mod links;
+mod maintenance;
+mod observe;
+mod operator;
+mod queries;
+mod trace_lines;
+mod turn;
+
+use std::collections::BTreeSet;
+
+use flotilla_shard::FEATURE_LEVEL;
+
+use crate::check::shard_clock::Mortal;
+use crate::check::{Checkers, View};
+use crate::clock::Clocks;
+use crate::config::{Config, Mutant};
+use crate::counters::Counters;
+use crate::event::{ClusterEvent, Event};
+use crate::hosts::Places;
+use crate::machine::{Incoming, Machine};
+use crate::network::Network;
+use crate::queue::{Micros, Queue};
+use crate::random::Random;
+use crate::trace::{Listener, Trace};
+
+/// By so much the clocks of a mutant are ahead, milliseconds.
+const HASTE_MS: i64 = 60_000;
+
+/// What of all that was written goes when a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// Any part of what was not synced: the power is gone.
+    Unsynced,
+    /// Nothing yet: the machine goes on.
+    Nothing,
+}
+
+/// A machine that lost its power is switched on again after this time at least.
+pub(crate) const DARK_MIN: Micros = 5_000;
+
+/// The first moment: no clock shows 0.
+pub(crate) const BEGIN: Micros = 1_000_000;
+/// The nodes are switched on within this time.
+const SWITCHED_ON_WITHIN: Micros = 300_000;
+
+/// The simulated machines and their surroundings.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) config: Config,
+    pub(crate) now: Micros,
+    /// The run's main generator. The order of its draws is part of a seed's meaning.
+    pub(crate) random: Random,
+    pub(crate) trace: Trace,
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) places: Places,
+    pub(crate) network: Network,
+    pub(crate) checkers: Checkers,
+    pub(crate) counters: Counters,
+    /// Numbers the partitions, so that a scheduled heal ends only its own.
+    pub(crate) partition: u64,
+    /// Machines that are not switched on again.
+    pub(crate) dead: BTreeSet<usize>,
+    /// Whether the run is in its phase of faults.
+    pub(crate) troubled: bool,
+    /// No new fault begins before this time.
+    pub(crate) calm_until: Micros,
+    queue: Queue<Event>,
+    ambushes: crash_points::Ambushes,
+    /// The highest feature level that a node has used.
+    level: Option<u8>,
+    /// Values whose time to live has ended in the current turn.
+    expired: Vec<Mortal>,
+    failure: Option<String>,
+}
+
+impl Cluster {
+    /// Creates the machines and schedules their first boot.
+    pub(crate) fn new(seed: u64, config: Config, listener: Option<Listener>) -> Self {
+        let mut random = Random::new(seed);
+        let nodes = config.layout.nodes.len() + config.joiners;
+        let machines = (0..nodes).map(|_| Machine::new(clocks(&config, &mut random))).collect();
+        let mut cluster = Self {
+            now: BEGIN,
+            queue: Queue::new(),
+            trace: Trace::new(listener),
+            machines,
+            places: Places::new(&config.layout, config.joiners),
+            network: Network::default(),
+            checkers: Checkers::new(&config),
+            counters: Counters::default(),
+            partition: 0,
+            ambushes: Default::default(),
+            dead: BTreeSet::new(),
+            troubled: true,
+            calm_until: 0,
+            level: None,
+            expired: Vec::new(),
+            failure: None,
+            random,
+            config,
+        };
+        cluster.install_programs(seed);
+        for at in 0..nodes {
+            let mut delay = cluster.random.below(SWITCHED_ON_WITHIN);
+            if at + 1 == nodes {
+                delay += cluster.config.latecomer;
+            }
+            cluster.after(delay, ClusterEvent::SwitchOn { at });
+        }
+        cluster
+    }
+
+    /// Advances the time to the next event and returns the event. Returns `None` if the event is
+    /// later than `until`, or if the run has failed.
+    pub(crate) fn next_event(&mut self, until: Micros) -> Option<Event> {
+        if self.failure.is_some() {
+            return None;
+        }
+        let (at, event) = self.queue.pop_until(until)?;
+        self.now = at;
+        self.trace.mix(at);
+        self.counters.events += 1;
+        Some(event)
+    }
+
+    /// Advances the time past the last event. Returns the run's failure, if there is one.
+    pub(crate) fn advance_to(&mut self, until: Micros) -> Result<(), String> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        self.now = until;
+        self.counters.micros = until - BEGIN;
+        Ok(())
+    }
+
+    pub(crate) fn handle(&mut self, event: ClusterEvent) {
+        match event {
+            ClusterEvent::SwitchOn { at } => self.switch_on(at),
+            ClusterEvent::Wake { at, boot, due } => self.wake(at, boot, due),
+            ClusterEvent::FrameDone { at, boot, frame } => self.frame_done(at, boot, frame),
+            ClusterEvent::Seal { at, boot } => self.seal(at, boot),
+            ClusterEvent::MakeFiles { at, boot } => self.make_files(at, boot),
+            ClusterEvent::HelperDone { at, boot } => self.helper_done(at, boot),
+            ClusterEvent::JobDone { at, boot, job } => self.tell_node(at, boot, Incoming::Job(job)),
+            ClusterEvent::Dialed { dial } => self.dialed(dial),
+            ClusterEvent::WishLevel { at, times } => self.wish_level(at, times),
+        }
+    }
+
+    /// Removes and returns the values that have expired since the last call.
+    pub(crate) fn take_expired(&mut self) -> Vec<Mortal> {
+        std::mem::take(&mut self.expired)
+    }
+
+    /// The state that checkers may read.
+    pub(crate) fn view(&self) -> View<'_> {
+        let Self { config, machines, places, network, .. } = self;
+        View { config, now: self.now, machines, places, network }
+    }
+
+    /// The highest feature level that a node has used.
+    pub(crate) fn level(&self) -> Option<u8> {
+        self.level
+    }
+
+    /// Schedules an event at an absolute time.
+    pub(crate) fn schedule(&mut self, at: Micros, event: impl Into<Event>) {
+        self.queue.push(at, event.into());
+    }
+
+    pub(crate) fn after(&mut self, delay: Micros, event: impl Into<Event>) {
+        self.schedule(self.now + delay, event);
+    }
+
+    /// How long something takes that usually takes so long; after the repair there is no long tail.
+    fn delay(&mut self, usual: Micros) -> Micros {
+        if self.troubled {
+            self.random.heavy_tailed(usual)
+        } else {
+            self.random.between(usual / 2, usual * 3 / 2)
+        }
+    }
+
+    /// The run has failed; the first reason counts.
+    pub(crate) fn fail(&mut self, reason: String) {
+        self.tell(|| format!("FAILED: {reason}"));
+        self.failure.get_or_insert(reason);
+    }
+
+    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
+        let now = self.now;
+        self.trace.tell(|| {
+            let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
+            format!("{seconds:>3}.{micros:06} {}", line())
+        });
+    }
+
+    pub(crate) fn is_mutant(&self, mutant: Mutant) -> bool {
+        self.config.mutant == Some(mutant)
+    }
+
+    pub(crate) fn lasting_by(&self, random: &mut Random) -> Micros {
+        random.between(DARK_MIN, self.config.lasts_max.max(DARK_MIN))
+    }
+
+    pub(crate) fn lasting(&mut self) -> Micros {
+        self.random.between(DARK_MIN, self.config.lasts_max.max(DARK_MIN))
+    }
+
+    /// Gives some machines a program that does not know the latest feature level.
+    fn install_programs(&mut self, seed: u64) {
+        // Another sequence than the world's own.
+        let mut random = Random::new(seed ^ 0x01d_1e7e1);
+        let old_level = random.below(FEATURE_LEVEL.into()) as u8;
+        for machine in &mut self.machines {
+            let is_old = self.config.old_percent > 0 && random.chance(self.config.old_percent);
+            machine.known_level = if is_old { old_level } else { FEATURE_LEVEL };
+        }
+    }
+}
+
+fn clocks(config: &Config, random: &mut Random) -> Clocks {
+    let most = config.drift_ppm;
+    let drift = random.between(0, 2 * most) as i64 - most as i64;
+    let skew = config.skew_ms;
+    let hasty = if config.mutant == Some(Mutant::HastyClocks) { HASTE_MS } else { 0 };
+    Clocks::new(drift, random.between(0, 2 * skew) as i64 - skew as i64 + hasty)
+}

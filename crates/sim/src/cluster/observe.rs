@@ -1,0 +1,182 @@
+//! Shows the state of the nodes to the checkers.
+
+use flotilla_node::Inspection;
+use flotilla_shard::ShardId;
+
+use super::Cluster;
+use super::trace_lines::state_line;
+use crate::check::shard_clock::{self, Owners};
+use crate::check::steadiness::OpenRequest;
+use crate::check::{Checkers, Look, View, lag, levels};
+use crate::counters::Counters;
+use crate::marks::Mark;
+use crate::trace::mixed;
+
+/// All of Raft's invariants are checked at changes, and at every such turn.
+const INVARIANTS_EVERY: u64 = 64;
+
+impl Cluster {
+    /// Tells the steadiness checker which machines have a fault now.
+    pub(crate) fn note_unwell(&mut self) {
+        let (view, checkers, _) = self.for_checkers();
+        checkers.steadiness.note_unwell(view);
+    }
+
+    /// Checks that the healthy part of the cluster makes progress.
+    pub(crate) fn check_steadiness(&mut self, requests: &[OpenRequest]) {
+        let (view, checkers, counters) = self.for_checkers();
+        if let Err(wrong) = checkers.steadiness.check(view, &checkers.voters, requests, counters) {
+            self.fail(format!("while clients and faults go on, {wrong}"));
+        }
+    }
+
+    /// Splits the cluster into the state that checkers read and the state that they update.
+    fn for_checkers(&mut self) -> (View<'_>, &mut Checkers, &mut Counters) {
+        let Self { config, now, machines, places, network, checkers, counters, .. } = self;
+        (View { config, now: *now, machines, places, network }, checkers, counters)
+    }
+
+    /// The checkers look at all replicas of a node.
+    pub(super) fn observe(&mut self, at: usize, boot: u64) {
+        let current = self.machines[at].boots == boot;
+        let read = self.machines[at].clocks.read(self.now);
+        let Some(process) = self.machines[at].process.as_mut().filter(|_| current) else { return };
+        if let Some(settled) = process.node.has_all_memberships() {
+            self.machines[at].unsettled = !settled;
+            if !settled && let Some(lasts) = self.machines[at].asks_in_vain.take() {
+                self.pair_off(at, lasts);
+            }
+        }
+        let Some(process) = self.machines[at].process.as_mut() else { return };
+        let mut posture = 0;
+        let mut broken = None;
+        let all_given = process.has_given_all();
+        let told = self.trace.is_told();
+        let (mut news, mut clocks) = (Vec::new(), Vec::new());
+        for (place, replica) in process.node.inspect().enumerate() {
+            if self.checkers.shard_clocks.is_news(replica.shard, replica.clock_ms) {
+                clocks.push(replica);
+            }
+            let words = replica.term.0 * 2 + u64::from(replica.leads);
+            posture = mixed(posture ^ words);
+            if replica.readable || replica.is_offloaded {
+                process.loading.remove(&replica.shard);
+            } else if process.loading.insert(replica.shard) && process.turns > 1 {
+                self.counters.snapshots_installed += 1;
+                self.counters.marks.reach(Mark::SnapshotInstalled);
+            }
+            if replica.applied < replica.commit || !process.behind.is_empty() {
+                // Scripts count as more than their bytes, and an entry may wait for many turns.
+                let has_scripts = self.config.has_scripts();
+                let before = process.behind.remove(&replica.shard).filter(|_| !has_scripts);
+                match lag::check(&process.node, &replica, before, read) {
+                    Ok(behind) => {
+                        process.behind.extend(behind.map(|commit| (replica.shard, commit)));
+                    }
+                    Err(wrong) => {
+                        let name = format!("node {} shard {}", at + 1, replica.shard);
+                        broken = broken.or(Some(format!("{name}: {wrong}")));
+                    }
+                }
+            }
+            if replica.has_full_log {
+                self.counters.marks.reach(Mark::LogFull);
+            }
+            self.trace.mix(replica.commit.0 ^ replica.applied.0 << 32);
+            if told && process.told.get(place) != Some(&replica) {
+                news.push(replica);
+            }
+            let state_hash = || process.node.state_hash(replica.shard);
+            let look = Look { replica: &replica, state_hash, all_given };
+            let seen = self.checkers.observe(at, look, &mut self.counters);
+            broken = broken.or(seen.err());
+        }
+        if !news.is_empty() {
+            process.told = process.node.inspect().collect();
+        }
+        let changed = std::mem::replace(&mut process.posture, posture) != posture;
+        if changed || process.turns.is_multiple_of(INVARIANTS_EVERY) {
+            process.node.check_invariants();
+        }
+        for replica in clocks {
+            self.see_clock(at, &replica);
+        }
+        for replica in news {
+            self.tell(|| state_line(at, &replica));
+        }
+        if let Some(broken) = broken {
+            self.fail(broken);
+        }
+    }
+
+    /// The checkers learn who votes in the shards that a machine leads; a new voter must have been
+    /// able to vote.
+    pub(super) fn see_voters(&mut self, at: usize) {
+        let Some(process) = &self.machines[at].process else { return };
+        let is_news = self.places.machines.get(&process.node.id()) != Some(&at);
+        if is_news && process.node.has_all_memberships().is_some() {
+            // A machine whose place another one has taken has announced that number at its start.
+            self.places.machines.insert(process.node.id(), at);
+        }
+        let misplaced =
+            self.checkers.placements.observe((at, self.machines[at].boots), &process.node);
+        let promoted = self.checkers.promotions.observe(&process.node);
+        for replica in process.node.inspect() {
+            if replica.leads && process.node.core(replica.shard).is_some() {
+                let nodes = process.node.voters(replica.shard);
+                let machines =
+                    nodes.iter().filter_map(|node| self.places.machines.get(node).copied());
+                self.checkers.on_voters(replica.shard, machines.collect());
+            }
+        }
+        if let Err(reason) = promoted {
+            self.fail(reason);
+        }
+        if let Err(reason) = misplaced {
+            self.fail(reason);
+        }
+    }
+
+    /// Once the first node uses a feature level, no disk takes a program any more that does not
+    /// know it.
+    pub(super) fn see_level(&mut self, at: usize, boot: u64) {
+        let founded = self.machines[at].founded;
+        let Some(process) = self.machines[at].process_of(boot).filter(|_| founded) else { return };
+        let level = process.node.level();
+        if self.level.is_some_and(|known| known >= level) {
+            return;
+        }
+        if self.level.replace(level).is_some() {
+            self.counters.marks.reach(Mark::LevelRaised);
+        }
+        if let Err(wrong) = levels::check_disks(self.view(), at, level) {
+            self.fail(wrong);
+        }
+    }
+
+    /// A node has been founded: from now on it is known who owns which slots.
+    pub(super) fn learn_owners(&mut self, at: usize) {
+        let now = self.machines[at].clocks.read(self.now);
+        let Some(process) = &self.machines[at].process else { return };
+        self.checkers.shard_clocks.own(|| {
+            let mut owners = Owners::new();
+            for shard in process.node.status(now).shards {
+                let ranges = shard.ranges.iter();
+                owners.extend(ranges.map(|(first, last)| (*first, *last, ShardId(shard.id))));
+            }
+            owners
+        });
+    }
+
+    /// A replica has applied a clock: what it ends may be gone from now on.
+    fn see_clock(&mut self, at: usize, replica: &Inspection) {
+        let Inspection { shard, clock_ms, .. } = *replica;
+        let furthest =
+            shard_clock::furthest_ms(self.view(), &self.checkers, &self.counters, replica);
+        self.counters.clocks_checked += 1;
+        match self.checkers.shard_clocks.on_clock(shard, clock_ms, furthest) {
+            Ok(due) => self.expired.extend(due),
+            Err(wrong) => self.fail(format!("node {} shard {shard}: {wrong}", at + 1)),
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! An operator's requests to the nodes.
+
+use flotilla_shard::Request;
+
+use super::Cluster;
+use crate::event::ClusterEvent;
+use crate::queue::Micros;
+
+/// `flotilla upgrade --finish` asks so often.
+const ASK_EVERY: Micros = 100_000;
+
+impl Cluster {
+    /// Asks all nodes, of which meta's leader answers. Returns whether the request is granted.
+    pub(crate) fn request(&mut self, request: &Request) -> bool {
+        let granted = (0..self.machines.len()).find(|&at| {
+            let now = self.machines[at].clocks.read(self.now);
+            let process = self.machines[at].process.as_mut();
+            process.is_some_and(|it| it.node.request(request.clone(), now).is_ok())
+        });
+        self.tell(|| format!("{request:?} is granted by machine {granted:?}, from 0"));
+        granted.inspect(|at| self.stir(*at)).is_some()
+    }
+
+    /// An operator asks a node for the next feature level, again and again.
+    pub(crate) fn wish_level(&mut self, at: usize, times: u64) {
+        let now = self.machines[at].clocks.read(self.now);
+        if let Some(process) = &mut self.machines[at].process {
+            process.node.request_next_level(now);
+            self.stir(at);
+        }
+        if times > 0 {
+            self.after(ASK_EVERY, ClusterEvent::WishLevel { at, times: times - 1 });
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Runs a node turn by turn, as the server's event loop does, and carries out its outputs.
+
+use flotilla_node::{Freshness, Notice, Output, Unchanged};
+use flotilla_raft::{Index, SnapshotMeta, Time};
+use flotilla_shard::{NodeId, ShardId};
+use flotilla_storage::BuildOn;
+
+use super::Cluster;
+use crate::event::{ClusterEvent, Event};
+use crate::helper::Job;
+use crate::machine::Incoming;
+use crate::marks::Mark;
+use crate::queue::Micros;
+
+/// A process that ends to begin anew is back after this time.
+const RESTART_DELAY: Micros = 10_000;
+/// So many turns in a row without anything that happened or followed are a loop without end.
+const IDLE_TURNS_MAX: u32 = 5_000;
+
+impl Cluster {
+    /// The process will look at what has happened.
+    pub(crate) fn stir(&mut self, at: usize) {
+        let delay = self.random.between(1, self.config.turn_delay);
+        let machine = &mut self.machines[at];
+        let (boot, paused_until) = (machine.boots, machine.paused_until);
+        let Some(process) = &mut machine.process else { return };
+        if !process.stirred {
+            process.stirred = true;
+            self.schedule(paused_until.max(self.now + delay), Event::Turn { at, boot });
+        }
+    }
+
+    /// Something happens to a process.
+    pub(crate) fn tell_node(&mut self, at: usize, boot: u64, what: Incoming) {
+        if let Some(process) = self.machines[at].process_of(boot) {
+            process.inbox.push_back(what);
+            self.stir(at);
+        }
+    }
+
+    pub(super) fn wake(&mut self, at: usize, boot: u64, due: Micros) {
+        if let Some(process) = self.machines[at].process_of(boot)
+            && process.wake_at == Some(due)
+        {
+            process.wake_at = None;
+            self.stir(at);
+        }
+    }
+
+    /// Runs one turn of a node. `inject` runs after the checkers have seen the turn, and may add
+    /// faults that depend on the node's new state.
+    pub(crate) fn turn(&mut self, at: usize, boot: u64, inject: impl FnOnce(&mut Self)) {
+        let now = self.now;
+        let clocks = self.machines[at].clocks;
+        let paused_until = self.machines[at].paused_until;
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        if paused_until > now {
+            self.schedule(paused_until, Event::Turn { at, boot });
+            return;
+        }
+        process.stirred = false;
+        process.turns += 1;
+        let read = clocks.read(now);
+        let idle = process.inbox.is_empty();
+        let due = process.deadline <= read.time;
+        let mut inbox = std::mem::take(&mut process.inbox);
+        for incoming in inbox.drain(..) {
+            // As from a server, the node gets memory that others have used.
+            let bytes = incoming.deliver(&mut process.node, read);
+            process.node.reuse(bytes);
+        }
+        process.inbox = inbox;
+        if due {
+            process.node.handle(read, flotilla_node::Event::Wake);
+        }
+        let mut outputs = std::mem::take(&mut process.outputs);
+        let write = process.node.end_turn(read, &mut outputs);
+        process.node.note_turn(read, 0);
+        if process.node.users_freshness().0 != Freshness::Current {
+            self.machines[at].stale_at = Some(now);
+        }
+        if self.trace.is_told() {
+            self.tell_writes(at, boot, write.as_ref());
+        }
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        process.idle_turns =
+            if idle && outputs.is_empty() && write.is_none() { process.idle_turns + 1 } else { 0 };
+        let spins = process.idle_turns > IDLE_TURNS_MAX;
+        self.counters.turns += 1;
+        self.trace.mix(at as u64);
+        for output in outputs.drain(..) {
+            self.carry_out(at, boot, output);
+        }
+        if let Some(batch) = write {
+            self.checkers.placements.on_writes(&batch.writes);
+            self.write(at, &batch);
+        }
+        if let Some(process) = self.machines[at].process_of(boot) {
+            process.outputs = outputs;
+        }
+        if spins {
+            self.fail(format!("node {} turns without end and nothing follows", at + 1));
+        }
+        if self.machines[at].boots == boot && self.config.changes_places() {
+            self.see_voters(at);
+        }
+        self.observe(at, boot);
+        self.see_level(at, boot);
+        inject(self);
+        self.do_chores(at, boot);
+        self.run_jobs(at, boot);
+        self.schedule_wake(at, boot);
+        self.take_time(at);
+    }
+
+    /// Runs the node's jobs, and returns each some time later.
+    fn run_jobs(&mut self, at: usize, boot: u64) {
+        while let Some(mut job) =
+            self.machines[at].process_of(boot).and_then(|it| it.node.take_job())
+        {
+            job.run();
+            let delay = self.delay(self.config.latency);
+            self.after(delay, ClusterEvent::JobDone { at, boot, job });
+        }
+    }
+
+    /// A slow machine is busy with its turn for a while.
+    fn take_time(&mut self, at: usize) {
+        let most = self.machines[at].turn_micros;
+        if most > 0 {
+            let busy = self.now + self.random.between(1, most);
+            let machine = &mut self.machines[at];
+            machine.paused_until = machine.paused_until.max(busy);
+        }
+    }
+
+    fn carry_out(&mut self, at: usize, boot: u64, output: Output) {
+        match output {
+            Output::Send { conn, bytes } => {
+                self.trace.mix_bytes(&bytes);
+                if let Some((id, side)) = self.connection_of(at, boot, conn) {
+                    self.send_of_node(id, side, bytes);
+                    self.tell_congestion(id, side, (at, boot, conn));
+                }
+            }
+            Output::Close { conn } | Output::Abort { conn } => self.close_of_node(at, boot, conn),
+            Output::Pause { conn } => {
+                self.counters.marks.reach(Mark::ReaderPaused);
+                self.pause(at, boot, conn, true);
+            }
+            Output::Resume { conn } => self.pause(at, boot, conn, false),
+            Output::Dial { conn, address } => self.dial_of_node(at, boot, conn, &address),
+            Output::Repair { shard, entries } => {
+                let Some(process) = self.machines[at].process_of(boot) else { return };
+                self.counters.entries_repaired += entries.len() as u64;
+                self.counters.marks.reach(Mark::EntriesRepaired);
+                self.checkers.on_repair(at, shard, &entries);
+                process.log.repair(shard, entries);
+            }
+            Output::SnapshotBegin { shard, meta, upon } => {
+                self.checkers.transfers.on_begin(at, shard);
+                self.begin_snapshot(at, boot, shard, *meta, upon);
+            }
+            Output::SnapshotAppend { shard, chunk } => {
+                self.checkers.transfers.on_append(at, shard, &chunk);
+                self.help(at, Job::Append { shard, chunk });
+            }
+            Output::SnapshotFinish { shard } => self.help(at, Job::Finish { shard }),
+            Output::SnapshotAbort { shard } => self.help(at, Job::Abort { shard }),
+            Output::SnapshotRead { shard, index, number } => {
+                self.read_snapshot(at, boot, shard, index, number);
+            }
+            Output::Notice(notice) => self.on_notice(at, &notice),
+        }
+    }
+
+    fn begin_snapshot(
+        &mut self,
+        at: usize,
+        boot: u64,
+        shard: ShardId,
+        meta: SnapshotMeta,
+        upon: Option<Unchanged>,
+    ) {
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        let upon = upon.map(|Unchanged { since, slots }| {
+            let former = process.log.snapshot_to_build_on(shard, since).cloned();
+            BuildOn { index: meta.index, former, unchanged: slots }
+        });
+        let (writer, name) = process.log.snapshot_writer(shard, meta);
+        self.help(at, Job::Begin { shard, writer: Box::new(writer), name, upon });
+    }
+
+    fn read_snapshot(&mut self, at: usize, boot: u64, shard: ShardId, index: Index, number: u32) {
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        if let Some(file) = process.log.snapshot_at(shard, index).cloned() {
+            process.log.hold_snapshot(&file.name);
+            self.help(at, Job::Read { file: Box::new(file), number });
+        } else {
+            let reason = format!("there is no snapshot of shard {shard} at index {index} any more");
+            let result = Err(reason);
+            self.tell_node(at, boot, Incoming::SnapshotChunk { shard, index, number, result });
+        }
+    }
+
+    fn on_notice(&mut self, at: usize, notice: &Notice) {
+        self.tell(|| format!("node {} says {notice:?}", at + 1));
+        match notice {
+            Notice::Link { node, up: true } => {
+                if let Some(met) = self.machines.get_mut(node.0 as usize - 1)
+                    && met.process.is_some()
+                {
+                    met.unmet_by.remove(&at);
+                }
+            }
+            Notice::TransfersToPreferred { shard } => {
+                self.counters.marks.reach(Mark::LeadGoesHome);
+                self.checkers.steadiness.handed_over(*shard, self.now);
+            }
+            Notice::Restart(_) => {
+                self.counters.disks_renewed += 1;
+                self.counters.marks.reach(Mark::DiskRenewed);
+                self.power_goes(at);
+                self.after(RESTART_DELAY, ClusterEvent::SwitchOn { at });
+            }
+            Notice::Fatal(reason) if self.machines[at].spoiled => {
+                self.counters.marks.reach(Mark::RefusedNewborn);
+                self.power_goes(at);
+                self.refuse(at, reason.clone());
+            }
+            Notice::Fatal(reason) => self.fail(format!("node {} gives up: {reason}", at + 1)),
+            Notice::Halted { shard, index, reason } => self
+                .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
+            Notice::Link { node, up: false } => drop(self.places.links_lost.insert((at, *node))),
+            Notice::Founded { cluster } => {
+                if self.places.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
+                    self.fail(format!("node {} is in a second cluster", at + 1));
+                }
+                self.machines[at].founded = true;
+                if let Some(process) = &self.machines[at].process {
+                    let me = process.node.status(self.machines[at].clocks.read(self.now)).me;
+                    self.places.machines.insert(NodeId(me), at);
+                }
+                self.learn_owners(at);
+            }
+            Notice::Warning(text) if text.contains("can't take that one's place now") => {
+                self.counters.marks.reach(Mark::KeptOut);
+            }
+            Notice::Warning(text)
+                if text.contains("does not catch up") || text.contains("has stalled") =>
+            {
+                self.places.gave_up_a_copy = true;
+            }
+            Notice::Warning(text) if text.contains("install a later one") => {
+                self.counters.marks.reach(Mark::RefusedLinkOfLevel);
+            }
+            Notice::Warning(text) if text.contains("a frame of a link") => {
+                self.counters.marks.reach(Mark::LinkRefused);
+            }
+            Notice::Warning(text) if text.contains("of a link came in the place of frame") => {
+                self.counters.marks.reach(Mark::FrameOutOfTurn);
+            }
+            _ => {}
+        }
+    }
+
+    fn schedule_wake(&mut self, at: usize, boot: u64) {
+        let now = self.now;
+        let clocks = self.machines[at].clocks;
+        let Some(process) = self.machines[at].process_of(boot) else { return };
+        let deadline = process.node.deadline();
+        process.deadline = deadline;
+        if deadline == Time::NEVER {
+            return;
+        }
+        let due = clocks.moment(deadline);
+        if due <= now {
+            self.stir(at);
+        } else if process.wake_at.is_none_or(|at| due < at) {
+            process.wake_at = Some(due);
+            self.schedule(due, ClusterEvent::Wake { at, boot, due });
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Disks that lose or change acknowledged data: bit rot, lost and misdirected writes, wipes.
+//!
+//! A node must notice the damage and be repaired by its peers, under a new identity if necessary.
+//! The next disk is damaged only after that repair.
+
+use std::sync::Arc;
+
+use flotilla_storage::{Disk as _, MemoryDisk};
+
+use super::processes;
+use crate::cluster::Cluster;
+use crate::elastic::LOST_SEED;
+use crate::fault::Fault;
+use crate::layout::META_VOTERS;
+use crate::random::Random;
+
+/// The grain of writes of the log.
+const BLOCK: usize = 4_096;
+
+pub(crate) fn spoil_disk(
+    cluster: &mut Cluster,
+    fault: Fault,
+    at: usize,
+    random: &mut Random,
+) -> bool {
+    // Where some members do not vote, it is mostly one of those that loses its disk.
+    let (nodes, learns) = (cluster.machines.len(), fault == Fault::WipedDisk);
+    let at = if learns && cluster.config.layout.nodes.len() > META_VOTERS && random.chance(70) {
+        META_VOTERS + random.position(nodes - META_VOTERS)
+    } else {
+        at
+    };
+    let changes = cluster.config.changes_places();
+    if changes && !cluster.is_known_everywhere(at) {
+        return false;
+    }
+    let newborn = fault == Fault::WipedDisk && !changes && is_unborn(cluster);
+    if !(newborn || may_lose(cluster, at)) || !cluster.is_at_rest(at) {
+        return false;
+    }
+    // Rot does not wait until a machine is off.
+    if fault == Fault::Rot && random.chance(30) {
+        return rot_alive(cluster, at, random);
+    }
+    processes::crash(cluster, at, random);
+    let spoiled = match fault {
+        Fault::Rot => rot(cluster, at, random).is_some(),
+        Fault::LostWrite => lose_writes(cluster, at, random),
+        Fault::MisdirectedWrite => misdirect_write(cluster, at, random),
+        _ => {
+            cluster.machines[at].disk = MemoryDisk::new();
+            cluster.machines[at].files.clear();
+            cluster.checkers.forget_disk(at);
+            true
+        }
+    };
+    if spoiled {
+        cluster.machines[at].was_wiped = fault == Fault::WipedDisk;
+    }
+    // What it does in order to come back is interrupted.
+    if spoiled && random.chance(35) {
+        let steps = *random.pick(&[2, 6, 20]);
+        let while_busy = steps * (cluster.config.disk_latency + cluster.config.latency);
+        cluster.machines[at].crashes_after = Some(random.below(while_busy.max(1)));
+    }
+    // With as many nodes some members do not vote: nobody waits for one of those.
+    if spoiled && !newborn && cluster.machines.len() > META_VOTERS && random.chance(60) {
+        let timeout = cluster.config.node.election_timeout_ms * 1_000;
+        cluster.machines[at].asks_in_vain = Some(cluster.lasting_by(random).max(4 * timeout));
+    }
+    if newborn && spoiled {
+        let there = (0..cluster.machines.len()).filter(|&other| cluster.machines[other].boots > 0);
+        cluster.machines[at].unmet_by = there.filter(|&other| other != at).collect();
+    }
+    // A newborn that comes back as another one has lost nothing that anybody was promised.
+    let spoils = spoiled && !newborn;
+    let machine = &mut cluster.machines[at];
+    machine.spoiled |= spoils;
+    machine.ever_spoiled |= spoils;
+    if spoiled && machine.was_wiped {
+        // There is nothing on it that could be damaged.
+        (machine.ever_spoiled, machine.ever_misread) = (false, false);
+    }
+    spoiled
+}
+
+/// Something rots under a process that runs. The scrubber finds it, unless it is in the segment
+/// that is written to, which is looked at later: then the machine is switched off and on.
+fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    let Some(file) = rot(cluster, at, random) else { return false };
+    cluster.machines[at].was_wiped = false;
+    (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+    let active = cluster.machines[at].recent.back().is_none_or(|(active, ..)| **active == *file);
+    match cluster.machines[at].process.as_mut() {
+        Some(process) if !active => {
+            // The round that is under way may be past it.
+            process.sound_after = process.log.scrub_rounds() + 2;
+            cluster.counters.rot_alive += 1;
+        }
+        _ => {
+            processes::crash(cluster, at, random);
+        }
+    }
+    true
+}
+
+/// Whether a node was never there yet, so that none can have proposed anything (P1).
+fn is_unborn(cluster: &Cluster) -> bool {
+    cluster.machines.iter().any(|machine| machine.boots == 0)
+}
+
+/// Whether every shard has a quorum without this node, and all that was spoiled before is whole
+/// again. Before the founding nothing can be told from a newborn.
+pub(super) fn may_lose(cluster: &mut Cluster, at: usize) -> bool {
+    // A cluster that has grown from one seed has three replicas, unlike its layout.
+    cluster.is_unhurt()
+        && (cluster.config.family == LOST_SEED || cluster.has_quorums(|node| node != at))
+}
+
+/// Gives back the file.
+fn rot(cluster: &mut Cluster, at: usize, random: &mut Random) -> Option<String> {
+    let disk = &mut cluster.machines[at].disk;
+    let names = disk.list().expect("a disk in memory lists");
+    let name = random.pick(&names).clone();
+    let size = disk.size(&name).expect("it was listed").max(1);
+    // Written places are where something can rot.
+    let recent: Vec<(u64, usize)> = cluster.machines[at]
+        .recent
+        .iter()
+        .filter(|(file, _, _)| **file == *name)
+        .map(|(_, offset, length)| (*offset, *length))
+        .collect();
+    let offset = if recent.is_empty() || random.chance(20) {
+        random.below(size)
+    } else {
+        let (offset, length) = *random.pick(&recent);
+        offset + random.below(length as u64)
+    };
+    let mut flipped = false;
+    for bit in 0..random.between(1, 24) {
+        flipped |= cluster.machines[at].disk.flip(&name, offset + bit / 8, (bit % 8) as u8);
+    }
+    cluster.tell(|| format!("node {} has rot in {name} at {offset}", at + 1));
+    flipped.then_some(name)
+}
+
+/// Some writes in a row that are followed by others; the newest may look like torn ones.
+fn older_writes(
+    cluster: &Cluster,
+    at: usize,
+    count: usize,
+    random: &mut Random,
+) -> Vec<(Arc<str>, u64, usize)> {
+    let recent = &cluster.machines[at].recent;
+    let older = recent.len().saturating_sub(3);
+    if older == 0 {
+        return Vec::new();
+    }
+    let chosen = random.position(older);
+    // A file that is used again has another write there by now, perhaps the newest.
+    let is_there = |place: &usize| {
+        let (file, offset, length) = &recent[*place];
+        let end = offset + *length as u64;
+        !recent
+            .iter()
+            .skip(place + 1)
+            .any(|(other, at, long)| other == file && *at < end && *offset < at + *long as u64)
+    };
+    let places = chosen..(chosen + count).min(older);
+    places.filter(is_there).map(|place| recent[place].clone()).collect()
+}
+
+/// Mostly several writes in a row are lost: the table of the first of them, which the
+/// next frame repeats, is lost with that.
+fn lose_writes(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    let count = if random.chance(35) { 1 } else { random.between(2, 6) as usize };
+    let lost = older_writes(cluster, at, count, random);
+    // The first write of a segment is more than one frame.
+    let one_frame = lost.len() == 1 && lost[0].1 > 0;
+    cluster.machines[at].lacks_frame = one_frame && !cluster.machines[at].ever_spoiled;
+    let mut spoiled = false;
+    for (file, offset, length) in lost {
+        cluster.tell(|| format!("node {} has lost what it wrote to {file} at {offset}", at + 1));
+        // Its file may be gone, and there may be no room for another.
+        let disk = &mut cluster.machines[at].disk;
+        spoiled |= disk.write_durable(&file, offset, &vec![0; length]).is_ok();
+    }
+    spoiled
+}
+
+fn misdirect_write(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    let mut one = || older_writes(cluster, at, 1, random).pop();
+    let (Some(from), Some(to)) = (one(), one()) else {
+        return false;
+    };
+    let disk = &mut cluster.machines[at].disk;
+    let length = from.2.min(to.2).min(BLOCK);
+    let Ok(bytes) = disk.read(&from.0, from.1, length) else { return false };
+    let lost = disk.write_durable(&from.0, from.1, &vec![0; length]).is_ok();
+    // Where the other file is gone and there is no room for it, it went nowhere: it is lost.
+    let went = lost && disk.write_durable(&to.0, to.1, &bytes).is_ok();
+    cluster.tell(|| format!("node {}: a write went to {} at {}: {went}", at + 1, to.0, to.1));
+    lost
+}

@@ -1,0 +1,72 @@
+//! Disks that are slow, hang, fail or fill up. `damage.rs` has the faults that lose data.
+
+use super::processes;
+use crate::cluster::{Cluster, DARK_MIN};
+use crate::event::{ClusterEvent, FaultEvent};
+use crate::fault::Fault;
+use crate::machine::DiskTrouble;
+use crate::random::Random;
+
+/// A change of a file that is to fail is one of the next so many.
+const CHANGES: u64 = 12;
+
+pub(super) fn trouble_disk(
+    cluster: &mut Cluster,
+    fault: Fault,
+    at: usize,
+    random: &mut Random,
+) -> bool {
+    let timeout = cluster.config.node.election_timeout_ms * 1_000;
+    let on = cluster.machines[at].process.is_some();
+    let machine = &mut cluster.machines[at];
+    if matches!(fault, Fault::SlowDisk | Fault::DiskStall) {
+        machine.only_log_suffers = random.chance(50);
+    }
+    match fault {
+        Fault::SlowDisk => {
+            machine.disk_slowness = random.between(5, 60);
+            let lasts = cluster.lasting_by(random);
+            cluster.after(lasts, FaultEvent::DiskRecovers { at });
+            true
+        }
+        Fault::DiskStall => {
+            machine.disk_stalled_until = cluster.now + random.between(timeout, 5 * timeout);
+            on
+        }
+        Fault::DiskHang => {
+            machine.disk_trouble = Some(DiskTrouble::Hangs);
+            let dark = cluster.lasting_by(random).max(2 * timeout);
+            let boot = cluster.machines[at].boots;
+            cluster.after(dark, FaultEvent::PowerGoes { at, boot });
+            cluster.after(dark + DARK_MIN, ClusterEvent::SwitchOn { at });
+            on
+        }
+        Fault::RepeatedWrite => {
+            machine.disk_trouble.get_or_insert(DiskTrouble::Repeats);
+            on
+        }
+        Fault::WriteError => {
+            machine.disk_trouble.get_or_insert(DiskTrouble::FailsWrite);
+            on
+        }
+        Fault::SyncError => {
+            machine.fails_change = Some(random.below(CHANGES));
+            // It counts when the change has failed.
+            false
+        }
+        Fault::ReadError => {
+            processes::crash(cluster, at, random);
+            let after = random.below(30);
+            cluster.machines[at].disk_trouble = Some(DiskTrouble::FailsRead(after));
+            // It counts once a read has failed.
+            false
+        }
+        _ => {
+            let used = machine.disk.used_bytes();
+            machine.disk.set_capacity(Some(used + random.below(64 << 10)));
+            let lasts = cluster.lasting_by(random);
+            cluster.after(lasts, FaultEvent::SpaceReturns { at });
+            on
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The schedule of Figure 8 [Raft §5.4.2], directed: an entry of an old term comes to stand on a
+//! majority of disks without being committed, its leader is cut off at that moment, and another
+//! leader replaces it. Whoever commits by counting replicas of old terms loses what it has
+//! acknowledged.
+//!
+//! Chance alone hardly ever gets there, since every step has to come within a few milliseconds:
+//!
+//! 1. A leader is cut off together with one follower, and goes on appending.
+//! 2. Another node is elected by the rest, and cut off before anybody has its first entry.
+//! 3. It stays away; the old pair comes back, and one of the two is elected again. As soon as a
+//!    third node has old entries of the pair, but nothing of the new term, the leader is muted.
+//! 4. The pair is cut off. The other leader of step 2 comes back, with the later term in its log;
+//!    it is elected, and what it has replaces what stood on three of five disks.
+
+use flotilla_raft::Term;
+use flotilla_shard::ShardId;
+
+use super::{Faults, network};
+use crate::cluster::Cluster;
+use crate::fault::Fault;
+use crate::queue::Micros;
+use crate::random::Random;
+
+/// A step that takes longer will not come any more.
+const STEP_MAX: Micros = 3_000_000;
+
+/// How far the schedule is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figure8 {
+    shard: ShardId,
+    step: Step,
+    /// When the step began.
+    since: Micros,
+    /// The first leader, and who is cut off with it.
+    pair: [usize; 2],
+    /// Where the log was cut off from the rest.
+    committed: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// The pair is alone; the rest elects somebody.
+    Apart,
+    /// Who was elected is alone, and has written its first entry of that term, or will.
+    Elected { rival: usize, term: Term },
+    /// One of the pair leads again, and nothing that it says arrives any more.
+    Muted { rival: usize, until: Micros },
+    /// The rival is with the two that may elect it.
+    Replaced { rival: usize, term: Term },
+}
+
+impl Faults {
+    /// Begins the schedule, if some data shard has five voters and a leader.
+    pub(super) fn begin_figure_8(&mut self, cluster: &mut Cluster, random: &mut Random) -> bool {
+        if self.figure_8.is_some() || self.torn_transfer.is_some() {
+            return false;
+        }
+        let voters = |shard: &ShardId| cluster.checkers.voters[shard].len() == 5;
+        let Some(shard) = cluster.config.layout.shard_ids().find(voters) else { return false };
+        let Some(leader) = cluster.leads(shard, Term(0)) else { return false };
+        let others: Vec<usize> =
+            cluster.checkers.voters[&shard].iter().copied().filter(|at| *at != leader).collect();
+        let pair = [leader, *random.pick(&others)];
+        let committed = cluster.checkers.last_committed(shard);
+        self.figure_8 =
+            Some(Figure8 { shard, step: Step::Apart, since: cluster.now, pair, committed });
+        cluster.keep_together(&[&pair]);
+        false
+    }
+
+    /// Looks whether the next step has come.
+    pub(super) fn direct_figure_8(&mut self, cluster: &mut Cluster) {
+        let Some(play) = self.figure_8 else { return };
+        if !cluster.troubled || cluster.now > play.since + STEP_MAX {
+            return self.end_figure_8(cluster);
+        }
+        let next = match play.step {
+            Step::Apart => self.after_apart(cluster, play),
+            Step::Elected { rival, term } => self.after_elected(cluster, play, rival, term),
+            Step::Muted { rival, until } => after_muted(cluster, play, rival, until),
+            Step::Replaced { rival, term } => {
+                if cluster.leads(play.shard, term) == Some(rival) {
+                    cluster.counters.fired(Fault::Figure8);
+                    return self.end_figure_8(cluster);
+                }
+                None
+            }
+        };
+        if let Some(step) = next {
+            cluster.tell(|| format!("fault Figure8: {step:?}"));
+            self.figure_8 = Some(Figure8 { step, since: cluster.now, ..play });
+        }
+    }
+
+    fn after_apart(&mut self, cluster: &mut Cluster, play: Figure8) -> Option<Step> {
+        let term = cluster.replica(play.pair[0], play.shard)?.term;
+        let rival = cluster.leads(play.shard, term.next())?;
+        if play.pair.contains(&rival) {
+            return None;
+        }
+        let alone = |at: &usize| cluster.checkers.durable_last(*at, play.shard) > play.committed;
+        if !play.pair.iter().all(alone) {
+            // The pair has appended nothing meanwhile.
+            self.end_figure_8(cluster);
+            return None;
+        }
+        let term = cluster.replica(rival, play.shard)?.term;
+        cluster.keep_together(&[&[rival]]);
+        network::silence(cluster, rival);
+        Some(Step::Elected { rival, term })
+    }
+
+    fn after_elected(
+        &mut self,
+        cluster: &mut Cluster,
+        play: Figure8,
+        rival: usize,
+        term: Term,
+    ) -> Option<Step> {
+        let leader = cluster.leads(play.shard, term.next())?;
+        let first = play.committed + 1;
+        let own = cluster.replica(leader, play.shard)?.term;
+        let old = cluster.checkers.given_term(leader, play.shard, first)?;
+        let voters = cluster.checkers.voters[&play.shard].clone();
+        let third = voters.into_iter().find(|at| {
+            let within = !play.pair.contains(at) && *at != rival;
+            within && cluster.checkers.given_term(*at, play.shard, first) == Some(old)
+        })?;
+        if cluster.checkers.given_last_term(third, play.shard) == Some(own.0) {
+            // It has taken all at once, or too quickly.
+            self.end_figure_8(cluster);
+            return None;
+        }
+        let nodes = cluster.machines.len();
+        for other in (0..nodes).filter(|other| *other != leader) {
+            cluster.network.cut.insert((leader, other));
+        }
+        network::drop_from(cluster, leader);
+        let wait = 8 * cluster.config.latency + 6 * cluster.config.disk_latency + 2_000;
+        Some(Step::Muted { rival, until: cluster.now + wait })
+    }
+
+    fn end_figure_8(&mut self, cluster: &mut Cluster) {
+        self.figure_8 = None;
+        cluster.keep_together(&[]);
+    }
+}
+
+fn after_muted(cluster: &mut Cluster, play: Figure8, rival: usize, until: Micros) -> Option<Step> {
+    if cluster.now < until {
+        return None;
+    }
+    let term = cluster.replica(play.pair[0], play.shard)?.term;
+    let [one, other] = play.pair;
+    cluster.keep_together(&[&[one], &[other]]);
+    network::silence(cluster, one);
+    network::silence(cluster, other);
+    Some(Step::Replaced { rival, term })
+}

@@ -1,0 +1,179 @@
+//! Fault injection: each planned fault happens at its time, as a function of its own seed.
+//!
+//! Most faults are functions that change the cluster once and schedule their own end. Faults that
+//! take several steps keep their state in [`Faults`].
+
+mod clocks;
+pub(crate) mod damage;
+mod disks;
+mod figure_8;
+mod lost_commit;
+mod membership;
+mod memory;
+pub(crate) mod mounts;
+mod network;
+mod processes;
+mod repair;
+mod rollbacks;
+mod stops;
+mod torn_transfer;
+pub(crate) mod upgrades;
+
+use std::collections::BTreeSet;
+
+use crate::clients::Clients;
+use crate::cluster::{BEGIN, Cluster};
+use crate::event::FaultEvent;
+use crate::fault::{Fault, Planned};
+use crate::network::Spoil;
+use crate::random::Random;
+use figure_8::Figure8;
+use rollbacks::Rollback;
+use torn_transfer::TornTransfer;
+
+/// The state of the faults that take several steps.
+#[derive(Debug)]
+pub(crate) struct Faults {
+    figure_8: Option<Figure8>,
+    torn_transfer: Option<TornTransfer>,
+    /// By machine.
+    rollbacks: Vec<Rollback>,
+    /// The machines that were told to stop.
+    stopping: BTreeSet<usize>,
+}
+
+impl Faults {
+    /// Schedules the first fault of the run's plan.
+    pub(crate) fn start(cluster: &mut Cluster) -> Self {
+        schedule_fault(cluster, 0);
+        let rollbacks = cluster.machines.iter().map(|_| Rollback::default()).collect();
+        Self { figure_8: None, torn_transfer: None, rollbacks, stopping: BTreeSet::new() }
+    }
+
+    pub(crate) fn handle(&mut self, cluster: &mut Cluster, clients: &Clients, event: FaultEvent) {
+        match event {
+            FaultEvent::Fault { number } => self.fault(cluster, clients, number),
+            FaultEvent::Heal { partition } => network::heal_partition(cluster, partition),
+            FaultEvent::Flap { at, times, every } => network::flap(cluster, at, times, every),
+            FaultEvent::LinkRecovers { from, to } => network::link_recovers(cluster, from, to),
+            FaultEvent::NodeRecovers { at } => cluster.machines[at].turn_micros = 0,
+            FaultEvent::SpaceReturns { at } => cluster.machines[at].disk.set_capacity(None),
+            FaultEvent::MemoryReturns { at } => drop(memory::measure_memory(cluster, at, false)),
+            FaultEvent::ClockGoesOn { at } => cluster.machines[at].clocks.frozen_at = None,
+            FaultEvent::LieComesOut { at } => self.lie_comes_out(cluster, at),
+            FaultEvent::Forget { at, word, tries } => lost_commit::forget(cluster, at, word, tries),
+            FaultEvent::Mounted => mounts::mount(cluster),
+            FaultEvent::Stop { at, boot, until } => {
+                self.go_on_stopping(cluster, clients, (at, boot), until)
+            }
+            FaultEvent::DiskRecovers { at } => cluster.machines[at].disk_slowness = 1,
+            FaultEvent::PowerGoes { at, boot } => {
+                let may = cluster.troubled && !cluster.is_calm();
+                if may && cluster.machines[at].process_of(boot).is_some() {
+                    cluster.power_goes(at);
+                }
+            }
+        }
+    }
+
+    /// Advances the staged faults after a node's turn.
+    pub(crate) fn after_turn(&mut self, cluster: &mut Cluster) {
+        self.direct_figure_8(cluster);
+        self.direct_torn_transfer(cluster);
+    }
+
+    /// The next fault of the plan.
+    fn fault(&mut self, cluster: &mut Cluster, clients: &Clients, number: usize) {
+        let planned = cluster.config.plan[number];
+        schedule_fault(cluster, number + 1);
+        if cluster.troubled && !cluster.is_calm() {
+            self.cause(cluster, clients, planned);
+        }
+    }
+
+    fn cause(&mut self, cluster: &mut Cluster, clients: &Clients, planned: Planned) {
+        let Planned { fault, word, .. } = planned;
+        let mut random = Random::new(word);
+        cluster.trace.mix(fault as u64);
+        let any = random.position(cluster.machines.len());
+        let any = cluster.config.victim.unwrap_or(any);
+        cluster.tell(|| format!("fault {fault}"));
+        let random = &mut random;
+        let fired = match fault {
+            Fault::Crash
+            | Fault::CrashLeader
+            | Fault::CrashWriter
+            | Fault::CrashAtMoment
+            | Fault::CrashLoop
+            | Fault::CrashInRecovery
+            | Fault::PowerLoss
+            | Fault::Kill
+            | Fault::Pause
+            | Fault::LongPause
+            | Fault::SlowNode => processes::trouble_process(cluster, fault, any, random),
+            Fault::Halves
+            | Fault::Isolate
+            | Fault::IsolateLeader
+            | Fault::PairOff
+            | Fault::Bridge
+            | Fault::Ring
+            | Fault::OneWay
+            | Fault::Flapping => network::trouble_cluster(cluster, fault, any, random),
+            Fault::Figure8 => self.begin_figure_8(cluster, random),
+            Fault::TornTransfer => self.begin_torn_transfer(cluster, random),
+            Fault::Reset => network::reset(cluster, true, random),
+            Fault::ClientReset => network::reset(cluster, false, random),
+            Fault::SlowReader => clients.basic.slow_reader(cluster, random),
+            Fault::Clog | Fault::SlowLink | Fault::PacketLoss => {
+                network::trouble_link(cluster, fault, any, random)
+            }
+            Fault::WireFlip => network::spoil_next(cluster, any, Spoil::Flip, random),
+            Fault::Duplicate => network::spoil_next(cluster, any, Spoil::Twice, random),
+            Fault::Overtake => {
+                let spoil = *random.pick(&[Spoil::Overtaken, Spoil::RequestsOvertaken]);
+                network::spoil_next(cluster, any, spoil, random)
+            }
+            Fault::Vanish => network::spoil_next(cluster, any, Spoil::Lost, random),
+            Fault::SlowDisk
+            | Fault::DiskStall
+            | Fault::DiskHang
+            | Fault::RepeatedWrite
+            | Fault::NoSpace
+            | Fault::WriteError
+            | Fault::SyncError
+            | Fault::ReadError => disks::trouble_disk(cluster, fault, any, random),
+            Fault::LostWrite if cluster.machines.len() == 3 && random.chance(60) => {
+                lost_commit::begin_to_forget(cluster, any, random)
+            }
+            Fault::Rot | Fault::LostWrite | Fault::MisdirectedWrite | Fault::WipedDisk => {
+                damage::spoil_disk(cluster, fault, any, random)
+            }
+            Fault::OlderDisk => self.put_back(cluster, any, random),
+            Fault::LyingSync => self.begin_to_lie(cluster, any, random),
+            Fault::MemoryFull => memory::fill_memory(cluster, any, random),
+            Fault::Unmounted => mounts::unmount(cluster, random),
+            Fault::ClockJump | Fault::FrozenClock => {
+                clocks::trouble_clock(cluster, fault, any, random)
+            }
+            Fault::ClocksAhead => clocks::put_clocks_ahead(cluster, any, random),
+            Fault::Upgrade | Fault::Downgrade | Fault::FinishUpgrade => {
+                upgrades::trouble_programs(cluster, fault, any, random)
+            }
+            Fault::NewAddress | Fault::Stop | Fault::Join | Fault::Leave | Fault::ChangeSetting => {
+                membership::change_places(cluster, fault, any, random)
+            }
+        };
+        if fired {
+            cluster.counters.fired(fault);
+        }
+        cluster.note_unwell();
+    }
+}
+
+/// Lets a fault of the plan happen at its moment.
+fn schedule_fault(cluster: &mut Cluster, number: usize) {
+    if let Some(planned) = cluster.config.plan.get(number) {
+        let at = BEGIN + planned.at;
+        cluster.schedule(at.max(cluster.now), FaultEvent::Fault { number });
+    }
+}

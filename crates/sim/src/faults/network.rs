@@ -1,0 +1,236 @@
+//! Network faults: partitions of every shape, and faults of single links.
+
+use crate::cluster::{Cluster, DARK_MIN};
+use crate::event::FaultEvent;
+use crate::fault::Fault;
+use crate::network::{Connection, Party, Spoil};
+use crate::random::Random;
+
+pub(super) fn trouble_cluster(
+    cluster: &mut Cluster,
+    fault: Fault,
+    any: usize,
+    random: &mut Random,
+) -> bool {
+    let nodes = cluster.machines.len();
+    if nodes < 2 {
+        return false;
+    }
+    let leader = cluster.leader(random);
+    match fault {
+        Fault::Halves => {
+            let side: Vec<bool> = (0..nodes).map(|_| random.chance(50)).collect();
+            partition(cluster, random, |from, to| side[from] != side[to])
+        }
+        Fault::Isolate => isolate(cluster, any, random),
+        Fault::IsolateLeader => leader.is_some_and(|at| isolate(cluster, at, random)),
+        Fault::PairOff => match leader {
+            Some(at) if nodes > 2 => {
+                let other = (at + 1 + random.position(nodes - 1)) % nodes;
+                let within = |node: usize| node == at || node == other;
+                partition(cluster, random, |from, to| within(from) != within(to))
+            }
+            _ => false,
+        },
+        Fault::Bridge => {
+            let side: Vec<bool> = (0..nodes).map(|at| (at + any).is_multiple_of(2)).collect();
+            partition(cluster, random, |from, to| {
+                from != any && to != any && side[from] != side[to]
+            })
+        }
+        Fault::Ring => partition(cluster, random, |from, to| {
+            let apart = from.abs_diff(to);
+            apart != 1 && apart != nodes - 1
+        }),
+        Fault::OneWay => {
+            let other = random.position(nodes);
+            let (all, hears) = (random.chance(50), random.chance(50));
+            partition(cluster, random, |from, to| {
+                let (near, far) = if hears { (from, to) } else { (to, from) };
+                near == any && (all || far == other)
+            })
+        }
+        _ => {
+            let at = leader.filter(|_| random.chance(50)).unwrap_or(any);
+            let times = random.between(3, 10);
+            let every = random.between(20_000, 300_000);
+            flap(cluster, at, times, every);
+            true
+        }
+    }
+}
+
+/// A node is cut off from all others.
+fn isolate(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    partition(cluster, random, |from, to| from == at || to == at)
+}
+
+/// A node is cut off for a moment and comes back, and again.
+pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
+    if times == 0 || !cluster.troubled || cluster.is_calm() {
+        return;
+    }
+    let nodes = cluster.machines.len();
+    let isolated = !times.is_multiple_of(2);
+    cluster.network.cut.clear();
+    for other in (0..nodes).filter(|&other| other != at && isolated) {
+        cluster.network.cut.insert((at, other));
+        cluster.network.cut.insert((other, at));
+    }
+    cluster.note_unwell();
+    cluster.partition += 1;
+    let partition = cluster.partition;
+    cluster.after(every, FaultEvent::Heal { partition });
+    cluster.after(every, FaultEvent::Flap { at, times: times - 1, every });
+    cluster.release();
+}
+
+/// No byte passes where `cut` says so, until it is over; now and then what is open breaks.
+fn partition(
+    cluster: &mut Cluster,
+    random: &mut Random,
+    cut: impl Fn(usize, usize) -> bool,
+) -> bool {
+    let nodes = cluster.machines.len();
+    cluster.network.cut.clear();
+    for from in 0..nodes {
+        for to in (0..nodes).filter(|&to| to != from && cut(from, to)) {
+            cluster.network.cut.insert((from, to));
+        }
+    }
+    let cuts = cluster.network.cut.clone();
+    cluster.tell(|| format!("cut: {cuts:?}"));
+    if random.chance(30) {
+        let crossing = cluster.network.select(|connection| {
+            machines_of(connection)
+                .is_some_and(|(from, to)| cuts.contains(&(from, to)) || cuts.contains(&(to, from)))
+        });
+        for id in crossing {
+            break_connection(cluster, id, random);
+        }
+    }
+    cluster.partition += 1;
+    let partition = cluster.partition;
+    let lasts = cluster.lasting_by(random);
+    cluster.after(lasts, FaultEvent::Heal { partition });
+    cluster.release();
+    !cuts.is_empty()
+}
+
+pub(super) fn heal_partition(cluster: &mut Cluster, partition: u64) {
+    if cluster.partition == partition {
+        cluster.tell(|| "the partition is over".to_string());
+        cluster.network.cut.clear();
+        cluster.release();
+    }
+}
+
+pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Random) -> bool {
+    let victim = cluster.config.victim;
+    let wanted = cluster.network.select(|connection| {
+        let machines = machines_of(connection);
+        machines.is_some() == between_nodes
+            && machines.zip(victim).is_none_or(|((a, b), victim)| a == victim || b == victim)
+    });
+    if wanted.is_empty() {
+        return false;
+    }
+    let id = *random.pick(&wanted);
+    break_connection(cluster, id, random);
+    true
+}
+
+/// Both sides learn that a connection is broken; what was under way is lost from some point on.
+fn break_connection(cluster: &mut Cluster, id: u64, random: &mut Random) {
+    if let Some(ends) = cluster.network.machines(id, 0) {
+        cluster.checkers.steadiness.broken(ends, cluster.now);
+    }
+    for side in [0, 1] {
+        let under_way = cluster.network.under_way(id, side) as u64;
+        let kept = random.between(0, under_way) as usize;
+        cluster.network.lose(id, side, kept);
+        cluster.disown(id, side);
+    }
+}
+
+pub(super) fn trouble_link(
+    cluster: &mut Cluster,
+    fault: Fault,
+    at: usize,
+    random: &mut Random,
+) -> bool {
+    let nodes = cluster.machines.len();
+    if nodes < 2 {
+        return false;
+    }
+    let other = (at + 1 + random.position(nodes - 1)) % nodes;
+    let lasts = cluster.lasting_by(random).max(DARK_MIN);
+    let both = random.chance(60);
+    let (slow, loss) = (random.between(10, 200), random.between(5, 40));
+    for (from, to) in [(at, other), (other, at)].into_iter().take(1 + usize::from(both)) {
+        match fault {
+            Fault::Clog => {
+                cluster.network.clogged.insert((from, to));
+            }
+            Fault::SlowLink => {
+                cluster.network.slow.insert((from, to), slow);
+            }
+            _ => {
+                cluster.network.lossy.insert((from, to), loss);
+            }
+        }
+        cluster.after(lasts, FaultEvent::LinkRecovers { from, to });
+    }
+    // A lost packet counts when it is lost.
+    fault != Fault::PacketLoss
+}
+
+/// A link is as good as usual.
+pub(super) fn link_recovers(cluster: &mut Cluster, from: usize, to: usize) {
+    cluster.network.slow.remove(&(from, to));
+    cluster.network.lossy.remove(&(from, to));
+    if cluster.network.clogged.remove(&(from, to)) {
+        cluster.release();
+    }
+}
+
+/// Something becomes of the next message on a link; it counts then.
+pub(super) fn spoil_next(
+    cluster: &mut Cluster,
+    at: usize,
+    spoil: Spoil,
+    random: &mut Random,
+) -> bool {
+    let nodes = cluster.machines.len();
+    if nodes > 1 {
+        let other = (at + 1 + random.position(nodes - 1)) % nodes;
+        cluster.network.spoils.insert((at, other), spoil);
+    }
+    false
+}
+
+/// Nothing of what a node has under way to others arrives.
+pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
+    let ways = cluster.network.ways_from(at);
+    for (id, side) in ways {
+        cluster.network.lose(id, side, 0);
+        cluster.disown(id, side);
+    }
+}
+
+/// A node's links break, with everything that is under way.
+pub(super) fn silence(cluster: &mut Cluster, at: usize) {
+    for (id, side) in cluster.network.ways_from(at) {
+        for side in [side, 1 - side] {
+            cluster.network.lose(id, side, 0);
+            cluster.disown(id, side);
+        }
+    }
+}
+
+fn machines_of(connection: &Connection) -> Option<(usize, usize)> {
+    match connection.parties {
+        [Party::Node { at: from, .. }, Party::Node { at: to, .. }] => Some((from, to)),
+        _ => None,
+    }
+}

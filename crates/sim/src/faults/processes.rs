@@ -1,0 +1,113 @@
+//! Faults of processes: crashes, kills, power loss and pauses.
+
+use crate::cluster::{Cluster, DARK_MIN, Loss};
+use crate::event::{ClusterEvent, FaultEvent};
+use crate::fault::Fault;
+use crate::queue::Micros;
+use crate::random::Random;
+
+pub(super) fn trouble_process(
+    cluster: &mut Cluster,
+    fault: Fault,
+    any: usize,
+    random: &mut Random,
+) -> bool {
+    let timeout = cluster.config.node.election_timeout_ms * 1_000;
+    match fault {
+        Fault::CrashLeader => match cluster.leader(random) {
+            Some(leader) => crash(cluster, leader, random),
+            None => false,
+        },
+        Fault::CrashWriter => crash_writer(cluster, random),
+        Fault::CrashAtMoment => cluster.lie_in_ambush(random),
+        Fault::CrashLoop => crash_loop(cluster, any, random),
+        Fault::CrashInRecovery => {
+            let fired = crash(cluster, any, random);
+            cluster.machines[any].crashes_in_recovery = fired;
+            fired
+        }
+        Fault::PowerLoss => {
+            let crashed =
+                (0..cluster.machines.len()).filter(|&at| crash(cluster, at, random)).count();
+            crashed > 0
+        }
+        Fault::Kill => kill(cluster, any, random),
+        Fault::Pause => pause_process(cluster, any, random.between(DARK_MIN, timeout)),
+        Fault::LongPause => {
+            let leader = cluster.leader(random).filter(|_| random.chance(60));
+            let pause = random.between(2 * timeout, 5 * timeout);
+            pause_process(cluster, leader.unwrap_or(any), pause)
+        }
+        Fault::SlowNode => {
+            cluster.machines[any].turn_micros = random.between(1_000, 20_000);
+            let lasts = cluster.lasting_by(random);
+            cluster.after(lasts, FaultEvent::NodeRecovers { at: any });
+            true
+        }
+        _ => crash(cluster, any, random),
+    }
+}
+
+fn pause_process(cluster: &mut Cluster, at: usize, pause: Micros) -> bool {
+    let until = cluster.now + pause;
+    let machine = &mut cluster.machines[at];
+    machine.paused_until = machine.paused_until.max(until);
+    machine.process.is_some()
+}
+
+pub(super) fn crash(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    let fired = cluster.power_goes(at);
+    let dark = cluster.lasting_by(random);
+    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    fired
+}
+
+/// Of what such a node has promised, most is not on its disk.
+fn crash_writer(cluster: &mut Cluster, random: &mut Random) -> bool {
+    let Some(at) = writer(cluster, random) else { return false };
+    let fired = cluster.power_goes(at);
+    let dark = random.between(DARK_MIN, 8 * DARK_MIN);
+    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    fired
+}
+
+/// A machine whose log is being written to.
+fn writer(cluster: &Cluster, random: &mut Random) -> Option<usize> {
+    let writes = |at: &usize| {
+        let process = cluster.machines[*at].process.as_ref();
+        process.is_some_and(|process| !process.frames.is_empty())
+    };
+    let writers: Vec<usize> = (0..cluster.machines.len()).filter(writes).collect();
+    (!writers.is_empty()).then(|| *random.pick(&writers))
+}
+
+/// What such a process reads when it is back, its machine may lose yet.
+fn kill(cluster: &mut Cluster, any: usize, random: &mut Random) -> bool {
+    let at = writer(cluster, random).unwrap_or(any);
+    let fired = cluster.process_ends(at, Loss::Nothing);
+    let mut dark = random.between(DARK_MIN, 8 * DARK_MIN);
+    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    if random.chance(60) {
+        let boot = cluster.machines[at].boots + 1;
+        dark += random.between(1_000, 100_000);
+        cluster.after(dark, FaultEvent::PowerGoes { at, boot });
+        cluster.after(dark + DARK_MIN, ClusterEvent::SwitchOn { at });
+    }
+    fired
+}
+
+/// The power comes and goes while a machine starts.
+fn crash_loop(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
+    let fired = cluster.power_goes(at);
+    let mut delay = 0;
+    let next = cluster.machines[at].boots + 1;
+    let rounds = random.between(2, 4);
+    for round in 0..rounds {
+        delay += random.between(1_000, 30_000);
+        cluster.after(delay, ClusterEvent::SwitchOn { at });
+        delay += random.between(100, 20_000);
+        cluster.after(delay, FaultEvent::PowerGoes { at, boot: next + round });
+    }
+    cluster.after(delay + DARK_MIN, ClusterEvent::SwitchOn { at });
+    fired
+}

@@ -1,0 +1,185 @@
+//! Disks that go back in time: an older image is restored, or syncs were not carried out.
+//!
+//! Such a disk looks intact, and only the node's peers can notice the loss. So the fault happens
+//! only if no peer has restarted since, and all other faults are suspended for a while.
+
+use flotilla_storage::MemoryDisk;
+
+use super::{Faults, damage};
+use crate::cluster::{Cluster, DARK_MIN};
+use crate::event::{ClusterEvent, FaultEvent};
+use crate::fault::Fault;
+use crate::machine::{DiskTrouble, Machine};
+use crate::queue::Micros;
+use crate::random::Random;
+
+/// For so long and three election timeouts nothing else goes wrong.
+const CALM: Micros = 500_000;
+/// What is sent has arrived by then.
+const TOLD_WITHIN: Micros = 50_000;
+
+/// The state of one disk's rollback faults.
+#[derive(Debug, Default)]
+pub(super) struct Rollback {
+    /// An image of the disk to restore, and the boot counts of all machines when it was taken.
+    image: Option<(Box<MemoryDisk>, Vec<u64>)>,
+    /// The boot counts of all machines when the disk began to skip syncs.
+    lying_since: Vec<u64>,
+    /// Whether the machine receives nothing, because it is about to lose its unsynced writes.
+    is_deaf: bool,
+}
+
+impl Faults {
+    /// Takes an image of a disk; the next time puts it back.
+    pub(super) fn put_back(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        random: &mut Random,
+    ) -> bool {
+        let copied = self.rollbacks.iter().position(|disk| disk.image.is_some());
+        let at = copied.unwrap_or(at);
+        let on = cluster.machines[at].process.is_some();
+        let image = self.rollbacks[at]
+            .image
+            .take()
+            .filter(|(_, boots)| on && have_run_since(cluster, at, boots));
+        let Some((image, boots)) = image else {
+            if cluster.machines.iter().all(|machine| machine.founded) {
+                let image = Box::new(cluster.machines[at].disk.clone());
+                self.rollbacks[at].image = Some((image, boots(cluster)));
+                cluster.machines[at].untold_since = None;
+            }
+            return false;
+        };
+        if !was_told(cluster, at) || !damage::may_lose(cluster, at) {
+            self.rollbacks[at].image = Some((image, boots));
+            return false;
+        }
+        self.make_calm(cluster, at);
+        cluster.power_goes(at);
+        let dark = random.between(DARK_MIN, 2 * DARK_MIN);
+        cluster.after(dark, ClusterEvent::SwitchOn { at });
+        cluster.tell(|| format!("node {} gets an older disk", at + 1));
+        cluster.machines[at].disk = *image;
+        cluster.machines[at].was_wiped = false;
+        (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+        cluster.checkers.trust_disk(at);
+        true
+    }
+
+    /// What was never synced goes with the power; if nobody could notice, the lie is no lie.
+    ///
+    /// Only the latest of it may go, which nobody was told of. So the machine hears nobody before
+    /// that for as long as it takes to tell: what comes then is its own, and nobody relies on it.
+    pub(super) fn lie_comes_out(&mut self, cluster: &mut Cluster, at: usize) {
+        if !cluster.machines[at].lying || !cluster.troubled {
+            return;
+        }
+        if cluster.is_calm() {
+            return cluster.after(CALM, FaultEvent::LieComesOut { at });
+        }
+        let others = (0..cluster.machines.len()).filter(|other| *other != at);
+        let ways: Vec<(usize, usize)> = others.map(|other| (other, at)).collect();
+        let heard_nobody = ways.iter().all(|way| cluster.network.cut.contains(way));
+        let was_deaf = std::mem::take(&mut self.rollbacks[at].is_deaf);
+        if was_deaf {
+            cluster.network.cut.retain(|way| !ways.contains(way));
+            cluster.release();
+        }
+        let since = self.rollbacks[at].lying_since.clone();
+        let on = cluster.machines[at].process.is_some() && cluster.machines[at].boots == since[at];
+        if !on
+            || !have_run_since(cluster, at, &since)
+            || !was_told(cluster, at)
+            || !damage::may_lose(cluster, at)
+        {
+            return cluster.keep_the_word(at);
+        }
+        if !was_deaf {
+            self.rollbacks[at].is_deaf = true;
+            cluster.network.cut.extend(ways);
+            return cluster.after(telling_takes(cluster), FaultEvent::LieComesOut { at });
+        }
+        if !heard_nobody {
+            return cluster.keep_the_word(at);
+        }
+        self.make_calm(cluster, at);
+        // From here on it is no lie any more: what is not synced now is lost.
+        (cluster.machines[at].lying, cluster.machines[at].was_wiped) = (false, false);
+        cluster.tell(|| format!("node {} loses what its disk had said to be synced", at + 1));
+        cluster.power_goes(at);
+        (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+        cluster.checkers.trust_disk(at);
+        cluster.counters.fired(Fault::LyingSync);
+        cluster.after(DARK_MIN, ClusterEvent::SwitchOn { at });
+    }
+
+    /// Makes a disk skip its syncs from now on. The fault counts only when data is lost.
+    pub(super) fn begin_to_lie(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        random: &mut Random,
+    ) -> bool {
+        if cluster.machines[at].lying || cluster.machines[at].process.is_none() {
+            return false;
+        }
+        (cluster.machines[at].lying, self.rollbacks[at].is_deaf) = (true, false);
+        self.rollbacks[at].lying_since = boots(cluster);
+        cluster.machines[at].untold_since = None;
+        let lasts = cluster.lasting_by(random);
+        cluster.after(lasts, FaultEvent::LieComesOut { at });
+        false
+    }
+
+    /// For a while nothing goes wrong but what is about to happen to `at`.
+    fn make_calm(&mut self, cluster: &mut Cluster, at: usize) {
+        let timeout = cluster.config.node.election_timeout_ms * 1_000;
+        cluster.calm_until = cluster.now + 3 * timeout + CALM;
+        self.clear_network(cluster);
+        for machine in &mut cluster.machines {
+            machine.disk_trouble = None;
+            machine.fails_change = None;
+            machine.disk_slowness = 1;
+            machine.disk_stalled_until = 0;
+            machine.turn_micros = 0;
+            machine.paused_until = 0;
+            if let Some(process) = &mut machine.process {
+                // Its next turn may stand at the end of a pause that is over now.
+                process.stirred = false;
+            }
+            machine.disk.set_capacity(None);
+        }
+        for other in (0..cluster.machines.len()).filter(|other| *other != at) {
+            cluster.stir(other);
+        }
+        cluster.counters.calms += 1;
+    }
+}
+
+/// How often each machine was started.
+fn boots(cluster: &Cluster) -> Vec<u64> {
+    cluster.machines.iter().map(|machine| machine.boots).collect()
+}
+
+/// Whether all but `at` run, and have run since those boots; of all, no disk hangs.
+fn have_run_since(cluster: &Cluster, at: usize, boots: &[u64]) -> bool {
+    let runs = |(number, machine): (usize, &Machine)| {
+        let on = machine.process.is_some() && machine.boots == boots[number];
+        (on || number == at) && machine.disk_trouble != Some(DiskTrouble::Hangs)
+    };
+    cluster.machines.iter().enumerate().all(runs)
+}
+
+/// Whether peers know of a frame that a disk is about to lack, if there is one: they hear how
+/// far a log is durable with whatever is sent to them, which is a heartbeat later at last. Who
+/// counts itself for a commit and answers a client of its own in between has told nobody else.
+fn was_told(cluster: &Cluster, at: usize) -> bool {
+    let told = |since: Micros| cluster.now >= since + telling_takes(cluster);
+    cluster.machines[at].untold_since.is_none_or(told)
+}
+
+fn telling_takes(cluster: &Cluster) -> Micros {
+    3 * cluster.config.node.heartbeat_ms * 1_000 + TOLD_WITHIN
+}

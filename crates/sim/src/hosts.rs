@@ -1,0 +1,61 @@
+//! The addresses of the machines, and the nodes that run on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_shard::{Layout, NodeId};
+
+use crate::layout::PLAIN_PORT;
+
+/// The addresses of the machines, and their numbers in the cluster.
+#[derive(Debug)]
+pub(crate) struct Places {
+    /// By machine.
+    pub(crate) addresses: Vec<String>,
+    /// How many addresses were handed out.
+    given: usize,
+    /// The machine that has or had each number.
+    pub(crate) machines: BTreeMap<NodeId, usize>,
+    /// The machines that are not started before they join.
+    pub(crate) spare: BTreeSet<usize>,
+    /// The machines that have left once, and so found no cluster.
+    pub(crate) have_left: BTreeSet<usize>,
+
+    /// The id of the cluster that was founded first.
+    pub(crate) cluster: Option<String>,
+    /// The machines that have lost a link, each with the node at its other end.
+    pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
+    /// Whether a leader has given up a copy, because it stalled or used up the budget.
+    pub(crate) gave_up_a_copy: bool,
+}
+
+impl Places {
+    pub(crate) fn new(layout: &Layout, joiners: usize) -> Self {
+        let (founders, all) = (layout.nodes.len(), layout.nodes.len() + joiners);
+        Self {
+            addresses: layout.nodes.iter().cloned().chain((founders..all).map(name)).collect(),
+            given: all,
+            machines: layout.node_ids().zip(0..).collect(),
+            spare: (founders..all).collect(),
+            have_left: BTreeSet::new(),
+
+            cluster: None,
+            links_lost: BTreeSet::new(),
+            gave_up_a_copy: false,
+        }
+    }
+
+    /// Gives a machine an address that none has had.
+    pub(crate) fn rename(&mut self, at: usize) {
+        self.addresses[at] = name(self.given);
+        self.given += 1;
+    }
+}
+
+/// A host name, or for every third number an IP address: a blank node treats the two differently.
+fn name(number: usize) -> String {
+    if number % 3 == 2 {
+        format!("10.1.{}.{}:{PLAIN_PORT}", number / 256, number % 256)
+    } else {
+        format!("host-{}:{PLAIN_PORT}", number + 1)
+    }
+}

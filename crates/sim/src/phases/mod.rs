@@ -1,0 +1,251 @@
+//! The phases of a run.
+//!
+//! 1. Things go wrong while clients work.
+//! 2. In some runs everything is repaired but for one node, which is dead or can't hear or can't
+//!    speak: within a bound every shard takes a fresh write through every other node. Or two of
+//!    three can't reach each other: every shard takes one through the third.
+//! 3. Everything is repaired. Within a bound everybody keeps up with clients that go on, every
+//!    request is answered, and every shard takes a fresh write through every node, without any
+//!    error.
+//! 4. Every key is read once more, and all replicas of a shard come to the same state; no log is
+//!    larger than it may be.
+//! 5. The histories are checked.
+
+pub(crate) mod audits;
+mod workers;
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::ShardId;
+
+use crate::check::{bounds, histories, liveness};
+use crate::cluster::Cluster;
+use crate::config::Ending;
+use crate::counters::Counters;
+use crate::faults::upgrades;
+use crate::marks::Mark;
+use crate::queue::Micros;
+use crate::scenario::MILLI;
+use crate::scenarios::play;
+use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked};
+use crate::world::World;
+use audits::{ask_every_shard, check_times, list_and_remove_keys, read_every_key};
+
+pub(crate) const SECOND: Micros = 1_000_000;
+/// What was committed so long ago is applied everywhere, once nothing goes wrong.
+const KEPT_UP_WITHIN: Micros = SECOND;
+/// After this, elections and founding are over and no request may fail.
+const GRACE: Micros = 4 * SECOND;
+/// A change of membership ends when a newcomer was silent for ten election timeouts.
+const SILENT_FOR: Micros = 12;
+/// The sender of a snapshot of which a message was lost begins again after ten election timeouts.
+const UNANSWERED_FOR: Micros = 12;
+/// What peers have comes back within this time, once all agree.
+const MENDED_WITHIN: Micros = 10 * SECOND;
+/// Every request is answered within this time after the repair.
+const ANSWERED_WITHIN: Micros = 10 * SECOND;
+/// All locks are released within this time after the last transaction.
+const UNLOCKED_WITHIN: Micros = 2 * SECOND;
+/// All replicas agree within this time after the last request.
+const CONVERGED_WITHIN: Micros = 5 * SECOND;
+/// The longest time to live that clients give, and some more.
+const LIVES_MAX: Micros = 2 * SECOND;
+
+/// A run counts as busy from so many operations per second on.
+const BUSY: u64 = 50;
+/// How often the sessions are polled for their last replies.
+const SESSION_POLL: Micros = 60 * MILLI;
+
+/// The run itself, up to the point where nothing moves any more.
+pub(crate) fn live(world: &mut World) -> Result<(), String> {
+    play(world)?;
+    world.run_for(world.cluster.config.faults_until)?;
+    if world.cluster.config.joiners > 0 {
+        // A machine with an old program can't join a cluster that was upgraded.
+        upgrades::upgrade_all_programs(&mut world.cluster);
+        await_balance(world)?;
+    }
+    if let Ending::Quorum(word) = world.cluster.config.ending {
+        let mut out = world.faults.leave_out(&mut world.cluster, word);
+        if !out.is_empty() {
+            out.extend(world.cluster.outcasts());
+            let (repair, reached) = (world.now(), liveness::reached(world.view()));
+            world.run_until(repair + GRACE)?;
+            wait_for_stragglers(world, &reached, &out)?;
+            await_all(world, |it| liveness::are_ready(it.view(), &out))?;
+            let first = world.clients.basic.len();
+            ask_every_shard(world, &out)?;
+            await_answers(world, first, world.now() + ANSWERED_WITHIN - GRACE)?;
+            world.cluster.counters.marks.reach(Mark::QuorumAlone);
+        }
+    }
+    let repair = world.now();
+    world.faults.end_troubles(&mut world.cluster);
+    if world.cluster.config.quiet_ending {
+        // What only goes on because something new comes must not look well.
+        world.clients.stop_improvising();
+    }
+    // Clients go on nearly to the end: after elections and founding nothing may fail.
+    world.run_until(repair + GRACE - KEPT_UP_WITHIN)?;
+    let reached = liveness::reached(world.view());
+    world.run_until(repair + GRACE)?;
+    await_members(world)?;
+    await_followers(world, &reached)?;
+    await_latest_level(world)?;
+    world.clients.stop_improvising();
+    let ended = world.now();
+    let before = liveness::reached(world.view());
+    let out = world.cluster.outcasts();
+    ask_every_shard(world, &out)?;
+    await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
+    check_times(world, &out)?;
+    // A node gives up what its client has left by a clock that may be slow.
+    let hold = world.cluster.config.node.request_timeout_ms
+        * (1_000 + world.cluster.config.drift_ppm * 2 / 1_000);
+    let mut quiet = (repair + hold).max(ended) + SECOND;
+    if world.cluster.config.workload.expiring_percent > 0 {
+        quiet = quiet.max(ended + LIVES_MAX + 2 * world.cluster.config.wall_error_ms() * 1_000);
+    }
+    if quiet > world.now() {
+        world.run_until(quiet)?;
+    }
+    close_sessions(world)?;
+    workers::finish_work(world)?;
+    await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
+    read_every_key(world);
+    await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
+    list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
+    await_agreement(world, world.now() + CONVERGED_WITHIN)?;
+    await_repair(world, world.now() + MENDED_WITHIN)?;
+    liveness::went_beyond(world.view(), &before)?;
+    bounds::check_logs(world.view())?;
+    judge_damage(world);
+    Ok(())
+}
+
+/// Lets time pass while a new replica is not a member yet: a leader may have begun with another
+/// one in its place, whose node has crashed, and waits for that as long as a core does. A node
+/// begins anew under the ids that it is given, and may have missed another one meanwhile.
+fn await_members(world: &mut World) -> Result<(), String> {
+    let silence = SILENT_FOR * world.cluster.config.node.election_timeout_ms * 1_000;
+    let (mut boots, mut until) = (world.counters().boots, world.now() + silence);
+    while world.now() < until && !world.cluster.all_settled() {
+        world.run_for(SECOND / 10)?;
+        if boots != world.counters().boots {
+            (boots, until) = (world.counters().boots, world.now() + silence);
+        }
+    }
+    Ok(())
+}
+
+/// Gives those that lag their time, if they need it: where a quorum can't do without one that
+/// is sent a snapshot, nothing is committed before it is there, and snapshots travel slowly.
+fn wait_for_stragglers(
+    world: &mut World,
+    reached: &BTreeMap<ShardId, u64>,
+    out: &[usize],
+) -> Result<(), String> {
+    let until = world.now() + lag_max(world);
+    while world.now() < until && bounds::keep_up(world.view(), reached, out).is_err() {
+        world.run_for(SECOND / 10)?;
+    }
+    Ok(())
+}
+
+/// An operator ends the upgrade, for which all nodes are there.
+fn await_latest_level(world: &mut World) -> Result<(), String> {
+    if world.cluster.is_upgraded() || !world.cluster.outcasts().is_empty() {
+        return Ok(());
+    }
+    world.cluster.wish_level(0, lag_max(world) / (SECOND / 10));
+    await_all(world, |it| {
+        let told = "all nodes are there, and the feature level does not rise".to_string();
+        if it.is_upgraded() { Ok(()) } else { Err(told) }
+    })
+}
+
+/// Lets time pass until everybody has what was committed before, and serves it.
+fn await_followers(world: &mut World, reached: &BTreeMap<ShardId, u64>) -> Result<(), String> {
+    let out = world.cluster.outcasts();
+    await_all(world, |it| {
+        bounds::keep_up(it.view(), reached, &[]).and_then(|()| liveness::are_ready(it.view(), &out))
+    })
+}
+
+/// Lets time pass until nobody lags. Who was sent a snapshot of which a message was lost at
+/// last waits as long as its sender does.
+fn await_all(
+    world: &mut World,
+    check: impl Fn(&Cluster) -> Result<(), String>,
+) -> Result<(), String> {
+    let until = world.now() + lag_max(world);
+    while let Err(late) = check(&world.cluster) {
+        if world.now() >= until {
+            return Err(late);
+        }
+        world.run_for(SECOND / 10)?;
+    }
+    Ok(())
+}
+
+/// How long somebody may lag although nothing is wrong any more.
+fn lag_max(world: &World) -> Micros {
+    let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
+    UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + bounds::time_for_jobs(world.view())
+}
+
+/// Lets time pass until what was damaged has come back, on disk too.
+fn await_repair(world: &mut World, until: Micros) -> Result<(), String> {
+    // A node that has refused its disk is out for good; every other one takes part again.
+    let lacks = |it: &Cluster, at: &usize| {
+        let machine = &it.machines[*at];
+        machine.refused.is_none() && (!machine.serves() || it.lacks_payloads(*at))
+    };
+    while let Some(at) = (0..world.cluster.machines.len()).find(|at| lacks(&world.cluster, at)) {
+        if world.now() >= until {
+            return Err(format!("node {} is never whole again", at + 1));
+        }
+        world.run_for(SECOND / 10)?;
+    }
+    Ok(())
+}
+
+/// At the end of a run: a wiped node must have refused to go on; of any other spoiled disk
+/// what was not refused did no harm.
+fn judge_damage(world: &mut World) {
+    for machine in &world.cluster.machines {
+        if machine.spoiled && machine.refused.is_none() {
+            world.cluster.counters.marks.reach(Mark::HarmlessDamage);
+        }
+    }
+}
+
+/// Waits for the replies of all sessions, and then reads every key of every generation.
+fn close_sessions(world: &mut World) -> Result<(), String> {
+    world.clients.sessions.leave_outcasts(&mut world.cluster);
+    await_sessions(world)?;
+    world.clients.sessions.begin_audit(&mut world.cluster);
+    await_sessions(world)
+}
+
+fn await_sessions(world: &mut World) -> Result<(), String> {
+    let until = world.now() + ANSWERED_WITHIN;
+    while let Some(late) = world.clients.sessions.describe_unanswered() {
+        if world.now() >= until {
+            return Err(late);
+        }
+        world.run_for(SESSION_POLL)?;
+    }
+    Ok(())
+}
+
+/// Checks the histories of all clients. Returns the final counters.
+pub(crate) fn judge(world: &World) -> Result<Counters, String> {
+    let mut counters = world.counters();
+    histories::check_all(world.view(), world.history(), &mut counters)?;
+    world.clients.sessions.judge_sessions(&world.cluster, &mut counters)?;
+    if counters.completed * SECOND >= BUSY * counters.micros {
+        counters.busy_micros = counters.micros;
+    }
+    Ok(counters)
+}

@@ -1,0 +1,114 @@
+//! The end of a run for its workers: no new jobs come, and all jobs and messages are counted.
+
+use crate::clients::workers::Workers;
+use crate::queue::Micros;
+use crate::scenario::{MILLI, SECOND};
+use crate::world::World;
+
+/// Everything that is awaited has come after this time.
+const WITHIN: Micros = 10 * SECOND;
+/// What was done is known everywhere after this time.
+const KNOWN_WITHIN: Micros = SECOND;
+/// The world is looked at so often while something is awaited.
+const LOOK_EVERY: Micros = 20 * MILLI;
+/// So many clients block one after the other, with so much time between them.
+const IN_LINE: usize = 4;
+const APART: Micros = 100 * MILLI;
+
+/// Lets the workers of a run finish, and checks their jobs and messages.
+pub(super) fn finish_work(world: &mut World) -> Result<(), String> {
+    if world.clients.workers.is_empty() {
+        return Ok(());
+    }
+    world.clients.workers.stop_producing();
+    await_workers(world, Workers::describe_unfinished)?;
+    world.run_for(KNOWN_WITHIN)?;
+    publish_last(world)?;
+    release_waiters(world)?;
+    serve_in_order(world)?;
+    count_jobs(world)
+}
+
+/// Waits until `describe_late` finds no worker.
+fn await_workers(
+    world: &mut World,
+    describe_late: fn(&Workers) -> Option<String>,
+) -> Result<(), String> {
+    let until = world.now() + WITHIN;
+    while let Some(late) = describe_late(&world.clients.workers) {
+        if world.now() >= until {
+            return Err(late);
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+    Ok(())
+}
+
+fn await_auditors(world: &mut World) -> Result<(), String> {
+    await_workers(world, Workers::describe_unanswered)
+}
+
+/// All subscribers get a message that is published now.
+fn publish_last(world: &mut World) -> Result<(), String> {
+    let last = world.clients.workers.publish_last(&mut world.cluster);
+    await_auditors(world)?;
+    world.run_for(KNOWN_WITHIN)?;
+    world.clients.workers.check_last(last)
+}
+
+/// Ends the workers that wait for ever. That may take rounds: a worker can take several jobs.
+fn release_waiters(world: &mut World) -> Result<(), String> {
+    for _ in 0..Workers::COUNT {
+        await_workers_but_sleepers(world)?;
+        let queues: Vec<&str> = world.clients.workers.sleepers().collect();
+        if queues.is_empty() {
+            return Ok(());
+        }
+        world.clients.workers.read_queues(&mut world.cluster, &queues);
+        await_auditors(world)?;
+        world.clients.workers.refill(&mut world.cluster, &queues)?;
+        await_auditors(world)?;
+        world.run_for(KNOWN_WITHIN)?;
+    }
+    Err("a client still waits for a job".to_owned())
+}
+
+/// Waits until every worker that still wants a job is blocked without a timeout.
+fn await_workers_but_sleepers(world: &mut World) -> Result<(), String> {
+    let (mut until, mut taken) = (world.now() + WITHIN, world.cluster.counters.jobs_taken);
+    loop {
+        if taken != world.cluster.counters.jobs_taken {
+            // The workers are still emptying the queues.
+            (until, taken) = (world.now() + WITHIN, world.cluster.counters.jobs_taken);
+        }
+        if world.clients.workers.has_only_sleepers() {
+            return Ok(());
+        }
+        if world.now() >= until {
+            return Err("a client waits for a job beyond its time".to_owned());
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+}
+
+/// Clients on any nodes block one after the other, and get the elements of one push in order.
+fn serve_in_order(world: &mut World) -> Result<(), String> {
+    let elements: Vec<String> = (0..IN_LINE).map(|number| number.to_string()).collect();
+    for element in &elements {
+        let worker = world.clients.workers.block_for(&mut world.cluster, element);
+        let until = world.now() + WITHIN;
+        while !world.clients.workers.has_asked(worker) && world.now() < until {
+            world.run_for(LOOK_EVERY)?;
+        }
+        world.run_for(APART)?;
+    }
+    world.clients.workers.push_elements(&mut world.cluster, &elements);
+    await_auditors(world)
+}
+
+fn count_jobs(world: &mut World) -> Result<(), String> {
+    world.clients.workers.read_all_jobs(&mut world.cluster);
+    await_auditors(world)?;
+    world.cluster.counters.jobs_checked += world.clients.workers.count_jobs()?;
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Stories about locks (P16), played while clients work and nothing else goes wrong: a key that is
+//! always locked can be read, neither full disks nor a shard out of reach keep a key locked, and a
+//! node's wrong clock does not change the life of keys that it borrows.
+
+use flotilla_shard::{ShardId, slot_of};
+
+use crate::check::locks;
+use crate::cluster::Cluster;
+use crate::machine::Incoming;
+use crate::queue::Micros;
+use crate::scenario::SECOND;
+use crate::wait::{await_answers, await_leader, await_step, await_unlocked};
+use crate::workload::{Command, Shape};
+use crate::world::World;
+
+/// Enough keys to have some in every shard.
+const KEYS: [&[u8]; 8] = [b"k0", b"k1", b"k2", b"k3", b"k4", b"k5", b"k6", b"k7"];
+const WRITERS: usize = 6;
+/// More writes than a client gets done during the story.
+const WRITES: usize = 1_000;
+/// A read of a busy key is answered, and full disks are unlocked, within this time.
+const WITHIN: Micros = 2 * SECOND;
+
+pub(super) fn play_with_locks(world: &mut World) -> Result<(), String> {
+    await_step(world, "the cluster is founded", Cluster::is_unhurt)?;
+    world.run_for(SECOND)?;
+    match world.cluster.random.below(4) {
+        0 => read_busy_keys(world)?,
+        1 => fill_disks_under_locks(world)?,
+        2 => lose_a_shard(world)?,
+        _ => borrow_with_a_wrong_clock(world)?,
+    }
+    await_reply(world, 0, &[&[&b"DEL"[..]], &KEYS[..]].concat(), Shape::Count)
+}
+
+fn await_reply(world: &mut World, at: usize, words: &[&[u8]], shape: Shape) -> Result<(), String> {
+    let client = world.clients.basic.ask_strictly(&mut world.cluster, at, words, shape);
+    await_answers(world, client, world.now() + WITHIN)
+}
+
+/// Writers queue up for the same keys without a gap.
+fn read_busy_keys(world: &mut World) -> Result<(), String> {
+    let pairs: Vec<&[u8]> = KEYS.into_iter().flat_map(|key| [key, &b"x"[..]]).collect();
+    let words = [&[&b"MSET"[..]], &pairs[..]].concat();
+    let (writers, nodes) = (world.clients.basic.len(), world.cluster.machines.len());
+    for number in 0..WRITERS {
+        let writes = (0..=WRITES).map(|_| Command::unrecorded(&words, Shape::Ok));
+        world.clients.basic.add_auditor(&mut world.cluster, number % nodes, writes);
+    }
+    world.run_for(SECOND / 4)?;
+    let readers = world.clients.basic.len();
+    for (number, key) in KEYS.into_iter().enumerate() {
+        world.clients.basic.ask_strictly(
+            &mut world.cluster,
+            number % nodes,
+            &[b"GET", key],
+            Shape::Value,
+        );
+    }
+    let read = await_answers(world, readers, world.now() + WITHIN);
+    read.map_err(|late| format!("a busy key is never read: {late}"))?;
+    world.clients.basic.cancel_unsent(writers);
+    await_answers(world, writers, world.now() + WITHIN)
+}
+
+/// The leader of shard 1 can't reach the leader of shard 2, and has a transaction over both.
+fn lose_a_shard(world: &mut World) -> Result<(), String> {
+    let (near, far) = (await_leader(world, ShardId(1))?, await_leader(world, ShardId(2))?);
+    if near == far {
+        return Ok(());
+    }
+    let owned = world.cluster.checkers.shard_clocks.owned();
+    let key_of = |shard| {
+        let owns =
+            |slot| owned[&shard].iter().any(|(first, last)| (*first..=*last).contains(&slot));
+        KEYS.into_iter().find(|key| owns(slot_of(key).0)).expect("every shard has a key")
+    };
+    let (near_key, far_key) = (key_of(ShardId(1)), key_of(ShardId(2)));
+    world.cluster.set_cut([(near, far), (far, near)]);
+    let write = world.clients.basic.ask_strictly(
+        &mut world.cluster,
+        near,
+        &[b"SET", far_key, b"x"],
+        Shape::Ok,
+    );
+    world.clients.basic.allow_errors(write);
+    // Transactions that began before the node noticed the cut end at their timeout.
+    world.run_for(WITHIN + world.cluster.config.node.request_timeout_ms * 1_000)?;
+    let both = world.clients.basic.ask_strictly(
+        &mut world.cluster,
+        near,
+        &[b"MSET", near_key, b"x", far_key, b"x"],
+        Shape::Ok,
+    );
+    world.clients.basic.allow_errors(both);
+    world.run_for(SECOND / 10)?;
+    let written = await_reply(world, near, &[b"SET", near_key, b"y"], Shape::Ok);
+    written.map_err(|late| format!("a key stays locked for a shard out of reach: {late}"))?;
+    world.cluster.set_cut([]);
+    await_answers(world, write, world.now() + 2 * WITHIN)?;
+    world.run_for(WITHIN)
+}
+
+/// A script over all shards runs on a node whose clock is wrong by more than its keys live.
+fn borrow_with_a_wrong_clock(world: &mut World) -> Result<(), String> {
+    let at = world.cluster.random.position(world.cluster.machines.len());
+    world.cluster.machines[at].clocks.set_wall(*world.cluster.random.pick(&[-60_000, 60_000]));
+    await_reply(world, at, &[b"SET", KEYS[0], b"x", b"PX", b"30000"], Shape::Ok)?;
+    let copies = b"return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
+    await_reply(world, at, &[&[&b"EVAL"[..], copies, b"8"], &KEYS[..]].concat(), Shape::Ok)?;
+    let lives = b"local ms = redis.call('PTTL', KEYS[1]) assert(ms > 17000 and ms < 21000, ms)";
+    await_reply(world, at, &[b"EVAL", lives, b"1", KEYS[1]], Shape::Value)?;
+    world.cluster.machines[at].clocks.set_wall(0);
+    Ok(())
+}
+
+/// All logs come down to their reserves at a moment when a transaction holds locks.
+fn fill_disks_under_locks(world: &mut World) -> Result<(), String> {
+    await_step(world, "a key is locked", |world| locks::locked(world.view()).is_some())?;
+    tell_of_room(world, true);
+    world.run_for(SECOND / 4)?;
+    await_unlocked(world, world.now() + WITHIN)?;
+    tell_of_room(world, false);
+    // Nodes try a full leader again only after a pause.
+    world.run_for(SECOND / 2)
+}
+
+fn tell_of_room(world: &mut World, is_full: bool) {
+    for at in 0..world.cluster.machines.len() {
+        world.cluster.tell_node(
+            at,
+            world.cluster.machines[at].boots,
+            Incoming::DiskFull { is_full },
+        );
+    }
+}

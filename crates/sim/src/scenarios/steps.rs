@@ -1,0 +1,72 @@
+//! Steps that several scenarios share.
+
+use flotilla_shard::{META, Membership, NodeId, Request, Setting};
+
+use crate::fault::Fault;
+use crate::faults::damage;
+use crate::queue::Micros;
+use crate::scenario::{MILLI, SECOND};
+use crate::wait::await_step;
+use crate::world::World;
+
+/// Starts a spare machine, and waits until its node is a member.
+pub(super) fn join_one(world: &mut World) -> Result<usize, String> {
+    let at = world.cluster.places.spare.pop_first().expect("the family has joiners");
+    world.cluster.switch_on(at);
+    await_step(world, "the new node is a member", |it| it.has_replica(at, META))?;
+    Ok(at)
+}
+
+/// Repeats an operator's request until it is granted.
+pub(super) fn operate(world: &mut World, request: &Request) -> Result<(), String> {
+    await_step(world, "the request is granted", |it| it.request(request))
+}
+
+/// Tells a node to leave while links are cut. Returns false if the planner refuses, as it must
+/// once it takes other nodes for silent.
+pub(super) fn try_to_leave(world: &mut World, node: NodeId) -> Result<bool, String> {
+    let (until, mut is_granted) = (world.now() + SECOND, false);
+    await_step(world, "the request is answered", |it| {
+        is_granted = it.request(&Request::Leave(vec![node]));
+        is_granted || it.now >= until
+    })?;
+    Ok(is_granted)
+}
+
+pub(super) fn resize(world: &mut World, count: u8) -> Result<(), String> {
+    operate(world, &Request::Set(Setting::Replicas(count)))?;
+    await_step(world, "all shards have their new size", |it| {
+        it.newest_members().is_some_and(|members| {
+            let mut data = members.placements().skip(1);
+            !members.is_changing() && data.all(|(_, it)| it.voters.len() == usize::from(count))
+        })
+    })
+}
+
+pub(super) fn wipe(world: &mut World, at: usize) -> Result<(), String> {
+    let mut random = world.cluster.random.apart();
+    await_step(world, "a disk can be wiped", |it| {
+        damage::spoil_disk(it, Fault::WipedDisk, at, &mut random)
+    })?;
+    world.cluster.machines[at].crashes_after = None;
+    Ok(())
+}
+
+/// Lets time pass, and fails if the newest map is ever wrong.
+pub(super) fn watch(
+    world: &mut World,
+    span: Micros,
+    is_wrong: fn(&Membership) -> bool,
+    why: &str,
+) -> Result<(), String> {
+    let until = world.now() + span;
+    while world.now() < until {
+        world.run_for(20 * MILLI)?;
+        forbid(world, world.cluster.newest_members().is_some_and(is_wrong), why)?;
+    }
+    Ok(())
+}
+
+pub(super) fn forbid(world: &World, has_happened: bool, what: &str) -> Result<(), String> {
+    if has_happened { Err(format!("{what}: {:?}", world.cluster.newest_members())) } else { Ok(()) }
+}

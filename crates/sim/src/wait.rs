@@ -1,0 +1,121 @@
+//! Lets simulated time pass until a condition holds, and fails the run after a deadline.
+
+use flotilla_shard::{MemberState, NodeId, Request, ShardId};
+
+use crate::check::{balance, convergence, locks};
+use crate::cluster::Cluster;
+use crate::queue::Micros;
+use crate::scenario::{MILLI, SECOND};
+use crate::world::World;
+
+/// The planner has this long to come to rest.
+const AT_REST_WITHIN: Micros = 90_000_000;
+pub(crate) const STEP_POLL: Micros = 10 * MILLI;
+/// Each step of a play ends within this time.
+const STEP_WITHIN: Micros = 90 * SECOND;
+/// The world is looked at so often while something is awaited.
+const LOOK_EVERY: Micros = 50_000;
+
+/// Lets time pass until a step of a play is done.
+pub(crate) fn await_step(
+    world: &mut World,
+    step: &str,
+    mut is_done: impl FnMut(&mut Cluster) -> bool,
+) -> Result<(), String> {
+    let until = world.now() + STEP_WITHIN;
+    while !is_done(&mut world.cluster) {
+        if world.now() >= until {
+            return Err(format!("waited in vain until {step}"));
+        }
+        world.run_for(STEP_POLL)?;
+    }
+    Ok(())
+}
+
+/// Lets time pass in small steps until something is found, for `span` at most.
+pub(crate) fn poll<T>(
+    world: &mut World,
+    span: Micros,
+    find: impl Fn(&Cluster) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let until = world.now() + span;
+    while world.now() < until && find(&world.cluster).is_none() {
+        world.run_for(MILLI)?;
+    }
+    Ok(find(&world.cluster))
+}
+
+pub(crate) fn await_leader(world: &mut World, shard: ShardId) -> Result<usize, String> {
+    await_step(world, "a shard has a leader", |it| it.leader_of(shard).is_some())?;
+    Ok(world.cluster.leader_of(shard).expect("the step is done"))
+}
+
+/// Waits for the clients from `first` on.
+pub(crate) fn await_answers(world: &mut World, first: usize, until: Micros) -> Result<(), String> {
+    while let Some(at) = world.clients.basic.first_unanswered(first) {
+        if world.now() >= until {
+            return Err(world.clients.basic.describe_unanswered(at));
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+    Ok(())
+}
+
+/// Lets time pass until no replica has a lock.
+pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), String> {
+    while let Some(locked) = locks::locked(world.view()) {
+        if world.now() >= until {
+            return Err(format!("a lock outlives its transaction: {locked}"));
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+    Ok(())
+}
+
+/// All replicas of a shard come to the same state.
+pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), String> {
+    loop {
+        let Some(differs) = convergence::disagreement(world.view()) else { return Ok(()) };
+        if world.now() >= until {
+            return Err(format!("the replicas do not come to one state: {differs}"));
+        }
+        world.run_for(LOOK_EVERY)?;
+    }
+}
+
+/// Lets time pass until every machine is a member and the planner has nothing left to do.
+pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
+    let until = world.now() + AT_REST_WITHIN;
+    world.cluster.places.spare.clear();
+    let mut calm_since = world.now();
+    loop {
+        // No node can join a cluster at level 0.
+        if world.cluster.level() == Some(0) {
+            world.cluster.wish_level(0, 0);
+        }
+        let mut unrest = balance::unrest(world.view());
+        for at in 0..world.cluster.machines.len() {
+            let members = world.cluster.members_of(at);
+            let me = world.cluster.status_of(at).map(|status| NodeId(status.me));
+            match members.zip(me).map(|(members, me)| members.state_of(me)) {
+                Some(MemberState::Left) => drop(world.cluster.power_goes(at)),
+                Some(MemberState::Leaving) if world.now() + AT_REST_WITHIN / 2 > until => {
+                    // The operator gives up a leave that can't end any more.
+                    world.cluster.request(&Request::Stay(me.into_iter().collect()));
+                }
+                _ => {}
+            }
+            if world.cluster.machines[at].process.is_none() {
+                unrest = Some(format!("machine {} is off", at + 1));
+                world.cluster.switch_on(at);
+            }
+        }
+        match unrest {
+            Some(why) if world.now() >= until => return Err(format!("no balance: {why}")),
+            Some(_) => calm_since = world.now(),
+            None if world.now() >= calm_since + 2_000_000 => return Ok(()),
+            None => {}
+        }
+        world.run_for(200_000)?;
+    }
+}
