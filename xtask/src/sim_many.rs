@@ -19,7 +19,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use flotilla_sim::{
-    Counters, Fault, Features, Mark, Script, is_family, lacking, run, scenario, shrink, trace_of,
+    Counters, Fault, Features, Mark, Script, config_of, is_family, lacking, run, shrink, trace_of,
 };
 
 use crate::{cargo, cpu, shown, target};
@@ -62,7 +62,7 @@ impl Kind {
         let value = |flag| arguments.windows(2).find(|it| it[0] == flag).map(|it| it[1].clone());
         let family = value("--family");
         if let Some(name) = family.as_ref().filter(|name| !is_family(name)) {
-            bail!("there is no family '{name}': crates/sim/src/scenario.rs lists the families");
+            bail!("there is no family '{name}': crates/sim/src/families/mod.rs lists the families");
         }
         let features = value("--features").map(|it| it.parse()).transpose();
         Ok(Self { family, features: features.map_err(anyhow::Error::msg)? })
@@ -75,7 +75,7 @@ impl Kind {
     }
 
     fn script(&self, seed: u64) -> Script {
-        let family = self.family.as_deref().unwrap_or_else(|| scenario(seed).family);
+        let family = self.family.as_deref().unwrap_or_else(|| config_of(seed).family);
         Script { features: self.features, ..Script::of(family, seed) }
     }
 }

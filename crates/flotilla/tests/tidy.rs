@@ -3,6 +3,9 @@
 //! Each says in its failure what to do. They read sources only, so they are quick, and what they
 //! forbid they forbid for a reason that stands beside it.
 
+#[path = "tidy/simulator.rs"]
+mod simulator;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use crate::story::{Replay, Told};
+use crate::replay::{Replay, Told};
 
 /// Width of a lifeline's column, pixels.
 const COLUMN: usize = 190;
@@ -172,8 +172,8 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::replay::{Replay, trace_of};
     use crate::script::Script;
-    use crate::story::{Replay, trace_of};
 
     #[test]
     fn a_run_is_drawn_with_its_nodes_messages_and_faults() {

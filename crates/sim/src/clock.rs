@@ -4,7 +4,11 @@
 use flotilla_node::Now;
 use flotilla_raft::Time;
 
-use crate::queue::Micros;
+/// Simulated time, or a span of it, in microseconds.
+pub type Micros = u64;
+
+pub(crate) const MILLI: Micros = 1_000;
+pub(crate) const SECOND: Micros = 1_000_000;
 
 /// What a right wall clock shows at virtual time 0, milliseconds since 1970.
 const EPOCH_MS: u64 = 1_767_225_600_000;

@@ -2,12 +2,12 @@
 
 use flotilla_shard::Layout;
 
-use crate::elastic::{COPIES, LATE, LOST_SEED, PLANNING, Play};
+use crate::clock::Micros;
+use crate::family::{CALM, COPIES, LATE, LOST_SEED, ORDERLY, PLANNING};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::layout::META_VOTERS;
-use crate::mixed::families::{CALM, ORDERLY};
-use crate::queue::Micros;
+use crate::scenario::Play;
 
 /// Everything a run is a function of, besides its seed.
 #[derive(Clone, Debug)]

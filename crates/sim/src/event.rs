@@ -5,8 +5,8 @@
 
 use flotilla_node::PortKind;
 
+use crate::clock::Micros;
 use crate::network::Party;
-use crate::queue::Micros;
 
 /// An entry of the event queue. The first three concern several parts of the world.
 #[derive(Debug)]

@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use crate::queue::Micros;
+use crate::clock::Micros;
+use crate::random::Random;
 
 macro_rules! faults {
     ($($(#[doc = $doc:literal])* $name:ident,)+) => {
@@ -199,6 +200,44 @@ pub struct Planned {
     /// Where, how long and how: the seed of all of its details, so that leaving out another fault
     /// changes nothing about this one.
     pub word: u64,
+}
+
+/// What goes wrong, and how often.
+#[derive(Clone, Debug)]
+pub(crate) struct Mix {
+    /// Faults begin after this time.
+    pub(crate) from: Micros,
+    /// The usual time between two faults, microseconds.
+    pub(crate) every: Micros,
+    /// Which faults, with their weights.
+    pub(crate) weights: Vec<(Fault, u64)>,
+}
+
+impl Mix {
+    pub(crate) fn add(&mut self, weights: &[(Fault, u64)]) {
+        self.weights.extend_from_slice(weights);
+    }
+
+    /// Draws when each fault happens, and its word.
+    pub(crate) fn plan(&self, until: Micros, random: &mut Random) -> Vec<Planned> {
+        let allowed = self.weights.iter().filter(|(fault, _)| fault.obstacle().is_none());
+        let weights: Vec<(Fault, u64)> = allowed.copied().collect();
+        let total: u64 = weights.iter().map(|(_, weight)| weight).sum();
+        let mut plan = Vec::new();
+        let mut at = self.from;
+        while total > 0 && at < until {
+            let mut drawn = random.below(total);
+            let chosen = weights.iter().find(|(_, weight)| {
+                let here = drawn < *weight;
+                drawn = drawn.saturating_sub(*weight);
+                here
+            });
+            let (fault, _) = *chosen.expect("it is drawn below the sum of the weights");
+            plan.push(Planned { at, fault, word: random.word() });
+            at += random.heavy_tailed(self.every);
+        }
+        plan
+    }
 }
 
 #[cfg(test)]

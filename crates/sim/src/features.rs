@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use flotilla_node::{LinkSecrets, PasswordHash};
 
+use crate::clock::MILLI;
 use crate::config::Config;
-use crate::fault::Fault;
+use crate::fault::{Fault, Mix};
 use crate::random::Random;
-use crate::scenario::{MILLI, Mix};
 
 /// The password of the user `default`.
 pub(crate) const PASSWORD: &str = "open-sesame";
@@ -226,7 +226,7 @@ impl fmt::Display for Features {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::scenario;
+    use crate::families::config_of;
 
     #[test]
     fn features_are_read_as_they_are_written() {
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn every_feature_meets_every_other_on_one_shard_and_on_several() {
-        let configs: Vec<Config> = (0..2_000).map(scenario).collect();
+        let configs: Vec<Config> = (0..2_000).map(config_of).collect();
         for (one, ..) in FEATURES {
             for (other, ..) in FEATURES {
                 let wanted = [one, other, Feature::Commands];

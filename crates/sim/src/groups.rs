@@ -12,16 +12,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cluster::runs;
 
+use crate::clock::Micros;
 use crate::counters::Counters;
+use crate::family::HURT_GROUPS;
 use crate::features::Features;
-use crate::queue::Micros;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
 
-/// The name of the family.
-pub(crate) const FAMILY: &str = "groups";
-/// The name of the family whose groups all begin with logs that are hurt.
-pub(crate) const HURT: &str = "hurt groups";
 /// A seed stands for so many groups, which take about as long as a run of whole nodes.
 const GROUPS: u64 = 12;
 /// Of so many runs of whole nodes one has a group beside it, which takes a tenth of its time.
@@ -33,7 +30,7 @@ pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
     // The seeds of a family have much in common, and the kind of a group follows from its number.
     let first = mixed(seed);
     for number in first..first.saturating_add(GROUPS) {
-        let group = if family == HURT { runs::hurt(number) } else { number };
+        let group = if family == HURT_GROUPS { runs::hurt(number) } else { number };
         let run = run_group(group, &mut counters, &mut digest);
         micros += run.map_err(|reason| Failure {
             seed,

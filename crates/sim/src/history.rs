@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::queue::Micros;
+use crate::clock::Micros;
 
 /// The value of a key; `None` if it does not exist.
 pub type KeyState = Option<Vec<u8>>;

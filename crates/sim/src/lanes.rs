@@ -12,13 +12,12 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::counters::Counters;
+use crate::family;
 use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
 use world::Seen;
 
-/// The name of the family.
-pub(crate) const FAMILY: &str = "lanes";
 /// A seed stands for so many lanes, which take about as long as a run of whole nodes.
 const LANES: u64 = 24;
 
@@ -33,7 +32,7 @@ pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
             let again = format!("LANE_SEED={lane} cargo test -p flotilla-storage --test log twin");
             Failure {
                 seed,
-                family: FAMILY,
+                family: family::LANES,
                 features: Features::NONE,
                 micros: 0,
                 reason: format!("{text} ({again})"),
@@ -49,5 +48,5 @@ pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
         lane_holes: seen.holes,
         ..Counters::default()
     };
-    Ok(Report { seed, family: FAMILY, digest, counters })
+    Ok(Report { seed, family: family::LANES, digest, counters })
 }

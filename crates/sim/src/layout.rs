@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_shard::Layout;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::config::Config;
+use crate::random::Random;
 
 /// Of meta's replicas so many vote.
 pub(crate) const META_VOTERS: usize = 5;
@@ -33,4 +35,25 @@ pub(crate) fn voters(config: &Config) -> BTreeMap<ShardId, Vec<usize>> {
 /// The position of a node in the layout.
 pub(crate) fn position(node: NodeId) -> usize {
     node.position().expect("nodes count from 1")
+}
+
+/// Either a local layout or the static list form: one shard per list.
+pub(crate) fn layout(nodes: usize, random: &mut Random) -> Layout {
+    if random.chance(20) {
+        let addresses: Vec<String> = (0..nodes).map(address).collect();
+        let cut = if nodes > 3 && random.chance(50) { 3 } else { nodes };
+        let (first, second) = addresses.split_at(cut);
+        let lists: Vec<Vec<String>> =
+            [first, second].iter().filter(|l| !l.is_empty()).map(|l| l.to_vec()).collect();
+        return Layout::from_lists(&lists).expect("the numbers fit");
+    }
+    let shards = *random.pick(&[1, 1, 1, 2, 3]);
+    let replicas = if nodes >= 3 { *random.pick(&[3, 3, nodes]) } else { nodes };
+    local(nodes, shards, replicas)
+}
+
+/// So many nodes, shards, and replicas of each shard.
+pub(crate) fn local(nodes: usize, shards: usize, replicas: usize) -> Layout {
+    let addresses: Vec<String> = (0..nodes).map(address).collect();
+    Layout::local(&addresses, shards, replicas).expect("the numbers fit")
 }

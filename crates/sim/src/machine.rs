@@ -11,9 +11,8 @@ use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
 use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
 
-use crate::clock::Clocks;
+use crate::clock::{Clocks, Micros};
 use crate::helper::Helper;
-use crate::queue::Micros;
 
 /// A process that stands still for no longer than this is as well as others.
 const USUAL_PAUSE: Micros = 20_000;

@@ -3,8 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// Virtual time since the beginning of the run, microseconds.
-pub type Micros = u64;
+use crate::clock::Micros;
 
 /// A queue of things to come.
 ///

@@ -4,15 +4,16 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
+use crate::families::config_of;
+use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
 use crate::packets;
 use crate::phases;
-use crate::queue::Micros;
-use crate::scenario::scenario;
 use crate::trace::Listener;
 use crate::world::World;
 
@@ -59,7 +60,7 @@ impl std::error::Error for Failure {}
 
 /// Runs what a seed stands for.
 pub fn run_seed(seed: u64) -> Result<Report, Failure> {
-    run(seed, scenario(seed), None)
+    run(seed, config_of(seed), None)
 }
 
 /// Runs a configuration with a seed, and tells its story to `listener`. A panic of the code under
@@ -67,9 +68,9 @@ pub fn run_seed(seed: u64) -> Result<Report, Failure> {
 pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Report, Failure> {
     let (family, features) = (config.family, config.features);
     match family {
-        groups::FAMILY | groups::HURT => return groups::run(family, seed),
-        lanes::FAMILY => return lanes::run(seed),
-        packets::FAMILY => return packets::run(seed, listener),
+        GROUPS | HURT_GROUPS => return groups::run(family, seed),
+        LANES => return lanes::run(seed),
+        PACKETS => return packets::run(seed, listener),
         _ => {}
     }
     let mut place = None;

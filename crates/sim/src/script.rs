@@ -19,11 +19,12 @@
 
 use std::fmt;
 
+use crate::clock::Micros;
 use crate::config::{Config, Driver, Ending, Mutant};
+use crate::families::{family, family_with, is_family};
 use crate::fault::{Fault, Planned};
 use crate::features::Features;
-use crate::queue::Micros;
-use crate::scenario::{family, family_with, is_family, local};
+use crate::layout::local;
 
 /// A run, and in what it differs from its seed's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,12 +212,12 @@ impl fmt::Display for Script {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::FAMILIES;
+    use crate::families::FAMILIES;
 
     #[test]
     fn a_script_is_read_as_it_is_written() {
         for seed in 0..60 {
-            let mut script = Script::of(FAMILIES[seed as usize % FAMILIES.len()].0, seed);
+            let mut script = Script::of(FAMILIES[seed as usize % FAMILIES.len()].name, seed);
             assert_eq!(Script::parse(&script.to_string()), Ok(script.clone()));
             script = script.explicit();
             script.layout = Some([3, 1, 3]);

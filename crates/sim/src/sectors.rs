@@ -15,13 +15,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use flotilla_storage::{Disk as _, MemoryDisk, SnapshotReader, examine};
 
 use crate::check::liveness;
+use crate::clock::{Micros, SECOND};
 use crate::event::ClusterEvent;
+use crate::families::family;
 use crate::marks::Mark;
 use crate::phases;
 use crate::phases::audits::{ask_every_shard, read_every_key};
-use crate::queue::Micros;
 use crate::run::panic_text;
-use crate::scenario::{SECOND, family};
 use crate::wait::{await_agreement, await_answers};
 use crate::world::World;
 

@@ -3,9 +3,8 @@
 use flotilla_shard::{MemberState, NodeId, Request, ShardId};
 
 use crate::check::{balance, convergence, locks};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
 use crate::world::World;
 
 /// The planner has this long to come to rest.

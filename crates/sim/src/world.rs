@@ -8,6 +8,7 @@ mod tests;
 
 use crate::check::View;
 use crate::clients::Clients;
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::config::{Config, Driver};
 use crate::counters::Counters;
@@ -15,7 +16,6 @@ use crate::event::Event;
 use crate::faults::Faults;
 use crate::history::History;
 use crate::network::Party;
-use crate::queue::Micros;
 use crate::trace::Listener;
 
 /// A simulated cluster with its clients and faults.

@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_sim::{
-    Config, Counters, Failure, Fault, Listener, Mark, Report, family, lacking, run, run_seed,
-    scenario,
+    Config, Counters, Failure, Fault, Listener, Mark, Report, config_of, family, lacking, run,
+    run_seed,
 };
 
 /// How many seeds a normal test run takes; `SIM_SEEDS` changes it.
@@ -18,10 +18,10 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// What a seed stands for; `SIM_FAMILY` makes it a run of that family.
-fn config_of(seed: u64) -> Config {
+fn chosen_config(seed: u64) -> Config {
     match std::env::var("SIM_FAMILY") {
         Ok(name) => family(&name, seed),
-        Err(_) => scenario(seed),
+        Err(_) => config_of(seed),
     }
 }
 
@@ -37,7 +37,7 @@ fn run_all(first: u64, count: u64) -> (Vec<Report>, Vec<Failure>) {
                     if seed >= first + count {
                         return;
                     }
-                    let outcome = run(seed, config_of(seed), None);
+                    let outcome = run(seed, chosen_config(seed), None);
                     let mut done = done.lock().expect("no thread panics with it");
                     match outcome {
                         Ok(report) => done.0.push(report),
@@ -88,7 +88,7 @@ fn one_seed() {
     let Some(seed) = number("SIM_SEED") else { return };
     let listener: Option<Listener> =
         number("SIM_TRACE").map(|_| Box::new(|line: &str| println!("{line}")) as Listener);
-    match run(seed, config_of(seed), listener) {
+    match run(seed, chosen_config(seed), listener) {
         Ok(report) => {
             println!("seed {seed} ({}) went well: {:016x}", report.family, report.digest);
             for (name, value) in report.counters.named() {

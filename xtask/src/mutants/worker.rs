@@ -1,7 +1,7 @@
 //! A process of the joined tree, in which one mutant is on: it runs seeds until one fails.
 
 use anyhow::Context as _;
-use flotilla_sim::{Config, Random, family, run, scenario};
+use flotilla_sim::{Config, Random, config_of, family, run};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::cpu;
@@ -49,7 +49,7 @@ pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
 fn config(seed: u64, number: u64, hint: Option<&String>) -> Config {
     match hint {
         Some(name) if number.is_multiple_of(2) => family(name, seed),
-        _ => scenario(seed),
+        _ => config_of(seed),
     }
 }
 

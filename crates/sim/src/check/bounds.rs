@@ -13,8 +13,8 @@ use flotilla_node::Now;
 use flotilla_shard::ShardId;
 
 use super::View;
+use crate::clock::Micros;
 use crate::machine::Process;
-use crate::queue::Micros;
 
 /// A log in memory may be so many times what makes snapshots due: snapshots take their turns, and
 /// the log grows meanwhile.

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::clock::Micros;
 use crate::mixed::composer::is_publish;
 use crate::mixed::{KEYS, Step};
-use crate::queue::Micros;
 
 /// A document that sessions change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,8 +8,8 @@
 //! And once all clocks are right again, times are right within a second, however wrong clocks have
 //! been: those that count from now and those of the day.
 
+use crate::clock::Micros;
 use crate::history::{Answer, Call, Operation, Outcome};
-use crate::queue::Micros;
 
 /// Checks one key: no read that was sent more than `slack` after a value's time was up may see it,
 /// if that value was set for certain; `life_of` gives the time of a value that has one. Gives how

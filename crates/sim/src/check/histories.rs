@@ -2,11 +2,11 @@
 
 use super::linearizability::{Verdict, check};
 use super::{View, expiry, once, order, serializability};
+use crate::clock::Micros;
 use crate::counters::Counters;
 use crate::fault::Fault;
 use crate::history::{Answer, History, KeyState, Operation, Outcome};
 use crate::phases::SECOND;
-use crate::queue::Micros;
 
 /// What the last read saw, which came after everything else.
 pub(crate) fn last_state(operations: &[Operation]) -> KeyState {

@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 
+use crate::clock::Micros;
 use crate::history::{Answer, Call, KeyState, Operation, Outcome};
-use crate::queue::Micros;
 use crate::trace::digest_of;
 
 /// The most operations on one key.

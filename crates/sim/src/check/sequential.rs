@@ -14,10 +14,10 @@ use std::fmt::Write as _;
 
 use flotilla_resp::Value;
 
+use crate::clock::Micros;
 use crate::mixed::model::{CellSet, Data, Model, cells_everywhere, cells_in, cells_of};
 use crate::mixed::vocabulary::is_among;
 use crate::mixed::{KeySet, Keys, Step, members};
-use crate::queue::Micros;
 use crate::trace::mixed;
 
 /// The search gives up after trying so many operations.

@@ -15,8 +15,8 @@
 use std::collections::BTreeMap;
 
 use super::linearizability::described;
+use crate::clock::Micros;
 use crate::history::{Answer, Call, Operation, Outcome};
-use crate::queue::Micros;
 
 /// A transaction: its operations, each with its list. They share their times and their outcome.
 pub(crate) type Steps<'a> = Vec<(&'a str, &'a Operation)>;

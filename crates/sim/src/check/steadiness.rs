@@ -19,9 +19,9 @@ use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
 use super::View;
+use crate::clock::Micros;
 use crate::config::{Config, Driver};
 use crate::counters::Counters;
-use crate::queue::Micros;
 
 /// So often everything is looked at.
 const LOOK_EVERY: Micros = 50_000;

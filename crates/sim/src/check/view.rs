@@ -3,11 +3,11 @@
 use flotilla_node::Status;
 use flotilla_shard::Membership;
 
+use crate::clock::Micros;
 use crate::config::Config;
 use crate::hosts::Places;
 use crate::machine::Machine;
 use crate::network::Network;
-use crate::queue::Micros;
 
 /// The cluster at one moment. A view offers no way to change a machine, to draw a random number or
 /// to schedule an event, so a checker cannot change the course of a run.

@@ -10,14 +10,13 @@ use std::collections::BTreeSet;
 use flotilla_node::PortKind;
 
 use crate::check::steadiness::OpenRequest;
+use crate::clock::{Micros, SECOND};
 use crate::cluster::{BEGIN, Cluster};
 use crate::config::{Mutant, Workload};
 use crate::event::ClientEvent;
 use crate::history::{Answer, Call, History, OperationId, Outcome};
 use crate::marks::Mark;
 use crate::network::{Link, Party, Piece};
-use crate::queue::Micros;
-use crate::scenario::SECOND;
 use crate::workload::{Command, Commands, Shape, is_list};
 use client::{Ask, Client, Pending};
 

@@ -15,6 +15,7 @@ use flotilla_shard::FEATURE_LEVEL;
 
 use crate::check::documents::{Document, Documents};
 use crate::check::sequential::brief;
+use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::event::ClientEvent;
@@ -23,8 +24,6 @@ use crate::mixed::call::Call;
 use crate::mixed::composer::{Composer, Role, timeout_ms};
 use crate::mixed::replies::canonical;
 use crate::network::{Link, Party, Piece};
-use crate::queue::Micros;
-use crate::scenario::MILLI;
 use generations::Generation;
 use messages::Messages;
 

@@ -11,11 +11,10 @@ use flotilla_resp::{Value, encode_command, parse_value};
 
 use crate::check::channels::{Heard, message};
 use crate::check::jobs::{Jobs, Pushed};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Link, Party, Piece};
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
 
 /// Queues whose jobs are taken out, each in any shard.
 const QUEUES: [&str; 2] = ["jobs:0", "jobs:1"];
@@ -497,9 +496,9 @@ fn publication(channel: &str, text: String) -> Request {
 
 #[cfg(test)]
 mod tests {
+    use crate::families::family_with;
     use crate::features::Features;
     use crate::run::run;
-    use crate::scenario::family_with;
 
     #[test]
     fn workers_have_work() {

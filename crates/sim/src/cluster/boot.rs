@@ -5,16 +5,17 @@ use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, Site};
 use flotilla_storage::{Disk as _, DyingDisk, FailingDisk, Log, MemoryDisk, RecoveredLane};
 
 use super::{Cluster, DARK_MIN, Loss};
+use crate::clock::Micros;
 use crate::config::Mutant;
-use crate::elastic::{LOST_SEED, Play};
 use crate::event::{ClusterEvent, FaultEvent};
+use crate::family::LOST_SEED;
 use crate::fault::Fault;
 use crate::layout::CLUSTER_PORT;
 use crate::machine::{DiskTrouble, Process};
 use crate::marks::Mark;
 use crate::network::{Party, Piece};
-use crate::queue::Micros;
-use crate::troubled_disk::TroubledDisk;
+use crate::read_errors::TroubledDisk;
+use crate::scenario::Play;
 
 /// A recovery in which the power goes gets fewer operations of the disk done.
 const OPERATIONS_AMID: u64 = 100;

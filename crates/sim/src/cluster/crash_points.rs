@@ -5,9 +5,9 @@
 //! any other time is none of it. So a fault waits for such a moment, on whichever machine it comes.
 
 use super::{Cluster, DARK_MIN};
+use crate::clock::Micros;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// What a crash waits for.

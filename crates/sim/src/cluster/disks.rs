@@ -6,11 +6,11 @@ use flotilla_storage::{Disk as _, DiskError};
 use super::crash_points::Moment;
 use super::{Cluster, Loss};
 use crate::check::levels;
+use crate::clock::Micros;
 use crate::config::{Driver, Mutant};
 use crate::event::ClusterEvent;
 use crate::machine::{DiskTrouble, Frame, Incoming, Process};
 use crate::marks::Mark;
-use crate::queue::Micros;
 
 /// A log that was idle for so long attests its last frame (P3).
 const SEAL_AFTER: Micros = 12_000;

@@ -3,13 +3,11 @@
 use flotilla_shard::META;
 
 use super::{BEGIN, Cluster};
+use crate::clock::{MILLI, Micros};
+use crate::family::{CALM, LOCKS};
 use crate::fault::Fault;
 use crate::layout::{META_VOTERS, position};
 use crate::machine::Machine;
-use crate::mixed::families::CALM;
-use crate::queue::Micros;
-use crate::scenario::MILLI;
-use crate::transactions::LOCKS;
 
 /// A cluster without faults is founded and has its leaders after this time.
 const SETTLED_AFTER: Micros = 1_500 * MILLI;

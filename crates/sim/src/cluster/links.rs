@@ -5,13 +5,13 @@ use flotilla_raft::Term;
 use flotilla_shard::META;
 
 use super::Cluster;
+use crate::clock::Micros;
 use crate::event::{ClusterEvent, Dial, Event, FaultEvent};
 use crate::fault::Fault;
 use crate::layout::{CLUSTER_PORT, PLAIN_PORT, address};
 use crate::machine::Incoming;
 use crate::marks::Mark;
 use crate::network::{Party, Piece, Spoil};
-use crate::queue::Micros;
 
 /// A dial that nobody answers is repeated after this time.
 const REDIAL: Micros = 1_000_000;

@@ -6,12 +6,12 @@ use flotilla_storage::{Chore, Damage, FailingDisk};
 use super::Cluster;
 use super::crash_points::Moment;
 use crate::check::bounds;
+use crate::clock::Micros;
 use crate::event::ClusterEvent;
 use crate::fault::Fault;
 use crate::helper::{Done, Job};
 use crate::machine::Incoming;
 use crate::marks::Mark;
-use crate::queue::Micros;
 
 /// The log is asked for chores no more often than this.
 const CHORES_EVERY: Micros = 10_000;

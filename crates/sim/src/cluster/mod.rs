@@ -32,14 +32,14 @@ use flotilla_shard::FEATURE_LEVEL;
 
 use crate::check::shard_clock::Mortal;
 use crate::check::{Checkers, View};
-use crate::clock::Clocks;
+use crate::clock::{Clocks, Micros};
 use crate::config::{Config, Mutant};
 use crate::counters::Counters;
 use crate::event::{ClusterEvent, Event};
 use crate::hosts::Places;
 use crate::machine::{Incoming, Machine};
 use crate::network::Network;
-use crate::queue::{Micros, Queue};
+use crate::queue::Queue;
 use crate::random::Random;
 use crate::trace::{Listener, Trace};
 

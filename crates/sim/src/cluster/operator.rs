@@ -3,8 +3,8 @@
 use flotilla_shard::Request;
 
 use super::Cluster;
+use crate::clock::Micros;
 use crate::event::ClusterEvent;
-use crate::queue::Micros;
 
 /// `flotilla upgrade --finish` asks so often.
 const ASK_EVERY: Micros = 100_000;

@@ -6,11 +6,11 @@ use flotilla_shard::{NodeId, ShardId};
 use flotilla_storage::BuildOn;
 
 use super::Cluster;
+use crate::clock::Micros;
 use crate::event::{ClusterEvent, Event};
 use crate::helper::Job;
 use crate::machine::Incoming;
 use crate::marks::Mark;
-use crate::queue::Micros;
 
 /// A process that ends to begin anew is back after this time.
 const RESTART_DELAY: Micros = 10_000;

@@ -9,7 +9,7 @@ use flotilla_storage::{Disk as _, MemoryDisk};
 
 use super::processes;
 use crate::cluster::Cluster;
-use crate::elastic::LOST_SEED;
+use crate::family::LOST_SEED;
 use crate::fault::Fault;
 use crate::layout::META_VOTERS;
 use crate::random::Random;

@@ -16,9 +16,9 @@ use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
 use super::{Faults, network};
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::fault::Fault;
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// A step that takes longer will not come any more.

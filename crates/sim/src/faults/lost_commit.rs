@@ -8,10 +8,10 @@
 //! 3. Now the leader is cut off, and the first one is back.
 
 use super::damage;
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::event::FaultEvent;
 use crate::fault::Fault;
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// So long clients write to two nodes only.

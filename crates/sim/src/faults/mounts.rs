@@ -7,11 +7,11 @@
 use flotilla_storage::MemoryDisk;
 
 use super::processes;
+use crate::clock::Micros;
 use crate::cluster::{Cluster, DARK_MIN};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::layout::META_VOTERS;
 use crate::machine::Unmounted;
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// Who waits for others says so every two seconds.

@@ -1,9 +1,9 @@
 //! Faults of processes: crashes, kills, power loss and pauses.
 
+use crate::clock::Micros;
 use crate::cluster::{Cluster, DARK_MIN, Loss};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
-use crate::queue::Micros;
 use crate::random::Random;
 
 pub(super) fn trouble_process(

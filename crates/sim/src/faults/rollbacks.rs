@@ -6,11 +6,11 @@
 use flotilla_storage::MemoryDisk;
 
 use super::{Faults, damage};
+use crate::clock::Micros;
 use crate::cluster::{Cluster, DARK_MIN};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
 use crate::machine::{DiskTrouble, Machine};
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// For so long and three election timeouts nothing else goes wrong.

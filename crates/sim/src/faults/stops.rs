@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use super::Faults;
 use crate::check::stops;
 use crate::clients::Clients;
+use crate::clock::Micros;
 use crate::cluster::{Cluster, Loss};
 use crate::event::{ClientEvent, ClusterEvent, FaultEvent};
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// A machine that stops is looked at this often.

@@ -9,9 +9,9 @@ use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
 use super::{Faults, network};
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::fault::Fault;
-use crate::queue::Micros;
 use crate::random::Random;
 
 /// A play that takes longer will come to nothing.

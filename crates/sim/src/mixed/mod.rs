@@ -19,7 +19,7 @@
 pub(crate) mod arguments;
 pub(crate) mod call;
 pub(crate) mod composer;
-pub(crate) mod families;
+
 mod focus;
 pub(crate) mod model;
 pub(crate) mod replies;

@@ -103,8 +103,7 @@ mod tests {
 
     use super::*;
     use crate::mixed::Keys;
-    use crate::mixed::composer::Role;
-    use crate::mixed::composer::{Composer, Theme};
+    use crate::mixed::composer::{Composer, Role, Theme};
     use crate::mixed::model::Model;
 
     fn all_features() -> Features {

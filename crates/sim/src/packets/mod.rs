@@ -12,13 +12,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use crate::counters::Counters;
+use crate::family;
 use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::{Listener, Trace, mixed};
 use world::World;
 
-/// The name of the family.
-pub(crate) const FAMILY: &str = "packets";
 /// A seed stands for so many small worlds, which take about as long as a run of whole machines.
 const WORLDS: u64 = 16;
 /// Clients of each node.
@@ -42,7 +41,7 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
         let outcome = outcome.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())));
         let seen = outcome.map_err(|reason| {
             let reason = format!("small world {number}: {reason}");
-            Failure { seed, family: FAMILY, features: Features::NONE, micros: 0, reason }
+            Failure { seed, family: family::PACKETS, features: Features::NONE, micros: 0, reason }
         })?;
         digest = mixed(digest ^ seen.digest);
         counters.packet_runs += 1;
@@ -50,7 +49,7 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
         counters.packet_operations += seen.operations;
         counters.packet_moments += seen.placed;
     }
-    Ok(Report { seed, family: FAMILY, digest, counters })
+    Ok(Report { seed, family: family::PACKETS, digest, counters })
 }
 
 #[cfg(test)]

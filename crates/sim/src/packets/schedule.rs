@@ -9,7 +9,7 @@
 
 use super::judge::{Call, judge};
 use super::world::{NODES, World};
-use crate::queue::Micros;
+use crate::clock::Micros;
 
 const MILLI: Micros = 1_000;
 /// A lead ends, and another begins, once nobody was heard for so long.

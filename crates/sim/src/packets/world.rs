@@ -12,8 +12,8 @@ use flotilla_shard::{NodeId, ShardId};
 
 use super::judge::{Call, Ending, Operation};
 use crate::history::KeyState;
+use crate::layout::local;
 use crate::random::Random;
-use crate::scenario::local;
 use crate::trace::Trace;
 
 /// So many nodes, each with a replica of the one shard of data.

@@ -6,11 +6,10 @@ use flotilla_shard::slot_of;
 
 use crate::check::histories::last_state;
 use crate::check::liveness::is_ready;
-use crate::clock::right_ms;
+use crate::clock::{Micros, right_ms};
 use crate::fault::Fault;
 use crate::history::{Answer, Outcome};
 use crate::mixed::PREFIX;
-use crate::queue::Micros;
 use crate::wait::await_answers;
 use crate::workload::{Command, Shape, keys_of};
 use crate::world::World;

@@ -19,13 +19,12 @@ use std::collections::BTreeMap;
 use flotilla_shard::ShardId;
 
 use crate::check::{bounds, histories, liveness};
+use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::config::Ending;
 use crate::counters::Counters;
 use crate::faults::upgrades;
 use crate::marks::Mark;
-use crate::queue::Micros;
-use crate::scenario::MILLI;
 use crate::scenarios::play;
 use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked};
 use crate::world::World;

@@ -1,8 +1,7 @@
 //! The end of a run for its workers: no new jobs come, and all jobs and messages are counted.
 
 use crate::clients::workers::Workers;
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::world::World;
 
 /// Everything that is awaited has come after this time.

@@ -7,8 +7,8 @@
 use flotilla_shard::NodeId;
 
 use super::steps::wipe;
+use crate::clock::SECOND;
 use crate::cluster::{Cluster, Loss};
-use crate::scenario::SECOND;
 use crate::wait::{STEP_POLL, await_balance, await_step};
 use crate::world::World;
 

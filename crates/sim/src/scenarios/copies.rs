@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use flotilla_raft::FollowerState;
 
 use super::steps::wipe;
+use crate::clock::{Micros, SECOND};
 use crate::event::FaultEvent;
-use crate::queue::Micros;
-use crate::scenario::SECOND;
 use crate::wait::await_step;
 use crate::world::World;
 

@@ -5,10 +5,9 @@
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::check::locks;
+use crate::clock::{Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::machine::Incoming;
-use crate::queue::Micros;
-use crate::scenario::SECOND;
 use crate::wait::{await_answers, await_leader, await_step, await_unlocked};
 use crate::workload::{Command, Shape};
 use crate::world::World;

@@ -4,11 +4,10 @@
 use flotilla_shard::{META, MemberState, NodeId, Reason, Request, Setting, ShardId};
 
 use super::steps::{forbid, join_one, operate, resize, wipe};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
 use crate::faults::mounts;
 use crate::layout::PLAIN_PORT;
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
 use crate::wait::{await_balance, await_leader, await_step, poll};
 use crate::world::World;
 

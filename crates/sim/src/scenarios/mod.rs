@@ -8,8 +8,7 @@ mod membership;
 mod planning;
 mod steps;
 
-use crate::elastic::{COPIES, LATE, LOST_SEED};
-use crate::transactions::LOCKS;
+use crate::family::{COPIES, LATE, LOCKS, LOST_SEED};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};

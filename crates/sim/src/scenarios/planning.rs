@@ -12,10 +12,9 @@ use super::membership::{
     wipe_a_joiner_at_an_ip_address,
 };
 use super::steps::{forbid, join_one, operate, resize, try_to_leave, watch, wipe};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
-use crate::elastic::Play;
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
+use crate::scenario::Play;
 use crate::wait::{await_balance, await_leader, await_step, poll};
 use crate::world::World;
 

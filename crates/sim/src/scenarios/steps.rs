@@ -2,10 +2,9 @@
 
 use flotilla_shard::{META, Membership, NodeId, Request, Setting};
 
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::fault::Fault;
 use crate::faults::damage;
-use crate::queue::Micros;
-use crate::scenario::{MILLI, SECOND};
 use crate::wait::await_step;
 use crate::world::World;
 

@@ -3,12 +3,10 @@
 use flotilla_storage::{Disk as _, MemoryDisk};
 
 use super::World;
+use crate::clock::{Micros, SECOND};
 use crate::config::Config;
+use crate::families::family_with;
 use crate::features::Features;
-use crate::queue::Micros;
-use crate::scenario::family_with;
-
-const SECOND: Micros = 1_000_000;
 
 /// A founded cluster of three in which nothing goes wrong by itself, after two seconds of work.
 fn well() -> World {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_node::PortKind;
 
+use crate::clock::Micros;
 use crate::history::{KeyState, OperationId};
 use crate::network::Link;
-use crate::queue::Micros;
 use crate::workload::Command;
 
 /// A client.

@@ -4,11 +4,10 @@ use flotilla_shard::slot_of;
 
 use super::BasicClients;
 use crate::check::shard_clock::Mortal;
-use crate::clock::right_ms;
+use crate::clock::{Micros, right_ms};
 use crate::cluster::Cluster;
 use crate::history::{Answer, Call, OperationId};
 use crate::marks::Mark;
-use crate::queue::Micros;
 use crate::workload::Command;
 
 /// Nobody asks for an expiry, so it has no connection to keep the order of.

@@ -6,15 +6,15 @@ use flotilla_resp::{Value, parse_value};
 use super::client::{Ask, Pending};
 use super::{BasicClients, words};
 use crate::check::listing;
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::config::Mutant;
 use crate::event::ClientEvent;
+use crate::family::LOCKS;
 use crate::fault::Fault;
 use crate::history::{Answer, Outcome};
 use crate::marks::Mark;
 use crate::network::Link;
-use crate::queue::Micros;
-use crate::transactions::LOCKS;
 use crate::workload::{Shape, Transaction, has_nothing};
 
 /// A client that got an error rests for about this time.

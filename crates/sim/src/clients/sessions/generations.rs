@@ -4,12 +4,12 @@ use flotilla_shard::{FEATURE_LEVEL, slot_of};
 
 use super::Sessions;
 use crate::check::sequential::{self, Kind, Operation};
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::counters::Counters;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
 use crate::mixed::{KeySet, Keys, Step, members};
-use crate::queue::Micros;
 
 /// A generation ends after so many calls, or after so many writes with unknown outcomes.
 const CALLS_MAX: usize = 100;

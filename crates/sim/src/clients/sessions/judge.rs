@@ -9,6 +9,7 @@ use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 use super::outcomes::runs_all_steps;
 use super::{Pending, Sessions};
 use crate::check::documents::{Document, Rights};
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::features::VALUE_BYTES_MAX;
 use crate::marks::Mark;
@@ -16,7 +17,6 @@ use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
 use crate::mixed::composer::{Role, timeout_ms};
 use crate::mixed::replies::code;
-use crate::queue::Micros;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_resp::Value;
 
+use crate::clock::Micros;
 use crate::mixed::PREFIX;
-use crate::queue::Micros;
 
 #[derive(Debug, Default)]
 pub(super) struct Messages {

@@ -6,15 +6,13 @@ use super::judge::Judge;
 use super::{Pending, Sessions};
 use crate::check::documents::{Document, Rights};
 use crate::check::sequential::{Kind, Operation};
-use crate::clock::right_ms;
+use crate::clock::{MILLI, Micros, right_ms};
 use crate::cluster::Cluster;
 use crate::fault::Fault;
 use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{Role, is_publish, timeout_ms};
 use crate::mixed::{ALL_KEYS, Step, members};
-use crate::queue::Micros;
-use crate::scenario::MILLI;
 
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;

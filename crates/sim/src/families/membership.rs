@@ -1,107 +1,15 @@
 //! The families of runs in which machines move to other addresses, stop, join and leave.
 
+use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
-use crate::fault::Fault;
+use crate::fault::{Fault, Mix};
+use crate::layout::local;
 use crate::random::Random;
-use crate::scenario::{MILLI, Mix, SECOND, local};
-
-/// The families whose stories are played by `world/plays`.
-pub(crate) const LATE: &str = "late";
-pub(crate) const LOST_SEED: &str = "lost seed";
-pub(crate) const COPIES: &str = "copies";
-/// The family whose stories are played by `world/planning`.
-pub(crate) const PLANNING: &str = "planning";
-
-/// A story of the family `planning`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Play {
-    /// A node is told to leave while the id of its first replica is on its way.
-    LateAssignment,
-    /// The word that a replica is gone arrives when its node has a new one.
-    LateRemoval,
-    /// A node returns, and reaches only a node that has joined meanwhile.
-    UnknownMember,
-    /// Six nodes are in three processes.
-    SharedProcesses,
-    /// Two of five nodes fail together.
-    Outage,
-    /// The planner's node fails.
-    NewPlanner,
-    /// Five replicas become three while a node is dead.
-    DeadSurplus,
-    /// The planner's node leaves.
-    LeavingPlanner,
-    /// The target of a move leaves before the planner knows that the move is done.
-    TargetLeaves,
-    /// Such a target is told to stop.
-    TargetStops,
-    /// A node that has joined loses its disk.
-    WipedJoiner,
-    /// The planner sets a goal for voters that a move has replaced already.
-    OutdatedGoal,
-    /// A leader wakes from a pause in which a majority of the disks was unmounted.
-    WokenLeader,
-    /// A blank machine starts under the name of a node that is only down.
-    TakenPlace,
-    /// A blank machine joins at the IP address of a node that soon returns.
-    DisplacedReturns,
-    /// A node that has joined at an IP address loses its disk.
-    WipedAtIpAddress,
-    /// Five replicas become three just after two nodes have died.
-    ThreeAfterDeaths,
-    /// Three replicas become one just after a node has died.
-    OneAfterDeath,
-    /// Five replicas become one just after a node has lost its disk.
-    OneAfterWipe,
-    /// All members move while the only seed has left and is blank.
-    BlankSeed,
-    /// All members move while the only seed has left and still runs.
-    LeftSeed,
-    /// A leader assigns a replica id in the turn in which it is deposed.
-    DeposedAssigner,
-    /// A node replays a long log of jobs.
-    LongReplay,
-    /// A node returns and connects just before the blank machine that has taken its place.
-    ReplacedReturnsFirst,
-}
-
-impl Play {
-    pub(crate) const ALL: [Self; 24] = [
-        Self::LateAssignment,
-        Self::LateRemoval,
-        Self::UnknownMember,
-        Self::SharedProcesses,
-        Self::Outage,
-        Self::NewPlanner,
-        Self::DeadSurplus,
-        Self::LeavingPlanner,
-        Self::TargetLeaves,
-        Self::TargetStops,
-        Self::WipedJoiner,
-        Self::OutdatedGoal,
-        Self::WokenLeader,
-        Self::TakenPlace,
-        Self::DisplacedReturns,
-        Self::WipedAtIpAddress,
-        Self::ThreeAfterDeaths,
-        Self::OneAfterDeath,
-        Self::OneAfterWipe,
-        Self::BlankSeed,
-        Self::LeftSeed,
-        Self::DeposedAssigner,
-        Self::LongReplay,
-        Self::ReplacedReturnsFirst,
-    ];
-
-    /// The first seed of the family `planning` that tells this story.
-    pub fn first_seed(self) -> u64 {
-        Self::ALL.iter().take_while(|play| **play != self).count() as u64
-    }
-}
+use crate::scenario::Play;
 
 /// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
 /// disks, with a budget for copies that clients can use up.
-pub(crate) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 5]);
     config.layout = local(nodes, random.between(1, 3) as usize, 3);
     config.ending = Ending::Whole;
@@ -121,7 +29,7 @@ pub(crate) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// A cluster of `serve` that machines join and leave while others crash, move and are cut off.
-pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3]);
     config.layout = local(nodes, *random.pick(&[1, 1, 1, 2, 3, 5]), nodes);
     config.joiners = random.between(4, 7) as usize - nodes;
@@ -160,14 +68,14 @@ pub(crate) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// A node is away while another one changes its address.
-pub(crate) fn late(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn late(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
     with_few_requests(config);
     config.layout = local(*random.pick(&[3, 5]), 1, 3);
 }
 
 /// A cluster has grown from a single seed, whose disk is lost.
-pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
     with_few_requests(config);
     config.layout = local(1, random.between(1, 3) as usize, 1);
@@ -175,9 +83,9 @@ pub(crate) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random)
 }
 
 /// A cluster of `serve` grows from three nodes, and one story is played.
-pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &mut Random) {
+pub(super) fn planning(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
-    let play = Play::ALL[seed as usize % Play::ALL.len()];
+    let play = config.play.expect("the table of families lists the scenarios");
     if play != Play::LongReplay {
         with_few_requests(config);
     }
@@ -185,7 +93,7 @@ pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &m
     let shards = if play == Play::TargetLeaves { 3 } else { random.between(3, 5) as usize };
     config.layout = local(3, shards, 3);
     config.joiners = if play == Play::SharedProcesses { 3 } else { 2 };
-    config.play = Some(play);
+
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 50;
     match play {
@@ -204,7 +112,7 @@ pub(crate) fn planning(config: &mut Config, mix: &mut Mix, seed: u64, random: &m
 }
 
 /// A wiped node is copied to while clients write enough to use the budget for copies.
-pub(crate) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
     config.layout = local(3, random.between(1, 4) as usize, 3);
     config.node.election_timeout_ms = 150;
@@ -225,7 +133,7 @@ fn with_few_requests(config: &mut Config) {
 }
 
 /// Turns random faults off, for a family whose events are scripted.
-pub(crate) fn without_faults(config: &mut Config, mix: &mut Mix) {
+pub(super) fn without_faults(config: &mut Config, mix: &mut Mix) {
     mix.weights.clear();
     config.faults_until = SECOND;
     config.ending = Ending::Whole;

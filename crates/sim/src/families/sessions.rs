@@ -1,18 +1,12 @@
 //! The families of runs that are about the mixed workload: short, with busy sessions.
 
+use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
-use crate::fault::Fault;
+use crate::fault::{Fault, Mix};
+use crate::layout::local;
 use crate::random::Random;
-use crate::scenario::{MILLI, Mix, SECOND, local};
 
-/// Nothing fails, so every wakeup and every message is due in time.
-pub(crate) const CALM: &str = "calm";
-/// Nodes stop, join and leave as an operator asks, which must cost no client its reply.
-pub(crate) const ORDERLY: &str = "orderly";
-/// Nodes restart, lose disks and load snapshots.
-pub(crate) const RESTARTS: &str = "restarts";
-
-pub(crate) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3, 4]);
     config.layout = local(nodes, *random.pick(&[1, 1, 2, 3, 4]), nodes.min(3));
     config.latency = random.between(100, 400);
@@ -30,7 +24,7 @@ pub(crate) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     mix.weights.clear();
 }
 
-pub(crate) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     calm(config, mix, random);
     config.layout = local(3, *random.pick(&[1, 1, 2, 3]), 3);
     config.joiners = random.position(3);
@@ -45,7 +39,7 @@ pub(crate) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     }
 }
 
-pub(crate) fn restarts(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn restarts(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.layout = local(*random.pick(&[3, 3, 3, 4]), *random.pick(&[1, 1, 2, 3]), 3);
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 12 << 10, 48 << 10]);
     config.workload.plain_clients = 1;

@@ -1,16 +1,14 @@
 //! The families of runs that are about transactions over several shards.
 
+use super::membership::without_faults;
+use crate::clock::MILLI;
 use crate::config::Config;
-use crate::elastic::without_faults;
-use crate::fault::Fault;
+use crate::fault::{Fault, Mix};
+use crate::layout::{layout, local};
 use crate::random::Random;
-use crate::scenario::{MILLI, Mix, layout, local};
-
-/// The family whose stories are played by `world/locks`.
-pub(crate) const LOCKS: &str = "locks";
 
 /// Links between nodes break and nodes are lost while transactions over several shards go on.
-pub(crate) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.layout = layout(*random.pick(&[3, 5]), random);
     config.workload.groups_percent = 80;
     mix.every = random.between(20, 150) * MILLI;
@@ -25,9 +23,16 @@ pub(crate) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Rand
     ]);
 }
 
+/// The same, with workers that block on queues and listen to channels.
+pub(super) fn queues(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    transactions(config, mix, random);
+    config.workload.has_workers = true;
+    config.workload.collections_percent = 50;
+}
+
 /// Transactions contend for a few lists in several shards, while their coordinators restart and
 /// replicas load snapshots.
-pub(crate) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     transactions(config, mix, random);
     contention(config, random);
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 16 << 10, 1 << 20]);
@@ -37,7 +42,7 @@ pub(crate) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// The same load without faults, for the stories about locks.
-pub(crate) fn locks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn locks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     without_faults(config, mix);
     contention(config, random);
     config.node.request_timeout_ms = 3_000;

@@ -1,14 +1,15 @@
 //! Swarm testing: each seed leaves out most kinds of faults and takes extreme values of the rest,
 //! since what is mixed evenly every time never gets far in any direction [Groce et al., 2012].
 
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::config::Config;
-use crate::fault::Fault;
-use crate::queue::Micros;
+use crate::fault::{Fault, Mix};
+use crate::layout::local;
 use crate::random::Random;
-use crate::scenario::{MILLI, Mix, SECOND, local};
 
 /// Topologies with their weights: small ones are quicker, and find as much.
 const NODES: [(usize, u64); 7] = [(1, 3), (2, 3), (3, 75), (4, 4), (5, 10), (6, 2), (7, 3)];
+
 const SHARDS: [(usize, u64); 8] =
     [(1, 75), (2, 10), (3, 5), (4, 3), (5, 2), (6, 2), (7, 1), (8, 2)];
 
@@ -17,7 +18,7 @@ const LATER: [Fault; 4] =
     [Fault::CrashAtMoment, Fault::TornTransfer, Fault::ClocksAhead, Fault::SyncError];
 
 /// Makes a run its very own.
-pub(crate) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     let nodes = weighted(&NODES, random);
     let shards = weighted(&SHARDS, random);
     let replicas = random.between((nodes as u64).min(3), nodes as u64) as usize;
@@ -93,4 +94,13 @@ fn weighted(items: &[(usize, u64)], random: &mut Random) -> usize {
         drawn -= weight;
     }
     items[0].0
+}
+
+/// What speed is measured with: three nodes with one shard, and all else as the swarm draws it; its
+/// clients ask little more than what makes a run a busy one.
+pub(super) fn speed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    swarm(config, mix, random);
+    config.layout = local(3, 1, 3);
+    let clients = config.workload.plain_clients + config.workload.cluster_clients;
+    config.workload.rest = clients as Micros * 40 * MILLI;
 }

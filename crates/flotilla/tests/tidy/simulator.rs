@@ -1,0 +1,75 @@
+//! The layers of the simulator; `docs/internals/sim.md` describes them.
+
+use std::path::PathBuf;
+
+use super::{at, code_lines, none, root, rust_files};
+
+/// The modules of each layer, from the bottom. No module may use one of a later layer.
+const LAYERS: [&str; 10] = [
+    "clock config counters event family fault features helper history hosts layout machine marks \
+     network queue random read_errors scenario trace",
+    "check mixed workload",
+    "cluster",
+    "clients",
+    "faults",
+    "world",
+    "wait",
+    "scenarios",
+    "phases",
+    "chart evidence families groups lanes lib packets replay run script sectors shrink",
+];
+
+/// Types with shared fields, and the paths that may add methods to them. The family `packets` has
+/// a `World` of its own.
+const OWNERS: [(&str, &[&str]); 3] = [
+    ("World", &["world.rs", "packets/world.rs"]),
+    ("Cluster", &["cluster"]),
+    ("Faults", &["faults"]),
+];
+
+fn source() -> PathBuf {
+    root().join("crates/sim/src")
+}
+
+fn layer_of(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.split_whitespace().any(|name| name == module))
+}
+
+#[test]
+fn modules_use_only_lower_layers() {
+    let mut wrong = Vec::new();
+    for file in rust_files(&source()).iter().filter(|file| !file.ends_with("tests.rs")) {
+        let path = file.strip_prefix(source()).expect("the file is in the crate").to_string_lossy();
+        let module = path.split(['/', '.']).next().unwrap_or_default();
+        let Some(own) = layer_of(module) else {
+            wrong.push(format!("{path}: a new module; add {module} to LAYERS"));
+            continue;
+        };
+        for (number, line) in code_lines(file).iter().take_while(|(_, it)| it != "mod tests {") {
+            for rest in line.split("crate::").skip(1) {
+                let is_end = |letter: char| !letter.is_alphanumeric() && letter != '_';
+                let used = rest.split(is_end).next().unwrap_or_default();
+                if layer_of(used).is_none_or(|layer| layer > own) {
+                    wrong.push(format!("{}: {module} must not use {used}", at(file, *number)));
+                }
+            }
+        }
+    }
+    none(&wrong);
+}
+
+#[test]
+fn only_owners_add_methods() {
+    let mut wrong = Vec::new();
+    for file in rust_files(&source()) {
+        for (name, paths) in OWNERS {
+            let is_owner = paths.iter().any(|path| file.starts_with(source().join(path)));
+            for (number, line) in code_lines(&file) {
+                if !is_owner && line.starts_with(&format!("impl {name} ")) {
+                    wrong.push(format!("{}: impl {name} belongs in {paths:?}", at(&file, number)));
+                }
+            }
+        }
+    }
+    none(&wrong);
+}

@@ -1,0 +1,132 @@
+//! Families that test the log on disks that fail, fill up or lose data.
+
+use super::defaults::{KEYS, LIVES_MAX_MS, PACE, SESSION_REST};
+use crate::clock::{MILLI, SECOND};
+use crate::config::{Config, Workload};
+use crate::fault::{Fault, Mix};
+use crate::layout::local;
+use crate::random::Random;
+
+pub(super) fn segments(config: &mut Config, mix: &mut Mix, _: &mut Random) {
+    config.storage.segment_bytes = 48 << 10;
+    config.storage.max_segments = 3;
+    config.storage.spare_segments = 1;
+    config.node.snapshot_log_bytes = 6 << 10;
+    config.workload.filler = 800;
+    config.workload.rest = 12 * MILLI;
+    mix.add(&[
+        (Fault::Crash, 4),
+        (Fault::CrashWriter, 8),
+        (Fault::CrashAtMoment, 8),
+        (Fault::Kill, 3),
+        (Fault::SlowDisk, 4),
+        (Fault::PowerLoss, 2),
+        (Fault::Isolate, 1),
+        (Fault::CrashLoop, 1),
+        (Fault::NoSpace, 1),
+    ]);
+}
+
+pub(super) fn failing_disks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    config.node.snapshot_log_bytes = random.between(3, 24) << 10;
+    config.storage.segment_bytes = random.between(48, 96) << 10;
+    config.workload.filler = 500;
+    mix.add(&[
+        (Fault::WriteError, 4),
+        (Fault::SyncError, 6),
+        (Fault::ReadError, 4),
+        (Fault::NoSpace, 4),
+        (Fault::RepeatedWrite, 3),
+        (Fault::DiskHang, 3),
+        (Fault::DiskStall, 2),
+        (Fault::SlowDisk, 2),
+        (Fault::CrashWriter, 2),
+    ]);
+}
+
+/// Several disks are full at a time, and slow: leaders go, or their links do, while they hold
+/// writes that are answered to nobody, and whoever is asked again has no room for them.
+pub(super) fn full_disks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    config.node.snapshot_log_bytes = random.between(3, 24) << 10;
+    config.workload.filler = 500;
+    config.storage.segment_bytes = 48 << 10;
+    config.storage.max_segments = *random.pick(&[3, 4]);
+    config.storage.spare_segments = 1;
+    config.disk_latency = *random.pick(&[500, 3_000, 12_000]);
+    config.workload.rest = 12 * MILLI;
+    config.workload.eager_percent = random.between(20, 60);
+    config.lasts_max = random.between(500, 2_500) * MILLI;
+    mix.every = random.between(80, 300) * MILLI;
+    mix.weights.clear();
+    mix.add(&[
+        (Fault::NoSpace, 10),
+        (Fault::Reset, 8),
+        (Fault::CrashLeader, 2),
+        (Fault::IsolateLeader, 3),
+        (Fault::LongPause, 2),
+        (Fault::SlowDisk, 3),
+        (Fault::DiskStall, 2),
+    ]);
+}
+
+/// Of what was acknowledged something is not there any more, or is something else.
+pub(super) fn damage(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    let nodes = *random.pick(&[3, 3, 5]);
+    config.layout = local(nodes, 1, nodes);
+    config.node.snapshot_log_bytes = random.between(3, 48) << 10;
+    mix.every = random.between(300, 900) * MILLI;
+    mix.from += SECOND;
+    config.faults_until = random.between(5, 10) * SECOND;
+    mix.add(&[
+        (Fault::Rot, 8),
+        (Fault::LostWrite, 8),
+        (Fault::MisdirectedWrite, 6),
+        (Fault::WipedDisk, 3),
+        (Fault::Unmounted, 3),
+        (Fault::OlderDisk, 8),
+        (Fault::LyingSync, 12),
+        (Fault::Crash, 2),
+        (Fault::CrashLeader, 2),
+    ]);
+    // Some nodes only learn what the cluster is: they are members, and no voters.
+    if random.chance(25) {
+        config.layout = local(*random.pick(&[6, 7]), 1, 3);
+        mix.add(&[(Fault::WipedDisk, 20)]);
+    }
+}
+
+/// Little data in many places, and nothing goes wrong.
+pub(super) fn sectors(config: &mut Config, mix: &mut Mix, _: &mut Random) {
+    config.layout = local(3, 2, 3);
+    config.node.election_timeout_ms = 200;
+    config.node.heartbeat_ms = 30;
+    config.node.request_timeout_ms = 3_000;
+    config.node.snapshot_log_bytes = 12 << 10;
+    config.storage.segment_bytes = 32 << 10;
+    config.storage.max_segments = 4;
+    config.storage.spare_segments = 1;
+    config.workload = Workload {
+        plain_clients: 4,
+        cluster_clients: 1,
+        pipeline_max: 4,
+        pace: PACE,
+        keys: KEYS,
+        rest: 25 * MILLI,
+        session_rest: SESSION_REST,
+        together: false,
+        expiring_percent: 0,
+        lives_max_ms: LIVES_MAX_MS,
+        collections_percent: 0,
+        streams_percent: 0,
+        appends_percent: 0,
+        groups_percent: 0,
+        scripts_percent: 0,
+        read_percent: 20,
+        filler: 500,
+        ballast: 0,
+        impatient_permille: 0,
+        eager_percent: 0,
+        has_workers: false,
+    };
+    mix.weights.clear();
+}

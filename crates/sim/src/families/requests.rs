@@ -1,0 +1,77 @@
+//! Families that test forwarded requests, and the links that carry them.
+
+use crate::clock::MILLI;
+use crate::config::Config;
+use crate::fault::{Fault, Mix};
+use crate::layout::local;
+use crate::random::Random;
+
+/// Links that do what TCP should not let through.
+pub(super) fn wires(_: &mut Config, mix: &mut Mix, random: &mut Random) {
+    mix.every = random.between(30, 200) * MILLI;
+    mix.add(&[
+        (Fault::WireFlip, 8),
+        (Fault::Duplicate, 8),
+        (Fault::Overtake, 8),
+        (Fault::PacketLoss, 2),
+        (Fault::CrashLeader, 1),
+        (Fault::IsolateLeader, 1),
+    ]);
+}
+
+/// Nodes ask for much at once of shards that they have no replica of, and leaders go, forget and
+/// refuse while it is under way.
+pub(super) fn streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    let (nodes, shards) = (*random.pick(&[4, 5]), random.between(1, 3) as usize);
+    config.layout = local(nodes, shards, 3);
+    // Much is asked before what was asked first is durable.
+    config.latency = *random.pick(&[100, 500, 2_000]);
+    config.disk_latency = *random.pick(&[500, 3_000, 12_000]);
+    config.node.request_timeout_ms = random.between(250, 900);
+    config.workload.plain_clients = random.between(4, 7) as usize;
+    config.workload.pipeline_max = 8;
+    config.workload.eager_percent = random.between(30, 80);
+    config.workload.rest = random.between(40, 90) * MILLI;
+    config.workload.read_percent = *random.pick(&[20, 40]);
+    config.workload.expiring_percent = *random.pick(&[0, 20, 30]);
+    mix.every = random.between(100, 500) * MILLI;
+    config.lasts_max = random.between(100, 900) * MILLI;
+    mix.add(&[
+        (Fault::CrashLeader, 6),
+        (Fault::IsolateLeader, 4),
+        (Fault::Reset, 8),
+        (Fault::LongPause, 4),
+        (Fault::Pause, 2),
+        (Fault::Clog, 2),
+        (Fault::SlowLink, 2),
+        (Fault::PairOff, 2),
+        (Fault::NoSpace, 3),
+        (Fault::DiskStall, 2),
+    ]);
+}
+
+/// What one message has of a connection's requests is overtaken by the next, which has more.
+pub(super) fn crowded_wires(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    wires(config, mix, random);
+    crowd(config, random);
+    mix.add(&[(Fault::Overtake, 16)]);
+}
+
+/// Reads that wait for an expiry, or for their leader, meet others of the same connection that do
+/// not.
+pub(super) fn crowded_streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+    streams(config, mix, random);
+    crowd(config, random);
+    config.workload.expiring_percent = 30;
+    config.workload.lives_max_ms = random.between(100, 400);
+}
+
+/// Clients ask for more of the few keys that all of them use before they are answered, so that what
+/// one connection has asked for one key is under way in several messages.
+fn crowd(config: &mut Config, random: &mut Random) {
+    config.workload.keys = *random.pick(&[1, 1, 2]);
+    config.workload.eager_percent = random.between(40, 90);
+    config.workload.pipeline_max = random.between(2, 8);
+    config.workload.read_percent = *random.pick(&[20, 40]);
+    config.workload.rest = random.between(20, 60) * MILLI;
+}

@@ -1,0 +1,23 @@
+//! The names of the families that the simulator treats specially. `families/` defines all families.
+
+/// Scenarios about addresses, seeds, copies, the planner and locks.
+pub(crate) const LATE: &str = "late";
+pub(crate) const LOST_SEED: &str = "lost seed";
+pub(crate) const COPIES: &str = "copies";
+pub(crate) const PLANNING: &str = "planning";
+pub(crate) const LOCKS: &str = "locks";
+
+/// Nothing fails, so every wakeup and every message is due in time.
+pub(crate) const CALM: &str = "calm";
+/// Nodes stop, join and leave as an operator asks, which must cost no client its reply.
+pub(crate) const ORDERLY: &str = "orderly";
+/// Nodes restart, lose disks and load snapshots.
+pub(crate) const RESTARTS: &str = "restarts";
+
+/// Consensus cores alone; in the second family every group starts with damaged logs.
+pub(crate) const GROUPS: &str = "groups";
+pub(crate) const HURT_GROUPS: &str = "hurt groups";
+/// A node's log alone.
+pub(crate) const LANES: &str = "lanes";
+/// Three nodes without disks, whose packets a schedule orders.
+pub(crate) const PACKETS: &str = "packets";
